@@ -22,6 +22,7 @@ use super::identity::{self, Asker, Caller};
 use super::quota;
 use super::status::{Code, Status};
 use super::wire::{self, EtcdRequest};
+use crate::logging;
 use crate::raft::WatchEvent;
 use crate::runtime::Route;
 use crate::watch::{WatchMessage, WatchRequest, WatchStream};
@@ -303,7 +304,7 @@ impl<C: Coordinator> Drop for Withdrawal<C> {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 if let Err(error) = coordinator.propose(request).await {
-                    tracing::debug!(error = %error, "a claim is left to its lease");
+                    logging::debug!(error = %error, "a claim is left to its lease");
                 }
             });
         }

@@ -35,6 +35,7 @@ use super::prefixed::Prefixed;
 use super::request_body::RequestBody;
 use super::unread::Unread;
 use crate::limits;
+use crate::logging;
 use crate::tls::ServerStream;
 
 /// What every HTTP/2 connection begins with.
@@ -192,7 +193,7 @@ async fn serve_http1<C: Coordinator>(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "an HTTP/1.1 connection broke");
+        logging::debug!(%error, "an HTTP/1.1 connection broke");
     }
 }
 
@@ -221,7 +222,7 @@ pub(super) async fn serve_http2<C: Coordinator>(
     let handshake = http2_settings(&settings).handshake::<_, Bytes>(io);
     let mut connection = match timeout(limits::FIRST_BYTES_TIMEOUT, handshake).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return tracing::debug!(%error, "an HTTP/2 connection did not begin"),
+        Ok(Err(error)) => return logging::debug!(%error, "an HTTP/2 connection did not begin"),
         Err(_) => return,
     };
     let mut client_died = pin!(client_died(connection.ping_pong(), &settings));
@@ -259,12 +260,12 @@ pub(super) async fn serve_http2<C: Coordinator>(
                     // An `async` block would have room for the call twice, and copy all of it.
                     tokio::spawn(call.map(move |()| drop(open)));
                 }
-                Some(Err(error)) => return tracing::debug!(%error, "an HTTP/2 connection broke"),
+                Some(Err(error)) => return logging::debug!(%error, "an HTTP/2 connection broke"),
                 None => return,
             },
             interruption = interrupted => match interruption {
                 Interruption::ClientDied => {
-                    return tracing::debug!("a client does not answer any more");
+                    return logging::debug!("a client does not answer any more");
                 }
                 Interruption::Stopping => {
                     is_stopping = true;

@@ -20,6 +20,7 @@ use super::coordinator::{Coordinator, RequestError};
 use super::grpc::Service;
 use super::status::{Code, Status};
 use super::tokens::Cluster;
+use crate::logging;
 use crate::raft::{by_host, host_mark};
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -108,7 +109,7 @@ async fn by_token<C: Coordinator>(
     }
     asker.ok_or_else(|| {
         // Of each client whose token is over, and whoever likes to can send them.
-        tracing::debug!("invalid auth token");
+        logging::debug!("invalid auth token");
         Status::new(Code::Unauthenticated, "etcdserver: invalid auth token")
     })
 }

@@ -18,6 +18,7 @@ use super::coordinator::Coordinator;
 use super::http1::{self, Client};
 use super::listener::Purpose;
 use super::request_body::RequestBody;
+use crate::logging;
 
 /// Whether a request is for these, on a connection of `client`.
 pub(super) fn are_meant<C>(client: &Client<C>, request: &Request<RecvStream>) -> bool {
@@ -44,7 +45,7 @@ pub(super) fn serve<C: Coordinator>(
         };
         let Ok(answer) = answer;
         if let Err(Gone) = send(answer, response).await {
-            tracing::debug!("a client has gone away before it had its page");
+            logging::debug!("a client has gone away before it had its page");
         }
     })
 }

@@ -9,6 +9,7 @@ use super::command;
 use super::row::LeaseTables;
 use super::timers::{Renewal, Timers};
 use crate::limits;
+use crate::logging;
 use crate::metrics::metrics;
 use crate::raft::{
     Leadership, LeaseAsk, LeaseTime, LeaseTimes, Observer, PeerLeaseRound, Progress, RequestError,
@@ -228,7 +229,7 @@ impl Keeper {
         match outcome.map(|outcome| outcome.response) {
             Ok(Ok(_)) => {
                 metrics().leases.expired.inc_by(handled as u64);
-                tracing::debug!(leases = handled, "revoked leases whose time was over");
+                logging::debug!(leases = handled, "revoked leases whose time was over");
                 Ok(true)
             }
             Ok(Err(rejection)) => {

@@ -6,6 +6,7 @@
 //! - Lines of other crates are logged from `warn` on, and never above it: what is an error is ours to say.
 //! - openraft's word on every single failed message is for debugging: `raft/network` tells of an outage once.
 //! - zap's level `fatal` is an error event with the field `fatal = true`. It ends nothing by itself.
+//! - zap's level `debug` is an info event with a target of its own (`debug!`): `tracing`'s lower levels are not compiled.
 
 mod line;
 mod rotation;
@@ -22,6 +23,17 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use crate::config::{Config, LogConfig, LogFormat, LogLevel, Notice};
 pub use writer::Flusher;
 use writer::Writer;
+
+/// The target of what is logged for debugging.
+pub(crate) const DEBUG: &str = "host::debug";
+
+/// Logs at the level `debug`; it takes what `tracing`'s macros do.
+macro_rules! debug {
+    ($($fields:tt)+) => {
+        tracing::event!(target: $crate::logging::DEBUG, tracing::Level::INFO, $($fields)+)
+    };
+}
+pub(crate) use debug;
 
 /// Why there is no log.
 #[derive(Debug, thiserror::Error)]
@@ -113,18 +125,21 @@ impl Log {
         if !metadata.is_event() {
             return false;
         }
-        let level = match *metadata.level() {
-            Level::ERROR => LogLevel::Fatal,
-            Level::WARN => LogLevel::Warn,
-            Level::INFO => LogLevel::Info,
-            _ => LogLevel::Debug,
+        let level = match level_of(metadata) {
+            LogLevel::Error => LogLevel::Fatal,
+            level => level,
         };
-        let is_trace = *metadata.level() == Level::TRACE;
         let is_told_once = self.level > LogLevel::Debug && is_of_one_message(metadata);
-        !is_trace
-            && !is_told_once
-            && level >= self.level
-            && (is_ours(metadata) || level >= LogLevel::Warn)
+        !is_told_once && level >= self.level && (is_ours(metadata) || level >= LogLevel::Warn)
+    }
+}
+
+fn level_of(metadata: &Metadata<'_>) -> LogLevel {
+    match *metadata.level() {
+        Level::ERROR => LogLevel::Error,
+        Level::WARN => LogLevel::Warn,
+        Level::INFO if metadata.target() != DEBUG => LogLevel::Info,
+        _ => LogLevel::Debug,
     }
 }
 
@@ -147,8 +162,7 @@ impl Subscriber for Log {
     /// Lets the crates that trace everything see at once that nobody listens.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(match self.level {
-            LogLevel::Debug => LevelFilter::DEBUG,
-            LogLevel::Info => LevelFilter::INFO,
+            LogLevel::Debug | LogLevel::Info => LevelFilter::INFO,
             LogLevel::Warn => LevelFilter::WARN,
             LogLevel::Error | LogLevel::Fatal => LevelFilter::ERROR,
         })
@@ -157,13 +171,10 @@ impl Subscriber for Log {
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
         let line = line::Line::new(event);
-        let level = match *metadata.level() {
-            Level::ERROR if !is_ours(metadata) => LogLevel::Warn,
-            Level::ERROR if line.is_fatal() => LogLevel::Fatal,
-            Level::ERROR => LogLevel::Error,
-            Level::WARN => LogLevel::Warn,
-            Level::INFO => LogLevel::Info,
-            _ => LogLevel::Debug,
+        let level = match level_of(metadata) {
+            LogLevel::Error if !is_ours(metadata) => LogLevel::Warn,
+            LogLevel::Error if line.is_fatal() => LogLevel::Fatal,
+            level => level,
         };
         if level >= self.level {
             let now = time::OffsetDateTime::now_utc();

@@ -31,7 +31,7 @@ fn events_become_lines() {
     let lines = logged(LogLevel::Info, || {
         tracing::info!("status-code" = 200, ok = true, ratio = 0.5, path = ?"a", "said {}", 1);
         tracing::error!(error = &error as &(dyn std::error::Error + 'static), "failed");
-        tracing::debug!("not seen");
+        debug!("not seen");
     });
     assert_eq!(levels_and_messages(&lines), [("info", "said 1"), ("error", "failed")]);
     assert_eq!(lines[0]["status-code"], 200);
@@ -45,8 +45,7 @@ fn events_become_lines() {
 #[test]
 fn levels_are_kept_to() {
     let all = || {
-        tracing::trace!("trace");
-        tracing::debug!("debug");
+        debug!("debug");
         tracing::info!("info");
         tracing::warn!("warn");
         tracing::error!("error");

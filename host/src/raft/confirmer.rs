@@ -11,6 +11,7 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::oneshot;
 
 use super::types::Raft;
+use crate::logging;
 
 /// How long a quorum has to answer; etcd's `readIndexRetryTime`.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -82,7 +83,7 @@ impl Confirmer {
                 Some(Confirmed { term: read_log_id.leader_id.term, index: read_log_id.index })
             }
             Err(error) => {
-                tracing::debug!(error = %error, "leadership was not confirmed");
+                logging::debug!(error = %error, "leadership was not confirmed");
                 None
             }
         }

@@ -14,6 +14,7 @@ use super::network::PeerError;
 use super::node::Node;
 use super::state_machine::SnapshotData;
 use crate::limits;
+use crate::logging;
 
 /// How long a peer may take to answer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
@@ -69,7 +70,7 @@ impl Node {
         match tokio::time::timeout(ANSWER_PATIENCE, self.peers.query(leader_id, query)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => {
-                tracing::debug!(error = %error, "the leader does not answer");
+                logging::debug!(error = %error, "the leader does not answer");
                 None
             }
             Err(_) => None,

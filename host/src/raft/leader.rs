@@ -7,6 +7,7 @@ use super::confirmer::{Confirmed, Confirmer};
 use super::network::{PeerError, Peers};
 use super::progress::Progress;
 use super::types::Raft;
+use crate::logging;
 
 /// How long to wait for an answer before asking again, whoever leads by then; etcd's `readIndexRetryTime`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,7 +41,7 @@ impl Leader {
                     match tokio::time::timeout(RETRY_INTERVAL, ask(leader_id)).await {
                         Ok(Ok(answer)) => answer,
                         Ok(Err(error)) => {
-                            tracing::debug!(error = %error, "the leader gave no answer");
+                            logging::debug!(error = %error, "the leader gave no answer");
                             None
                         }
                         Err(_) => None,

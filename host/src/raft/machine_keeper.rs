@@ -20,6 +20,7 @@ use super::schema;
 use super::shard::Shard;
 use super::stalled::Retry;
 use super::{RequestError, authentication};
+use crate::logging;
 use crate::runtime::{Description, Machines, RuntimeError};
 use crate::storage::{StorageError, View, Views};
 
@@ -193,7 +194,7 @@ impl MachineKeeper {
             // Out of service it does not find it in its state, but the log has it.
             Ok(_) | Err(RequestError::OutOfService(_)) => true,
             Err(error) => {
-                tracing::debug!(%error, "the cluster is to be told of a machine again");
+                logging::debug!(%error, "the cluster is to be told of a machine again");
                 false
             }
         }

@@ -23,6 +23,7 @@ use super::membership::{
 use super::progress::Progress;
 use super::types::{Member, MemberAttributes, Raft, StoredMembership, TypeConfig};
 use crate::limits;
+use crate::logging;
 
 /// How often a leader looks whether it can finish a change that is half done.
 const ERRAND_INTERVAL: Duration = Duration::from_millis(50);
@@ -280,7 +281,7 @@ impl MembershipKeeper {
                 Attempt::Changed(Changed { members, log_index: written.log_id.index })
             }
             Err(error) => {
-                tracing::debug!(error = %error, "the membership was not changed");
+                logging::debug!(error = %error, "the membership was not changed");
                 match error {
                     RaftError::APIError(ClientWriteError::ChangeMembershipError(_)) => {
                         Attempt::NotNow

@@ -37,6 +37,7 @@ use super::types::{Member, Raft, StoredMembership};
 use super::upkeep::Upkeep;
 use super::wiring::{Wiring, own_record};
 use crate::limits;
+use crate::logging;
 use crate::storage::{Log, LogState};
 
 /// How often a member that is not yet in the membership as it should be tries again.
@@ -244,7 +245,7 @@ impl Node {
         let shard = self.own_shard();
         tokio::spawn(async move {
             if let Err(error) = shard.propose(command).await {
-                tracing::debug!(error = %error, "a proposal of this member has no known outcome");
+                logging::debug!(error = %error, "a proposal of this member has no known outcome");
             }
         });
     }
@@ -570,7 +571,7 @@ impl Node {
                     }
                     Some(leader_id) => {
                         if let Err(error) = self.peers.publish(leader_id, &own).await {
-                            tracing::debug!(error = %error, "cannot publish this member yet");
+                            logging::debug!(error = %error, "cannot publish this member yet");
                         }
                     }
                     None => {}

@@ -20,6 +20,7 @@ use super::machine_commands::{self, MachineDigest, name_of};
 use super::shard::Shard;
 use super::stalled::Hindrance;
 use super::types::Entry;
+use crate::logging;
 use crate::runtime::{Fault, Machine, Machines};
 
 /// How long a member waits before it proposes again what did not come through.
@@ -106,7 +107,7 @@ pub async fn mind_queries(machines: Arc<Machines>, shard: Arc<Shard>) {
                     break;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, machine, "the way back from a machine has to wait");
+                    logging::debug!(%error, machine, "the way back from a machine has to wait");
                     tokio::time::sleep(RETRY).await;
                 }
             }

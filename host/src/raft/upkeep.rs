@@ -11,6 +11,7 @@ use proto::instar::log::host_command::Kind;
 use super::progress::Progress;
 use super::shard::Shard;
 use super::{environment, module_removal, schema, superseded};
+use crate::logging;
 use crate::runtime::{ActiveReader, CallError, LocalFailure, QueryError};
 use crate::storage::{StorageError, Views};
 
@@ -124,7 +125,7 @@ impl Upkeep {
         match self.shard.propose_for_host(command).await {
             Ok(outcome) => outcome.response.is_ok(),
             Err(error) => {
-                tracing::debug!(%error, "an errand of the host's own has to wait");
+                logging::debug!(%error, "an errand of the host's own has to wait");
                 false
             }
         }
@@ -155,7 +156,7 @@ impl Upkeep {
                 false
             }
             Err(error) => {
-                tracing::debug!(error = %error, "the machine's upkeep has to wait");
+                logging::debug!(error = %error, "the machine's upkeep has to wait");
                 false
             }
         }

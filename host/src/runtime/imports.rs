@@ -20,6 +20,7 @@ use super::{
     outcome::Claim,
     packed::{Change, Packed},
 };
+use crate::logging;
 use crate::{
     limits::{ANSWER_BYTES, LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES, PAGE_BYTES},
     storage::StorageError,
@@ -377,8 +378,8 @@ fn write_log(mut cx: Cx, (level, message): (abi::LogLevel, WasmStr)) -> wasmtime
     let message = message.to_str(&cx)?;
     let line = &message[..message.floor_char_boundary(MACHINE_LOG_LINE_BYTES)];
     match level {
-        abi::LogLevel::Debug => tracing::debug!(target: "machine", "{line}"),
-        abi::LogLevel::Info => tracing::info!(target: "machine", "{line}"),
+        abi::LogLevel::Debug => logging::debug!("{line}"),
+        abi::LogLevel::Info => tracing::info!("{line}"),
         abi::LogLevel::Warn => tracing::warn!(target: "machine", "{line}"),
         abi::LogLevel::Error => tracing::error!(target: "machine", "{line}"),
     }

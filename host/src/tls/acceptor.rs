@@ -26,6 +26,7 @@ use super::watched::Watched;
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};
 use crate::config::{CertificateFiles, OwnCertificate, TransportSecurity};
 use crate::limits;
+use crate::logging;
 
 /// Secures the connections that one side makes to this member.
 #[derive(Debug)]
@@ -76,7 +77,7 @@ impl Acceptor {
         let endpoint = self.endpoint;
         // Whoever only looks whether somebody listens is no news.
         if error.kind() == io::ErrorKind::UnexpectedEof {
-            tracing::debug!("remote-addr" = remote, %error, "rejected connection on {endpoint} endpoint");
+            logging::debug!("remote-addr" = remote, %error, "rejected connection on {endpoint} endpoint");
         } else {
             tracing::warn!("remote-addr" = remote, %error, "rejected connection on {endpoint} endpoint");
         }

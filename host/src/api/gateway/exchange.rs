@@ -19,6 +19,7 @@ use super::json::{self, Values};
 use super::loopback::Loopback;
 use super::routes::Route;
 use crate::limits;
+use crate::logging;
 
 /// Where request messages come from.
 pub(super) struct Source {
@@ -163,7 +164,7 @@ async fn send_all(route: &Route, mut source: Source, mut requests: SendStream<By
         match message {
             Ok(message) => send(&mut requests, Some(message), false).await,
             Err(status) => {
-                tracing::debug!(error = status.message, "a request of a stream cannot be read");
+                logging::debug!(error = status.message, "a request of a stream cannot be read");
                 break;
             }
         }

@@ -12,6 +12,7 @@ use super::super::coordinator::Coordinator;
 use super::super::grpc::Service;
 use super::super::status::{Code, Status};
 use crate::limits;
+use crate::logging;
 
 /// A connection that is made when it is first used.
 pub(in super::super) struct Loopback<C> {
@@ -42,7 +43,7 @@ impl<C: Coordinator> Loopback<C> {
         let (made, connection) = h2::client::handshake(ours).await.map_err(unavailable)?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "the gateway's own connection broke");
+                logging::debug!(%error, "the gateway's own connection broke");
             }
         });
         let ready = made.ready().await.map_err(unavailable)?;

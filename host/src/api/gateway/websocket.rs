@@ -26,6 +26,7 @@ use super::exchange::{Exchange, Line, Source};
 use super::json;
 use super::routes::Route;
 use crate::limits;
+use crate::logging;
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
@@ -94,7 +95,7 @@ async fn upgraded(upgrade: OnUpgrade, most_bytes: usize) -> Option<Socket> {
             )
         }
         Err(error) => {
-            tracing::debug!(%error, "a websocket did not begin");
+            logging::debug!(%error, "a websocket did not begin");
             None
         }
     }

@@ -8,6 +8,7 @@ use super::{
     interface,
     state::ModuleState,
 };
+use crate::logging;
 use crate::{
     limits::{LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES},
     runtime::{
@@ -115,11 +116,11 @@ fn write_log(mut cx: Cx, (level, message): (LogLevel, String)) -> wasmtime::Resu
     let line = &message[..message.floor_char_boundary(MACHINE_LOG_LINE_BYTES)];
     let level = match level {
         LogLevel::Debug => {
-            tracing::debug!(target: "module", module, "{line}");
+            logging::debug!(module, "{line}");
             "debug"
         }
         LogLevel::Info => {
-            tracing::info!(target: "module", module, "{line}");
+            logging::debug!(module, "{line}");
             "info"
         }
         LogLevel::Warn => {
