@@ -240,6 +240,8 @@ pub const RECENT_ROWS: usize = 256;
 pub const RECENT_BYTES: usize = 1 << 20;
 /// What a batch takes at once for the rows that it writes; a row that is longer gets as much as it needs.
 pub const OVERLAY_ROOM_BYTES: usize = 64 << 10;
+/// What it takes at first: most batches are one small entry, and the allocator has little pieces at hand.
+pub const OVERLAY_FIRST_ROOM_BYTES: usize = 1 << 10;
 /// What the file of the log grows by, and is written over in.
 pub const LOG_SEGMENT_BYTES: u64 = 4 << 20;
 /// Segments that are kept to be written over; beyond that the file is cut where its end is free.

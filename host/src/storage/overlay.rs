@@ -39,6 +39,7 @@ pub struct Overlay {
     digest: Xxh3,
     /// Where the next rows are put, one behind the other: an allocation for many instead of several for each.
     room: BytesMut,
+    next_room_bytes: usize,
 }
 
 /// The writes of a whole batch.
@@ -73,6 +74,7 @@ impl Overlay {
             undo: Vec::new(),
             digest: Xxh3::new(),
             room: BytesMut::new(),
+            next_room_bytes: limits::OVERLAY_FIRST_ROOM_BYTES,
         }
     }
 
@@ -191,7 +193,8 @@ impl Overlay {
     fn copy(&mut self, key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
         let length = key.len() + value.len();
         if self.room.capacity() < length {
-            self.room = BytesMut::with_capacity(length.max(limits::OVERLAY_ROOM_BYTES));
+            self.room = BytesMut::with_capacity(length.max(self.next_room_bytes));
+            self.next_room_bytes = limits::OVERLAY_ROOM_BYTES.min(8 * self.next_room_bytes);
         }
         self.room.extend_from_slice(key);
         self.room.extend_from_slice(value);

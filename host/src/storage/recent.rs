@@ -6,16 +6,17 @@
 
 use std::ops::Bound;
 
-use bytes::{Bytes, BytesMut};
 use imbl::OrdMap;
 
 use super::overlay::Writes;
+use super::row_set::Row;
 use super::tables::TableId;
 use crate::limits;
 
-/// One table's, by key; none for a row that was removed. A clone is a snapshot.
+/// One table's, and whether each is there or was removed. A clone is a snapshot, so each batch copies some dozens of them: that
+/// is one count a row.
 #[derive(Clone, Default)]
-pub(super) struct RecentRows(OrdMap<Bytes, Option<Bytes>>);
+pub(super) struct RecentRows(OrdMap<Row, bool>);
 
 impl RecentRows {
     pub(super) fn is_empty(&self) -> bool {
@@ -24,12 +25,12 @@ impl RecentRows {
 
     /// What was written under a key: its value, or that it was removed.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.0.get(key).map(|value| value.as_deref())
+        self.0.get_key_value(key).map(written).map(|(_, value)| value)
     }
 
     /// The lowest key.
     pub(super) fn first(&self) -> Option<&[u8]> {
-        self.0.get_min().map(|(key, _)| key.as_ref())
+        self.0.get_min().map(|(row, _)| row.key())
     }
 
     pub(super) fn rows(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
@@ -40,8 +41,13 @@ impl RecentRows {
         &self,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
-        self.0.range::<_, [u8]>(bounds).map(|(key, value)| (key.as_ref(), value.as_deref()))
+        self.0.range::<_, [u8]>(bounds).map(written)
     }
+}
+
+fn written<'a>((row, is_there): (&'a Row, &bool)) -> (&'a [u8], Option<&'a [u8]>) {
+    let (key, value) = row.split();
+    (key, is_there.then_some(value))
 }
 
 /// The rows of all durable tables that have any.
@@ -90,21 +96,11 @@ impl Recent {
                 self.tables.len() - 1
             });
             for (key, value) in rows {
-                let (key, value) = copy(key, value.as_ref());
+                let content = value.as_deref().unwrap_or(&[]);
                 self.rows += 1;
-                self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                self.tables[at].1.0.insert(key, value);
+                self.bytes += key.len() + content.len();
+                self.tables[at].1.0.insert(Row::new(key, content), value.is_some());
             }
         }
     }
-}
-
-/// What a batch wrote lies in a buffer that is much larger than a few rows.
-fn copy(key: &Bytes, value: Option<&Bytes>) -> (Bytes, Option<Bytes>) {
-    let mut row = BytesMut::with_capacity(key.len() + value.map_or(0, Bytes::len));
-    row.extend_from_slice(key);
-    row.extend_from_slice(value.map_or(&[], |value| value));
-    let mut row = row.freeze();
-    let key = row.split_to(key.len());
-    (key, value.map(|_| row))
 }

@@ -32,12 +32,13 @@ impl Row {
         Self(row)
     }
 
-    fn split(&self) -> (&[u8], &[u8]) {
+    /// Its key and its value.
+    pub fn split(&self) -> (&[u8], &[u8]) {
         let (length, rest) = self.0.split_first_chunk::<PREFIX>().unwrap_or((&[0; PREFIX], &[]));
         rest.split_at(u32::from_le_bytes(*length) as usize)
     }
 
-    fn key(&self) -> &[u8] {
+    pub fn key(&self) -> &[u8] {
         self.split().0
     }
 }
