@@ -155,6 +155,8 @@ pub const APPLY_TASKS: usize = 16;
 pub const APPLY_COMMANDS: u64 = 65_536;
 /// Entries in one run of the machine and one storage transaction.
 pub const APPLY_BATCH_ENTRIES: usize = 1_024;
+/// Commands of a batch that count as done when they are handed to the apply thread; larger ones are waited for.
+pub const APPLY_UNAWAITED_ENTRIES: usize = 2;
 /// Committed entries that may wait to be applied; beyond that requests are refused, as etcd's
 /// `maxGapBetweenApplyAndCommitIndex`.
 pub const APPLY_LAG_ENTRIES: u64 = 5_000;

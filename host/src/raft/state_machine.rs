@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
+use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::oneshot;
@@ -15,7 +16,7 @@ use super::apply::{ApplyThread, stopped};
 use super::membership::AppliedMembership;
 use super::progress::Progress;
 use super::snapshot_stream::TemporaryFile;
-use super::types::{LeaderId, LogId, StoredMembership, TypeConfig};
+use super::types::{Entry, LeaderId, LogId, StoredMembership, TypeConfig};
 use crate::limits;
 use crate::storage::{Mark, View, Views};
 
@@ -55,6 +56,13 @@ impl StateMachine {
             None => Ok(()),
         }
     }
+}
+
+/// Whether whoever has proposed these entries has to hear when they are applied. Who changes the membership goes on with
+/// the new one, and behind a large batch the next one gathers until then (`gathering`).
+fn is_worth_waiting_for(entries: &[Entry]) -> bool {
+    entries.len() > limits::APPLY_UNAWAITED_ENTRIES
+        || entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)))
 }
 
 /// The log id and the membership of a mark.
@@ -103,9 +111,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 entries.push(entry);
                 responders.extend(responder);
             }
+            let is_awaited = !responders.is_empty() && is_worth_waiting_for(&entries);
             self.settle().await?;
             self.under_way = Some(self.apply.apply(entries)?);
-            if !responders.is_empty() {
+            if is_awaited {
                 self.settle().await?;
             }
             for responder in responders {
