@@ -143,6 +143,14 @@ pub const LOG_TASKS: usize = 4_096;
 pub const LOG_QUICK_WRITE: Duration = Duration::from_millis(1);
 /// How many entries may be written so.
 pub const LOG_QUICK_ENTRIES: usize = 2;
+/// How long a write waits to be committed without a spare follower; timers make it up to a millisecond more.
+pub const THRIFT_PATIENCE: Duration = Duration::from_millis(2);
+/// Writes after which a spare follower is sent one at once again: it may be the quicker one by then.
+pub const THRIFT_WRITES: u32 = 256;
+/// How long a spare follower keeps entries from its disk that a quorum has on theirs, if no heartbeat comes before.
+pub const LOG_UNHURRIED_TIME: Duration = Duration::from_millis(100);
+/// Appends that it keeps so. With 64 unanswered ones openraft would read no more.
+pub const LOG_UNHURRIED_TASKS: u64 = 32;
 /// What one frame of the log takes in before it is written.
 pub const LOG_FRAME_BYTES: usize = 2 << 20;
 /// Entries kept behind a shortened log for followers that are a little late; etcd's `--snapshot-catchup-entries`.

@@ -29,6 +29,7 @@ use super::clock::ReplicatedClock;
 use super::digests::{Digest, Digests};
 use super::execution::Execution;
 use super::feed::{self, EventFeed};
+use super::log_pace::LogPace;
 use super::membership::AppliedMembership;
 use super::module_execution::ActiveModules;
 use super::observer::Observer;
@@ -159,6 +160,7 @@ pub struct Applier {
     pub feed: Arc<EventFeed>,
     /// Up to which index the state on disk covers the log (`log_store` purges no further).
     pub durable_applied_index: Arc<AtomicU64>,
+    pub log_pace: Arc<LogPace>,
     pub observers: Vec<Arc<dyn Observer>>,
     pub digests: Arc<Digests>,
     pub shadows: Arc<Shadows>,
@@ -414,6 +416,8 @@ impl Applier {
 
     fn begin_to_make_durable(&mut self, volatile: &mut Volatile) -> io::Result<()> {
         if volatile.since.is_some() {
+            // openraft gives up a log that a crash has left behind the state, and whoever lags then needs a snapshot.
+            self.log_pace.hurry();
             let (began, persisting) = (Instant::now(), self.progress.persisting());
             let (durable_index, progress) =
                 (self.durable_applied_index.clone(), self.progress.clone());

@@ -1,6 +1,6 @@
 //! The raft log as openraft sees it.
 //!
-//! Writes reach the disk in the order they are made, by way of the log thread but for small ones of a member that is alone
+//! Writes reach the disk in the order they are made, by way of the log thread but for small ones of a member without followers
 //! (`log_thread`). What has been appended can be read at once, from the tail kept here in memory; the callback that lets it
 //! count comes when it is on disk.
 //!
@@ -347,8 +347,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let is_small = entries.len() <= limits::LOG_QUICK_ENTRIES;
         let task = LogTask::Append { entries, flushed: callback };
-        // Others are sent the entries meanwhile, or are to hear that this member lives.
-        if !is_small || !self.shared.progress.is_alone() {
+        let progress = &self.shared.progress;
+        // Followers are sent the entries meanwhile, and are to hear that their leader lives.
+        if !is_small || progress.is_leader() && !progress.is_alone() {
             return self.shared.thread.send(task);
         }
         self.shared.thread.carry_out(task).or_else(|task| self.shared.thread.send(task))
@@ -404,7 +405,8 @@ mod tests {
         let (log, _) = Log::open(directory.path(), &files()).expect("the log opens");
         let disk = log.reader();
         let progress = Arc::new(Progress::new(0));
-        let (thread, _) = LogThread::start(log, progress.clone()).expect("a thread");
+        let (thread, _) =
+            LogThread::start(log, Arc::default(), progress.clone()).expect("a thread");
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let last = Some(LogId { leader_id, index: 7 });
         let recovered = Recovered { last, ..Recovered::default() };

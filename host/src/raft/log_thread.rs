@@ -1,8 +1,9 @@
 //! The thread that owns the log file.
 //!
 //! It takes whatever has queued up while the disk was busy and makes it one frame and one fsync (group commit). Where nothing is
-//! queued and the disk is quick, raft writes small things itself on a member that is alone: to wake the thread, and to be woken by
-//! it, takes half as long as the disk. Whoever else asks raft for something waits for the disk then, and no other member does.
+//! queued and the disk is quick, raft writes small things itself on a member without followers: to wake the thread, and to be woken
+//! by it, takes half as long as the disk. This member's clients wait for the disk then; its leader would for any answer.
+//! Entries that nobody waits for stay queued for a while (`log_pace`).
 //!
 //! Invariants:
 //! - Raft's thread alone sends tasks and carries them out, so none can come between a look at the queue and a write.
@@ -12,7 +13,7 @@
 //!   the next task that has a callback only, and a purge has none.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
+use super::log_pace::LogPace;
 use super::progress::Progress;
 use super::types::{self, Entry, TypeConfig};
 use crate::limits;
@@ -53,8 +55,7 @@ pub enum LogTask {
 pub struct LogThread {
     // Before `tasks`: the thread is the last one to have it, and closes the file.
     writer: Arc<Mutex<Writer>>,
-    /// Tasks that were sent, and are not on disk.
-    queued: Arc<AtomicUsize>,
+    pace: Arc<LogPace>,
     tasks: SyncSender<LogTask>,
     committed: Arc<Committed>,
     flushed_index: Arc<AtomicU64>,
@@ -79,7 +80,11 @@ impl Committed {
 
 impl LogThread {
     /// Starts the thread. Join the handle to be sure that the file is closed.
-    pub fn start(log: Log, progress: Arc<Progress>) -> io::Result<(Self, JoinHandle<()>)> {
+    pub fn start(
+        log: Log,
+        pace: Arc<LogPace>,
+        progress: Arc<Progress>,
+    ) -> io::Result<(Self, JoinHandle<()>)> {
         let (sender, receiver) = mpsc::sync_channel(limits::LOG_TASKS);
         let flushed_index = Arc::new(AtomicU64::new(0));
         let committed = Arc::new(Committed::default());
@@ -91,26 +96,28 @@ impl LogThread {
             failure: None,
             took: Duration::MAX,
         }));
-        let queued = Arc::<AtomicUsize>::default();
-        let (writing, waiting) = (writer.clone(), queued.clone());
+        let (writing, pacing) = (writer.clone(), pace.clone());
         let handle = std::thread::Builder::new()
             .name("log".into())
-            .spawn(move || run(&writing, &receiver, &waiting))?;
-        Ok((Self { writer, queued, tasks: sender, committed, flushed_index }, handle))
+            .spawn(move || run(&writing, &receiver, &pacing))?;
+        Ok((Self { writer, pace, tasks: sender, committed, flushed_index }, handle))
     }
 
     /// Queues a task. The queue is bounded, but openraft itself never has more than a few hundred appends under way.
     pub fn send(&self, task: LogTask) -> io::Result<()> {
-        self.queued.fetch_add(1, Ordering::AcqRel);
-        self.tasks
-            .send(task)
-            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the log thread has stopped"))
+        let last_index = match &task {
+            LogTask::Append { entries, .. } => entries.last().map(|entry| entry.log_id.index),
+            _ => None,
+        };
+        self.pace
+            .send(last_index, || self.tasks.send(task).map_err(drop))
+            .map_err(|()| io::Error::new(io::ErrorKind::BrokenPipe, "the log thread has stopped"))
     }
 
     /// Carries a task out here and now, and returns when it is on disk. Gives it back if others are queued, or the disk took long
     /// the last time.
     pub fn carry_out(&self, task: LogTask) -> Result<(), LogTask> {
-        if self.queued.load(Ordering::Acquire) > 0 {
+        if !self.pace.is_idle() {
             return Err(task);
         }
         let Ok(mut writer) = self.writer.try_lock() else { return Err(task) };
@@ -159,12 +166,13 @@ struct Frame {
 }
 
 /// The thread: until nobody can send it anything any more.
-fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, queued: &AtomicUsize) {
+fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, pace: &LogPace) {
     let writer = || writer.lock().unwrap_or_else(PoisonError::into_inner);
     let mut held_back = None;
     loop {
         let mut frame = Frame::default();
         let Some(task) = held_back.take().or_else(|| tasks.recv().ok()) else { break };
+        pace.linger(limits::LOG_UNHURRIED_TIME);
         let mut count = 1;
         held_back = frame.add(task);
         while held_back.is_none() && frame.bytes < limits::LOG_FRAME_BYTES {
@@ -172,10 +180,10 @@ fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, queued: &AtomicUsize) 
                 Ok(task) => held_back = frame.add(task),
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
             }
-            count += usize::from(held_back.is_none());
+            count += u64::from(held_back.is_none());
         }
         writer().write(frame);
-        queued.fetch_sub(count, Ordering::AcqRel);
+        pace.wrote(count);
     }
     writer().write_committed();
 }
@@ -301,19 +309,19 @@ mod tests {
     async fn a_task_is_carried_out_at_once_where_nothing_waits_and_the_disk_is_quick() {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("a log");
-        let (thread, handle) = LogThread::start(log, progress()).expect("a thread");
+        let (thread, handle) = LogThread::start(log, Arc::default(), progress()).expect("a thread");
         assert!(thread.carry_out(append(1)).is_err(), "nobody knows yet how quick the disk is");
         let (flushed, on_disk) = TypeConfig::oneshot();
         let vote = LogTask::Vote { row: Bytes::new(), flushed: IOFlushed::signal(flushed) };
         thread.send(vote).expect("a thread");
         on_disk.await.expect("an answer").expect("a write");
-        while thread.queued.load(Ordering::Acquire) > 0 {
+        while !thread.pace.is_idle() {
             std::thread::yield_now();
         }
         thread.writer.lock().expect("no panic").took = Duration::ZERO;
         assert!(thread.carry_out(append(1)).is_ok());
         assert_eq!(thread.flushed_index(), 1);
-        thread.queued.fetch_add(1, Ordering::AcqRel);
+        thread.pace.send(None, || ());
         assert!(thread.carry_out(append(2)).is_err(), "something is queued");
         drop(thread);
         handle.join().expect("no panic");
@@ -325,7 +333,8 @@ mod tests {
         let (log, _) = Log::open(Path::new(""), &disk.backends()).expect("a log");
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
         let progress = progress();
-        let (thread, handle) = LogThread::start(log, progress.clone()).expect("a thread");
+        let (thread, handle) =
+            LogThread::start(log, Arc::default(), progress.clone()).expect("a thread");
         let purge = LogTask::Purge { through: 1, row: Bytes::new() };
         thread.send(purge).expect("a thread");
         let failure = tokio::time::timeout(Duration::from_secs(20), progress.wait_failure()).await;

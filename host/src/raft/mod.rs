@@ -34,6 +34,7 @@ mod integrity;
 mod join;
 mod leader;
 mod lease_rounds;
+mod log_pace;
 mod log_store;
 mod log_thread;
 mod machine_commands;
@@ -71,6 +72,7 @@ mod state_machine;
 mod superseded;
 #[cfg(test)]
 mod tests;
+mod thrift;
 mod types;
 mod upkeep;
 mod waiters;

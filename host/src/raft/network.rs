@@ -40,7 +40,8 @@ use super::progress::{Expelled, Progress};
 use super::proposer::Proposal;
 use super::snapshot_stream::{self, Received};
 use super::state_machine::{Snapshot, SnapshotData};
-use super::types::{self, DecodeError, LogId, Member, StoredMembership, TypeConfig, Vote};
+use super::thrift::{Paced, SpareSeats, Thrift};
+use super::types::{self, DecodeError, Member, StoredMembership, TypeConfig, Vote, end_of};
 use crate::limits;
 use crate::metrics::{Traffic, member_label, metrics};
 
@@ -144,6 +145,7 @@ pub struct Peers {
     heartbeats: Dialogues<pb::AppendRequest, pb::AppendResponse>,
     proposals: Dialogues<pb::ProposeRequest, pb::ProposeResponse>,
     read_indexes: Dialogues<pb::ReadIndexRequest, pb::ReadIndexResponse>,
+    spare_seats: Arc<SpareSeats>,
     /// Those that did not take the last heartbeat.
     lost: Mutex<BTreeSet<u64>>,
 }
@@ -159,6 +161,7 @@ impl Peers {
         Self {
             own,
             echoes: Echoes::new(),
+            spare_seats: Arc::new(SpareSeats::new(progress.clone())),
             progress,
             election_timeout,
             snapshot_directory,
@@ -482,10 +485,13 @@ impl Connection {
         let to = [label.as_str()];
         let Traffic { sent_bytes, received_bytes } = metrics().peers.traffic(self.target);
         let failures = metrics().peers.sent_failures.with_label_values(&to);
-        let mut requests = input.map(move |request| {
+        let thrift = Thrift::new(target, peers.spare_seats.clone());
+        let paced = Box::pin(thrift.clone().pace(input));
+        let mut requests = paced.map(move |Paced { request, is_unhurried }| {
             let is_answered = expected.expect(end_of(&request), !request.entries.is_empty());
             let mut message = append_request(&request, peers.identity(target));
             message.unanswered = !is_answered;
+            message.unhurried = is_unhurried;
             sent_bytes.inc_by(message.encoded_len() as u64);
             message
         });
@@ -503,18 +509,16 @@ impl Connection {
         });
         let told = results.filter(move |result| {
             let tell = match result {
-                Ok(Ok(matching)) => acknowledgements.settle(*matching),
+                Ok(Ok(matching)) => {
+                    thrift.acknowledged(*matching);
+                    acknowledgements.settle(*matching)
+                }
                 _ => true,
             };
             std::future::ready(tell)
         });
         Ok(Box::pin(told))
     }
-}
-
-/// The last entry of a request, or the one that it follows if it has none.
-fn end_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
-    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 fn append_request(
@@ -528,6 +532,7 @@ fn append_request(
         entries: request.entries.iter().map(types::entry_to_pb).collect(),
         leader_commit: request.leader_commit.as_ref().map(types::log_id_to_pb),
         unanswered: false,
+        unhurried: false,
     }
 }
 

@@ -34,6 +34,7 @@ use super::change_messages;
 use super::confirmer::{Confirmed, Confirmer};
 use super::digests::Digests;
 use super::lease_rounds::{LeaseAsk, LeaseTime, PeerLeaseRound};
+use super::log_pace::LogPace;
 use super::machine_commands;
 use super::membership_keeper::{Attempt, MembershipKeeper};
 use super::network::Peers;
@@ -54,6 +55,7 @@ pub struct PeerService {
     pub raft: Raft,
     pub confirmer: Arc<Confirmer>,
     pub progress: Arc<Progress>,
+    pub log_pace: Arc<LogPace>,
     pub membership: Arc<MembershipKeeper>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
     pub lease_rounds: mpsc::Sender<PeerLeaseRound>,
@@ -273,7 +275,7 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let doorkeeper = self.doorkeeper();
-        let progress = self.progress.clone();
+        let (progress, log_pace) = (self.progress.clone(), self.log_pace.clone());
         let (refusals, mut refused) = mpsc::channel(1);
         // Known with the first message: all are of one member.
         let traffic = Arc::new(OnceLock::new());
@@ -287,7 +289,15 @@ impl Peer for PeerService {
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
             progress.leader_seen(Duration::ZERO);
             unanswered.lock().unwrap_or_else(PoisonError::into_inner).push_back(message.unanswered);
-            append_request(message).map_err(invalid)
+            let is_unhurried = message.unhurried;
+            let request = append_request(message).map_err(invalid)?;
+            match request.entries.last() {
+                Some(last) if is_unhurried => log_pace.expect_unhurried(last.log_id.index),
+                Some(_) => {}
+                // A heartbeat is answered when all before it is on disk, and reads wait for that.
+                None => log_pace.hurry(),
+            }
+            Ok(request)
         });
         let admitted = requests.scan(refusals, |refusals, request| {
             let request = match request {
@@ -422,6 +432,8 @@ impl Peer for PeerService {
             message.to_member_id,
             types::optional_log_id_from_pb(message.last_log_id).map_err(invalid)?,
         );
+        // Whoever takes over waits until its log is on disk.
+        self.log_pace.hurry();
         let answer = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
         let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refusal }))

@@ -21,6 +21,7 @@ mod power_cut;
 mod rehearsals;
 mod removal;
 mod snapshots;
+mod spare_followers;
 mod stalled;
 
 use super::RequestError;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::impls::leader_id_adv;
+use openraft::raft::AppendEntriesRequest;
 use openraft::{OptionalSend, RaftTypeConfig};
 use prost::Message;
 use proto::instar::log as pb;
@@ -120,6 +121,11 @@ pub enum DecodeError {
     Missing(&'static str),
     #[error("has an impossible membership: {0}")]
     Membership(String),
+}
+
+/// The last entry of a request, or the one that it follows if it has none.
+pub fn end_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 pub fn leader_id_to_pb(leader: &LeaderId) -> pb::LeaderId {

@@ -20,6 +20,7 @@ use super::feed::EventFeed;
 use super::force_new_cluster::force_new_cluster;
 use super::leader::Leader;
 use super::lease_rounds::{self, LeaseRound, PeerLeaseRound};
+use super::log_pace::LogPace;
 use super::log_store::{LogStore, Recovered};
 use super::log_thread::LogThread;
 use super::membership::AppliedMembership;
@@ -53,6 +54,7 @@ pub struct Wiring {
     peer_lease_rounds: mpsc::Sender<PeerLeaseRound>,
     pub clock: Arc<ReplicatedClock>,
     durable_applied_index: Arc<AtomicU64>,
+    log_pace: Arc<LogPace>,
     proposal_sender: mpsc::Sender<Vec<Proposal>>,
 }
 
@@ -110,6 +112,7 @@ impl Wiring {
             peer_lease_rounds: peer_lease_sender,
             clock: Arc::new(ReplicatedClock::starting_at(view.mark().time_ms)),
             durable_applied_index: Arc::new(AtomicU64::new(applied_index)),
+            log_pace: Arc::default(),
             progress,
             proposal_sender,
         };
@@ -140,7 +143,7 @@ impl Wiring {
     ) -> Result<(LogStore, JoinHandle<()>), StartError> {
         let disk = log.reader();
         let (durable, progress) = (self.durable_applied_index.clone(), self.progress.clone());
-        let (thread, handle) = LogThread::start(log, progress.clone())?;
+        let (thread, handle) = LogThread::start(log, self.log_pace.clone(), progress.clone())?;
         Ok((LogStore::new(thread, disk, recovered, durable, progress), handle))
     }
 
@@ -168,6 +171,7 @@ impl Wiring {
             clock: self.clock.clone(),
             feed: self.feed.clone(),
             durable_applied_index: self.durable_applied_index.clone(),
+            log_pace: self.log_pace.clone(),
             observers,
             digests: self.digests.clone(),
             shadows: self.shadows.clone(),
@@ -217,6 +221,7 @@ impl Wiring {
             raft: node.raft.clone(),
             confirmer: node.confirmer.clone(),
             progress: self.progress.clone(),
+            log_pace: self.log_pace.clone(),
             membership: node.membership.clone(),
             proposals: self.proposal_sender.clone(),
             lease_rounds: self.peer_lease_rounds.clone(),

@@ -145,6 +145,7 @@ impl Replica {
             clock: Arc::new(ReplicatedClock::starting_at(mark.time_ms)),
             feed: Arc::new(EventFeed::new(mark.revision, 1)),
             durable_applied_index: Arc::default(),
+            log_pace: Arc::default(),
             observers: vec![self.answers.clone()],
             digests: Arc::new(digests),
             shadows: Arc::default(),

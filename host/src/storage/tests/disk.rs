@@ -68,6 +68,11 @@ impl Content {
         }
     }
 
+    /// What no power cut can take.
+    pub fn durable(&self) -> &[u8] {
+        &self.durable
+    }
+
     pub fn has_unsynced(&self) -> bool {
         !self.unsynced.is_empty() || !self.lengths.is_empty()
     }
