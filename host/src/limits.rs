@@ -290,6 +290,8 @@ pub const WATCH_FEED_BATCHES: usize = 65_536;
 pub const WATCH_QUIET_BATCHES: usize = 256;
 /// The events in these.
 pub const WATCH_QUIET_BYTES: usize = 1 << 20;
+/// Revisions of a batch whose events are sent one by one, past the outboxes.
+pub const WATCH_SHORTCUT_REVISIONS: i64 = 4;
 /// Events that a client runtime keeps for watchers that are a little late. All runtimes share their memory.
 pub const WATCH_RECENT_BYTES: usize = 16 << 20;
 /// The batches that these may come from.
@@ -435,6 +437,8 @@ pub const UNREAD_ANSWERS_BYTES: usize = 4 << 20;
 /// Messages of one stream that wait for its client to read, in bytes. Beyond it the stream is given no more; a single
 /// message may be larger.
 pub const STREAM_QUEUE_BYTES: usize = 64 << 10;
+/// Events of one stream that are sent without a look at the client's window, before one is sent with it; in bytes.
+pub const LOAN_BYTES: usize = 8 << 10;
 /// Queries of one connection at the same time that may touch many rows; counted until their answers are sent. And those that
 /// all calls of Lock and Election of one client runtime make.
 pub const HEAVY_QUERIES: usize = 16;

@@ -47,6 +47,14 @@ pub fn contain() {
     IS_CONTAINED.set(true);
 }
 
+/// What a lasting task does for one client. None if it has panicked.
+pub fn contained<T>(work: impl FnOnce() -> T) -> Option<T> {
+    let was_contained = IS_CONTAINED.replace(true);
+    let done = panic::catch_unwind(panic::AssertUnwindSafe(work));
+    IS_CONTAINED.set(was_contained);
+    done.ok()
+}
+
 /// A task that must not end by itself, on a thread whose panics are contained: its own ends the process.
 pub async fn lasting<T>(task: impl Future<Output = T>) -> T {
     let mut task = pin!(task);
@@ -91,6 +99,9 @@ mod tests {
             if part == "lasting" {
                 lasting(async { panic!("as it was told") }).now_or_never();
             }
+            if part == "within lasting" {
+                lasting(async { contained(|| panic!("as it was told")) }).now_or_never();
+            }
             panic!("as it was told");
         });
         assert!(thread.expect("a thread").join().is_err());
@@ -106,6 +117,7 @@ mod tests {
         for (part, code, level) in [
             ("thread", EXIT_CODE, "fatal"),
             ("lasting", EXIT_CODE, "fatal"),
+            ("within lasting", 0, "error"),
             ("request", 0, "error"),
         ] {
             let mut process = Command::new(env::current_exe().expect("this program"));

@@ -18,6 +18,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
+use super::loan::{Lent, Loan};
 use super::status::{Code, Status};
 use super::unread::Unread;
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
@@ -244,8 +245,9 @@ pub(super) struct Responder<'a> {
     /// The client's own, subtype included.
     content_type: HeaderValue,
     response: SendResponse<Bytes>,
-    /// There once the headers are sent.
+    /// There once the headers are sent, unless it is lent.
     stream: Option<SendStream<Bytes>>,
+    lent: Option<Lent>,
     unread: &'a Unread,
     /// Counts what is sent.
     meter: Call<'a>,
@@ -257,7 +259,7 @@ impl<'a> Responder<'a> {
         unread: &'a Unread,
         meter: Call<'a>,
     ) -> Responder<'a> {
-        Responder { content_type: GRPC, response, stream: None, unread, meter }
+        Responder { content_type: GRPC, response, stream: None, lent: None, unread, meter }
     }
 
     /// Answers with the client's subtype of `application/grpc`.
@@ -272,15 +274,30 @@ impl<'a> Responder<'a> {
 
     /// Ready when the client has given the call up.
     pub(super) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let polled = match &mut self.stream {
+        let mut lent = self.lent.as_ref().map(Lent::stream);
+        let polled = match lent.as_deref_mut().unwrap_or(&mut self.stream) {
             Some(stream) => stream.poll_reset(cx),
             None => self.response.poll_reset(cx),
         };
         polled.map(|_| ())
     }
 
+    /// Lets somebody else send, until anything is sent here. None if nothing was, since the call began or the last loan.
+    pub(super) fn lend(&mut self) -> Option<Loan> {
+        let (loan, lent) = Loan::new(self.stream.take()?, self.meter.sent_messages());
+        self.lent = Some(lent);
+        Some(loan)
+    }
+
+    fn take_back(&mut self) {
+        if let Some(lent) = self.lent.take() {
+            self.stream = lent.stream().take();
+        }
+    }
+
     /// What messages go out on. The headers go before the first one.
     fn stream(&mut self) -> Result<&mut SendStream<Bytes>, Gone> {
+        self.take_back();
         if self.stream.is_none() {
             let headers = HeaderMap::with_capacity(1);
             let response = response_with(StatusCode::OK, &self.content_type, headers);
@@ -343,6 +360,7 @@ impl<'a> Responder<'a> {
 
     /// Ends the call.
     pub(super) fn finish(mut self, result: Result<(), Status>) {
+        self.take_back();
         let trailers = match &result {
             Ok(()) => ok_trailers(),
             Err(status) => status_headers(status),
@@ -365,6 +383,7 @@ impl<'a> Responder<'a> {
 
     /// Breaks the call off.
     pub(super) fn reset(mut self) {
+        self.take_back();
         match &mut self.stream {
             Some(stream) => stream.send_reset(Reason::CANCEL),
             None => self.response.send_reset(Reason::CANCEL),

@@ -77,6 +77,11 @@ pub trait Coordinator: Send + Sync + 'static {
     /// Where this member stands in its cluster. Asked for every call, so it has to be cheap.
     fn standing(&self) -> Standing;
 
+    /// That of `standing`, which looks at a clock for the rest: it is in every response.
+    fn raft_term(&self) -> u64 {
+        self.standing().raft_term
+    }
+
     /// Returns when this member serves nothing any more, at once if it is so already: with what clients are told whose
     /// streams end by it, so that they go to another member.
     fn out_of_service(&self) -> impl Future<Output = RequestError> + Send {

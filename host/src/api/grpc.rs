@@ -73,7 +73,7 @@ impl<C: Coordinator> Service<C> {
             cluster_id: self.settings.cluster_id,
             member_id: self.settings.member_id,
             revision,
-            raft_term: self.coordinator.standing().raft_term,
+            raft_term: self.coordinator.raft_term(),
         }
     }
 

@@ -32,6 +32,7 @@ mod keepalive;
 mod kv;
 mod lease;
 mod listener;
+mod loan;
 mod lock;
 mod machine;
 mod maintenance;

@@ -30,6 +30,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::call::{self, Encoding, Gone, Responder};
 use super::doorbell::Doorbell;
 use super::kv::decode_streamed;
+use super::loan::Loan;
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
 use crate::limits;
@@ -229,6 +230,15 @@ impl<'r, 'c> Responses<'r, 'c> {
         self.responder.count(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
         self.queued_bytes += frame.bytes();
         self.queue.push_back(frame);
+    }
+
+    /// Sends what waits, and lends the stream if the client had room for all of it. Whoever pushes a message has to see to it
+    /// that the loan is not used any more. To be followed by `drive`.
+    pub(super) fn lend(&mut self) -> Option<Loan> {
+        match self.poll_queue(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(())) => self.responder.lend(),
+            Poll::Ready(Err(Gone)) | Poll::Pending => None,
+        }
     }
 
     /// Sends what waits. Returns only when there is room again after there was none.

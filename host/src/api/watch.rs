@@ -17,12 +17,14 @@ use super::coordinator::Coordinator;
 use super::grpc::Service;
 use super::identity::{self, Caller};
 use super::kv::decode_streamed;
+use super::loan::Loan;
 use super::status::{Code, Status};
 use super::streams::{Requests, Responses};
 use super::wire::{Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix};
 use crate::metrics::metrics;
+use crate::panics;
 use crate::raft::WatchEvent;
-use crate::watch::{WatchMessage, WatchRequest, WatchStream};
+use crate::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
 
 /// The id of a watcher that was not created; etcd's InvalidWatchID.
 const NO_WATCHER: i64 = -1;
@@ -94,7 +96,40 @@ pub(super) async fn serve<C: Coordinator>(
         }
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
+        } else if let Some(loan) = responses.lend() {
+            let (coordinator, header) = (service.coordinator.clone(), service.header(0));
+            stream.set_shortcut(Box::new(Direct { loan, coordinator, header }));
         }
+    }
+}
+
+/// Sends events for the hub, while the stream's own task sleeps.
+struct Direct<C> {
+    loan: Loan,
+    coordinator: Arc<C>,
+    /// But for its revision and its term.
+    header: ResponseHeader,
+}
+
+impl<C: Coordinator> Shortcut for Direct<C> {
+    fn send(&mut self, message: &WatchMessage) -> bool {
+        // Previous values take queries, which the hub has no time for. No loan is large enough for what needs fragments.
+        let WatchMessage::Events { id, revision, events, prev_kv: false, .. } = message else {
+            return false;
+        };
+        if events.iter().map(|event| event.encoded.len()).sum::<usize>() > self.loan.left_bytes() {
+            return false;
+        }
+        let raft_term = self.coordinator.raft_term();
+        let header = ResponseHeader { revision: *revision as u64, raft_term, ..self.header };
+        let frame =
+            Changes { events, previous: &[] }.response(&header, *id as u64, 0..events.len());
+        // The h2 crate panics for all who use a connection on which it has once.
+        let is_sent = panics::contained(|| self.loan.send(frame)) == Some(true);
+        if is_sent {
+            metrics().watches.events.inc_by(events.len() as u64);
+        }
+        is_sent
     }
 }
 

@@ -116,6 +116,13 @@ struct VersionCalls {
 }
 
 impl ThreadCalls {
+    fn sent(&self, method: Option<usize>, bytes: usize) {
+        add(&self.sent_bytes, bytes as u64);
+        if let Some(method) = method {
+            add(&self.methods[method].sent, 1);
+        }
+    }
+
     /// Clients may say what they like: what is too long, or one too many, has no place of its own.
     fn of_version(&self, version: &str) -> &VersionCalls {
         if version.len() > CLIENT_VERSION_BYTES {
@@ -161,7 +168,7 @@ impl Calls {
 
     /// A call to `path` on a thread begins. Nothing else may be counted on that thread at the same time.
     pub fn begin(&self, thread: usize, path: &str) -> Call<'_> {
-        let counts = self.threads.get(thread).map(AsRef::as_ref);
+        let counts = self.threads.get(thread);
         let method = self.table.find(path);
         if let (Some(counts), Some(method)) = (counts, method) {
             add(&counts.methods[method].started, 1);
@@ -180,11 +187,25 @@ impl Calls {
     }
 }
 
+/// Counts the messages of a call as `Call::sent` does, and borrows nothing.
+pub struct SentMessages {
+    counts: Option<Arc<ThreadCalls>>,
+    method: Option<usize>,
+}
+
+impl SentMessages {
+    pub fn sent(&self, bytes: usize) {
+        if let Some(counts) = &self.counts {
+            counts.sent(self.method, bytes);
+        }
+    }
+}
+
 /// A call that is served.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     calls: &'a Calls,
-    counts: Option<&'a ThreadCalls>,
+    counts: Option<&'a Arc<ThreadCalls>>,
     /// None if there is no such method.
     method: Option<usize>,
 }
@@ -210,11 +231,13 @@ impl Call<'_> {
 
     pub fn sent(&self, bytes: usize) {
         if let Some(counts) = self.counts {
-            add(&counts.sent_bytes, bytes as u64);
+            counts.sent(self.method, bytes);
         }
-        if let Some(method) = self.method() {
-            add(&method.sent, 1);
-        }
+    }
+
+    /// For whoever sends on the call's behalf, on its thread.
+    pub fn sent_messages(&self) -> SentMessages {
+        SentMessages { counts: self.counts.cloned(), method: self.method }
     }
 
     /// The call ends with a status.

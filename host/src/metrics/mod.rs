@@ -21,7 +21,7 @@ use prometheus::{
     Registry, TextEncoder,
 };
 
-pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, Shape};
+pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use figures::FigureGauges;
 pub use figures::{Figures, MachineFigure};
 use guest::Guest;

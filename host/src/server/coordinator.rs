@@ -24,6 +24,7 @@ use crate::api::{
 };
 use crate::lease::Leases;
 use crate::metrics::{MachineFigure, metrics};
+use crate::panics;
 use crate::raft::{
     self, ChangeError, MachineDigest, MembershipChange, MoveLeaderError, Node, OutOfService, Shard,
     TokenKey, WatchEvent,
@@ -262,10 +263,14 @@ impl Coordinator for ClientCoordinator {
 
     fn standing(&self) -> Standing {
         Standing {
-            raft_term: self.shared.node.progress.term(),
+            raft_term: self.raft_term(),
             leader: self.shared.node.leader_id().unwrap_or(0),
             is_learner: self.shared.node.is_learner(),
         }
+    }
+
+    fn raft_term(&self) -> u64 {
+        self.shared.node.progress.term()
     }
 
     async fn out_of_service(&self) -> RequestError {
@@ -434,7 +439,11 @@ impl Coordinator for ClientCoordinator {
     }
 
     async fn run(self: Arc<Self>) {
-        tokio::join!(self.shard.run(), self.leases.run(), self.watches.run(&*self));
+        // A task each: in one, all would be looked at whenever one of them is woken.
+        let (for_leases, for_watches) = (self.clone(), self.clone());
+        tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
+        tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));
+        self.shard.run().await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! The watchers of one client runtime, and what they are told as batches come.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::interest::Interest;
-use super::outbox::{Outbox, WatchMessage};
+use super::outbox::{Outbox, Shortcut, WatchMessage};
 use super::past::Past;
 use super::stream::Stream;
 use super::watcher::{Standing, WatchRequest, Watcher, WatcherKey};
@@ -20,6 +20,12 @@ use crate::raft::{Attention, EventBatch, EventFeed, WatchEvent};
 
 /// The id of a watcher that is none, and of all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
+
+/// By numbers of our own, which no client can make collide.
+type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+
+/// How a message gets to its stream.
+type Deliver = fn(&mut Outbox, WatchMessage);
 
 /// What is not in memory.
 pub trait History: Send + Sync {
@@ -150,6 +156,13 @@ impl WatchStream<'_> {
             self.hub.lagging.notify_one();
         }
         message
+    }
+
+    /// Says that all that was popped has been sent, and how events may follow it until there is something to `pop` again.
+    pub fn set_shortcut(&self, shortcut: Box<dyn Shortcut>) {
+        if let Some(stream) = self.hub.lock().streams.get_mut(&self.number) {
+            stream.outbox.set_shortcut(shortcut);
+        }
     }
 
     /// Says how much of what was popped waits for a client that does not read. To be followed by `pop`.
@@ -392,8 +405,11 @@ impl State {
         }
         match &batch.events {
             Some(events) if batch.before <= self.revision => {
+                // What a stream gets of many revisions is sent more cheaply together.
+                let is_short = revision - batch.before <= limits::WATCH_SHORTCUT_REVISIONS;
+                let deliver = if is_short { Outbox::send } else { Outbox::push };
                 for events in events.chunk_by(|one, other| one.revision == other.revision) {
-                    self.tell(events);
+                    self.tell(events, deliver);
                 }
                 self.revision = revision;
                 self.remember(batch);
@@ -406,28 +422,37 @@ impl State {
     }
 
     /// Tells of the events of one revision.
-    fn tell(&mut self, events: &[Arc<WatchEvent>]) {
+    fn tell(&mut self, events: &[Arc<WatchEvent>], deliver: Deliver) {
         if let [event] = events {
             let mut concerned = Vec::new();
             self.synced.visit(&event.key, &mut |watcher| concerned.push(watcher));
+            if concerned.is_empty() {
+                return;
+            }
             let events: Arc<[Arc<WatchEvent>]> = Arc::from([event.clone()]);
             for watcher in concerned {
-                self.tell_watcher(watcher, event.revision, &events);
+                self.tell_watcher(watcher, event.revision, &events, deliver);
             }
             return;
         }
-        let mut concerned = HashMap::<WatcherKey, Vec<Arc<WatchEvent>>>::new();
+        let mut concerned = HashMap::<WatcherKey, Vec<Arc<WatchEvent>>>::default();
         for event in events {
             let add = &mut |key| concerned.entry(key).or_default().push(event.clone());
             self.synced.visit(&event.key, add);
         }
         for (watcher, events) in concerned {
             let revision = events[0].revision;
-            self.tell_watcher(watcher, revision, &events.into());
+            self.tell_watcher(watcher, revision, &events.into(), deliver);
         }
     }
 
-    fn tell_watcher(&mut self, key: WatcherKey, revision: i64, events: &Arc<[Arc<WatchEvent>]>) {
+    fn tell_watcher(
+        &mut self,
+        key: WatcherKey,
+        revision: i64,
+        events: &Arc<[Arc<WatchEvent>]>,
+        deliver: Deliver,
+    ) {
         let Some(watcher) = self.watchers.get_mut(&key) else { return };
         if revision < watcher.next {
             return;
@@ -440,7 +465,7 @@ impl State {
         }
         watcher.next = revision + 1;
         if let Some(message) = events_message(watcher, revision, events) {
-            stream.outbox.push(message);
+            deliver(&mut stream.outbox, message);
         }
     }
 

@@ -9,6 +9,8 @@
 //! has no room, is *lagging*: it is told of what it missed from the recent batches, or from the storage by queries off
 //! the write path, and joins the others when nothing is missing. While its stream has no room it is *stalled*.
 //!
+//! Where revisions come one at a time and nothing waits in an outbox, events pass it by (`Shortcut`).
+//!
 //! Invariants:
 //! - `Watcher::next` is the first revision that its stream's outbox does not cover yet. It never goes back, and moves
 //!   by whole revisions: so nothing is lost, repeated or torn, whatever way a revision comes.
@@ -29,6 +31,6 @@ mod tests;
 mod watcher;
 
 pub use hub::{History, HistoryError, Hub, WatchStream};
-pub use outbox::WatchMessage;
+pub use outbox::{Shortcut, WatchMessage};
 pub use past::Past;
 pub use watcher::WatchRequest;

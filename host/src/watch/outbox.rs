@@ -61,6 +61,18 @@ impl WatchMessage {
     }
 }
 
+/// A way to a stream's client that wakes nobody: to run the stream's own task is half of what an event costs.
+pub trait Shortcut: Send {
+    /// Sends the message now, or not at all, and says which. It must not call the hub.
+    fn send(&mut self, message: &WatchMessage) -> bool;
+}
+
+impl std::fmt::Debug for dyn Shortcut {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Shortcut")
+    }
+}
+
 /// Bytes that wait for a client, counted with those of all streams of a hub.
 #[derive(Debug, Default)]
 struct Waiting {
@@ -94,6 +106,8 @@ impl Drop for Waiting {
 #[derive(Debug, Default)]
 pub struct Outbox {
     messages: VecDeque<WatchMessage>,
+    /// There only while all that was ever pushed has been sent: nothing overtakes by it.
+    shortcut: Option<Box<dyn Shortcut>>,
     /// Whoever waits for something to send.
     reader: Option<Waker>,
     /// What was taken out, and its client does not read.
@@ -129,7 +143,20 @@ impl Outbox {
         self.waiting.set(self.waiting.own - before + bytes);
     }
 
+    /// All that was popped must have been sent.
+    pub fn set_shortcut(&mut self, shortcut: Box<dyn Shortcut>) {
+        self.shortcut = self.messages.is_empty().then_some(shortcut);
+    }
+
+    /// Sends a message by the shortcut, or else pushes it.
+    pub fn send(&mut self, message: WatchMessage) {
+        if !self.shortcut.as_mut().is_some_and(|shortcut| shortcut.send(&message)) {
+            self.push(message);
+        }
+    }
+
     pub fn push(&mut self, message: WatchMessage) {
+        self.shortcut = None;
         self.waiting.set(self.waiting.own + message.bytes());
         metrics().watches.pending_events.add(message.events());
         self.messages.push_back(message);

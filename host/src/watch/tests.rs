@@ -122,6 +122,23 @@ struct Reader<'h> {
     clients: BTreeMap<i64, Client>,
     /// Requests that the server has not answered.
     created: VecDeque<WatchRequest>,
+    wire: Wire,
+}
+
+/// What came by the shortcut, and is not read yet. It refuses some, so that later ones could overtake them.
+#[derive(Clone, Default)]
+struct Wire(Arc<Mutex<VecDeque<WatchMessage>>>);
+
+/// Messages that all of them have taken.
+static BY_SHORTCUT: AtomicU64 = AtomicU64::new(0);
+
+impl Shortcut for Wire {
+    fn send(&mut self, message: &WatchMessage) -> bool {
+        let takes = matches!(message, WatchMessage::Events { revision, .. } if revision % 5 != 0);
+        self.0.lock().unwrap().extend(takes.then(|| message.clone()));
+        BY_SHORTCUT.fetch_add(takes.into(), Ordering::Relaxed);
+        takes
+    }
 }
 
 impl Reader<'_> {
@@ -139,7 +156,9 @@ impl Reader<'_> {
     /// Takes messages, and checks what each of them promises.
     fn read(&mut self, rows: &Rows, most: usize) {
         for _ in 0..most {
-            match self.stream.pop() {
+            self.stream.set_shortcut(Box::new(self.wire.clone()));
+            let sent = self.wire.0.lock().unwrap().pop_front();
+            match sent.or_else(|| self.stream.pop()) {
                 None => return,
                 Some(WatchMessage::Created { id, revision }) => {
                     let request = self.created.pop_front().expect("a request");
@@ -245,8 +264,8 @@ async fn whatever_happens_all_is_told_once_and_in_order() {
             for _ in 0..400 {
                 match random.random_range(0..12) {
                     0 if readers.len() < 4 => {
-                        let (clients, created) = Default::default();
-                        readers.push(Reader { stream: hub.open(), clients, created });
+                        let (clients, created, wire) = Default::default();
+                        readers.push(Reader { stream: hub.open(), clients, created, wire });
                     }
                     1 if readers.len() > 1 => drop(readers.remove(0)),
                     2..=3 if !readers.is_empty() => {
@@ -294,6 +313,7 @@ async fn whatever_happens_all_is_told_once_and_in_order() {
         assert!(hub.lock().watchers.is_empty() && hub.lock().lagging.is_empty());
     }
     assert!(pages > 100, "catching up from the storage is hardly tested: {pages} pages");
+    assert!(BY_SHORTCUT.load(Ordering::Relaxed) > 100, "the shortcut is hardly tested");
 }
 
 #[tokio::test]

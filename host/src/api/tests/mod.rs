@@ -7,6 +7,7 @@ mod gateway;
 mod grpc;
 mod hostile;
 mod http1;
+mod loans;
 mod streams;
 mod unchanged_clients;
 
