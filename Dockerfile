@@ -4,6 +4,7 @@
 #   docker build --tag instar .
 #
 # `cargo xtask container` makes the last stage of what it has built itself, and a release archive has all but the first.
+# Their server is trained, and takes less CPU than the one that is built here (docs/benchmark.md).
 
 FROM docker.io/library/rust:1.95-slim-trixie AS build
 # The allocator and TLS need a C compiler, for static programs musl's. CMake and protoc are not needed.

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::setup;
+use crate::{setup, shipped};
 
 const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
 /// Names that scripts know the programs by.
@@ -31,31 +31,15 @@ pub struct Programs {
 
 /// Builds the programs, without a need for libraries if that can be had here; says so if not.
 pub fn build() -> Result<Programs, String> {
-    setup::wasm_target()?;
-    let mut build = setup::cargo();
-    build.args([
-        "build",
-        "--profile",
-        "shipped",
-        "--locked",
-        "--package",
-        "host",
-        "--package",
-        "ctl",
-    ]);
     let found = setup::static_target();
-    let directory = match &found {
-        Ok(target) => {
-            build.args(["--target", target]);
-            setup::target_directory().join(target).join("shipped")
-        }
-        Err(why) => {
-            eprintln!("the programs will be dynamic, for systems with this one's C library: {why}");
-            setup::target_directory().join("shipped")
-        }
-    };
-    setup::run(&mut build)?;
     let is_static = found.is_ok();
+    let target = found.or_else(|why| {
+        eprintln!("the programs will be dynamic, for systems with this one's C library: {why}");
+        setup::host_target()
+    })?;
+    shipped::server(&target)?;
+    shipped::client(&target)?;
+    let directory = shipped::directory(&target);
     for program in PROGRAMS.iter().filter(|_| is_static) {
         check_static(&directory.join(program))?;
     }
@@ -197,7 +181,7 @@ pub fn make(path: &Path) -> Result<(), String> {
     fs::create_dir_all(path).map_err(|error| said(path, &error))
 }
 
-fn copy(from: &Path, to: &Path) -> Result<(), String> {
+pub fn copy(from: &Path, to: &Path) -> Result<(), String> {
     fs::copy(from, to).map(drop).map_err(|error| said(from, &error))
 }
 
@@ -205,7 +189,7 @@ pub fn write(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| said(path, &error))
 }
 
-fn said(path: &Path, error: &std::io::Error) -> String {
+pub fn said(path: &Path, error: &std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 

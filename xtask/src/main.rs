@@ -9,6 +9,7 @@ mod fuzz;
 mod kubernetes;
 mod manifests;
 mod setup;
+mod shipped;
 mod test;
 
 use std::process::{Command, ExitCode};
@@ -74,15 +75,14 @@ fn machines() -> Result<(), String> {
 }
 
 fn bench(options: &[String]) -> Result<(), String> {
-    let server = setup::build_server_for_users()?;
-    if options.iter().any(|option| option == "--tools") {
-        let build = ["build", "--profile", "shipped", "--package", "ctl"];
-        setup::run(setup::cargo().args(build))?;
+    let has = |name: &str| options.iter().any(|option| option.split('=').next() == Some(name));
+    let mut bench = Command::new(setup::build_bench()?);
+    if !["--instar", "--help", "--list"].into_iter().any(has) {
+        let target = setup::host_target()?;
+        bench.arg("--instar").arg(shipped::server(&target)?);
+        if has("--tools") {
+            shipped::client(&target)?;
+        }
     }
-    // Tests are built to be there soon, a load generator must not be what is measured.
-    let optimised = "profile.release.package.tests.opt-level=3";
-    let generator = ["build", "--release", "--config", optimised, "--package", "tests"];
-    setup::run(setup::cargo().args(generator).args(["--bin", "bench"]))?;
-    let mut bench = Command::new(setup::release_directory().join("bench"));
-    setup::run(bench.arg("--instar").arg(server).args(options))
+    setup::run(bench.args(options))
 }

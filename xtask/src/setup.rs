@@ -32,7 +32,7 @@ pub fn workspace() -> PathBuf {
 
 /// Where builds end up.
 pub fn target_directory() -> PathBuf {
-    env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
+    workspace().join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
 /// Where release builds end up.
@@ -65,11 +65,32 @@ pub fn build_server() -> Result<PathBuf, String> {
     Ok(release_directory().join("instar"))
 }
 
-/// Builds the server as users are given it, and says where it is.
-pub fn build_server_for_users() -> Result<PathBuf, String> {
+/// Builds the benchmark, and says where it is.
+pub fn build_bench() -> Result<PathBuf, String> {
     wasm_target()?;
-    run(cargo().args(["build", "--profile", "shipped", "--package", "host"]))?;
-    Ok(target_directory().join("shipped").join("instar"))
+    // Tests are built to be there soon, a load generator must not be what is measured.
+    let optimised = "profile.release.package.tests.opt-level=3";
+    let build =
+        ["build", "--release", "--config", optimised, "--package", "tests", "--bin", "bench"];
+    run(cargo().args(build))?;
+    Ok(release_directory().join("bench"))
+}
+
+/// One of LLVM's programs, in the compiler's own version; they are added if this toolchain lacks them.
+pub fn llvm_tool(name: &str) -> Result<PathBuf, String> {
+    let libraries = PathBuf::from(ask_rustc(&["target-libdir"])?);
+    let tool = libraries.with_file_name("bin").join(name);
+    if !tool.is_file() {
+        let add = ["component", "add", "llvm-tools"];
+        run(Command::new("rustup").args(add).current_dir(workspace()))
+            .map_err(|error| format!("Rust's component llvm-tools cannot be added: {error}"))?;
+    }
+    Ok(tool)
+}
+
+/// The target of this system.
+pub fn host_target() -> Result<String, String> {
+    ask_rustc(&["host-tuple"])
 }
 
 /// Adds the Wasm target if this toolchain lacks it: the state machine is compiled to it.
@@ -91,14 +112,19 @@ pub fn static_target() -> Result<String, String> {
     }
 }
 
+/// What `rustc --print` says.
+fn ask_rustc(question: &[&str]) -> Result<String, String> {
+    let output =
+        Command::new("rustc").arg("--print").args(question).current_dir(workspace()).output();
+    let output = output.map_err(|error| format!("cannot start rustc: {error}"))?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
+}
+
 fn add_target(target: &str, why: &str) -> Result<(), String> {
-    let output = Command::new("rustc")
-        .args(["--print", "target-libdir", "--target", target])
-        .current_dir(workspace())
-        .output()
-        .map_err(|error| format!("cannot start rustc: {error}"))?;
-    let directory = PathBuf::from(String::from_utf8_lossy(&output.stdout).trim());
-    if output.status.success() && directory.is_dir() {
+    if PathBuf::from(ask_rustc(&["target-libdir", "--target", target])?).is_dir() {
         return Ok(());
     }
     eprintln!("adding the target {target}: {why}");

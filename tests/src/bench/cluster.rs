@@ -1,7 +1,7 @@
 //! Starts a program as a cluster of processes in a fresh directory on disk, and ends it again.
 //!
 //! Every program gets the same flags, which are etcd's. The processes end with the value: killed, because
-//! nothing that is measured comes after.
+//! nothing that is measured comes after. Those that are trained are stopped in order: they write their counts as they exit.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener};
@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use prost::Message;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tempfile::TempDir;
@@ -19,6 +21,9 @@ use super::message::{Keyed, framed};
 
 /// How long members may take to elect a leader and answer.
 const READY_WITHIN: Duration = Duration::from_secs(60);
+/// Where a program that is trained for its next build writes its counts, and how long it may take to stop.
+const COUNTS_VARIABLE: &str = "LLVM_PROFILE_FILE";
+const STOPPED_WITHIN: Duration = Duration::from_secs(10);
 /// Pause between two attempts to reach a member.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// How much of a log an error message shows.
@@ -60,8 +65,26 @@ struct Process {
     log: PathBuf,
 }
 
+impl Process {
+    fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+
+    fn stop(&mut self) {
+        let (pid, began) = (Pid::from_raw(self.child.id() as i32), Instant::now());
+        if self.is_running() && kill(pid, Signal::SIGTERM).is_ok() {
+            while self.is_running() && began.elapsed() < STOPPED_WITHIN {
+                std::thread::sleep(RETRY_AFTER);
+            }
+        }
+    }
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
+        if std::env::var_os(COUNTS_VARIABLE).is_some() {
+            self.stop();
+        }
         // An error here means that the process has ended already.
         drop(self.child.kill());
         drop(self.child.wait());
