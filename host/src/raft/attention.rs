@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// Longer prefixes are cut off here, so that there is a bit for each length.
 const PREFIX_BYTES_MAX: usize = 63;
-/// Of prefixes, by their hash. 64 KiB for each subscriber.
-const BUCKETS: usize = 1 << 14;
+/// Of a counting Bloom filter, in which a prefix has two. 256 KiB for each subscriber, which with 5,000 watchers is woken for
+/// one in fifty keys of others.
+const BUCKETS: usize = 1 << 16;
 
 #[derive(Debug)]
 pub struct Attention {
@@ -36,7 +37,9 @@ impl Attention {
     /// This and `remove` are for one thread.
     pub fn add(&self, prefix: &[u8]) {
         let prefix = cut(prefix);
-        self.watchers[bucket(hash(prefix))].fetch_add(1, Ordering::SeqCst);
+        for bucket in buckets(hash(prefix)) {
+            self.watchers[bucket].fetch_add(1, Ordering::SeqCst);
+        }
         if self.of_length[prefix.len()].fetch_add(1, Ordering::SeqCst) == 0 {
             self.lengths.fetch_or(1 << prefix.len(), Ordering::SeqCst);
         }
@@ -48,7 +51,9 @@ impl Attention {
         if self.of_length[prefix.len()].fetch_sub(1, Ordering::SeqCst) == 1 {
             self.lengths.fetch_and(!(1 << prefix.len()), Ordering::SeqCst);
         }
-        self.watchers[bucket(hash(prefix))].fetch_sub(1, Ordering::SeqCst);
+        for bucket in buckets(hash(prefix)) {
+            self.watchers[bucket].fetch_sub(1, Ordering::SeqCst);
+        }
     }
 
     /// False if nobody watches this key.
@@ -56,8 +61,9 @@ impl Attention {
         let mut lengths = self.lengths.load(Ordering::SeqCst);
         let mut hashed = FNV_OFFSET;
         let mut rest = cut(key).iter();
+        let is_watched = |bucket: usize| self.watchers[bucket].load(Ordering::SeqCst) > 0;
         while lengths != 0 {
-            if lengths & 1 == 1 && self.watchers[bucket(hashed)].load(Ordering::SeqCst) > 0 {
+            if lengths & 1 == 1 && buckets(hashed).into_iter().all(is_watched) {
                 return true;
             }
             let Some(byte) = rest.next() else { return false };
@@ -72,9 +78,10 @@ fn cut(prefix: &[u8]) -> &[u8] {
     &prefix[..prefix.len().min(PREFIX_BYTES_MAX)]
 }
 
-fn bucket(hash: u64) -> usize {
-    // The high half has more of the last bytes.
-    (hash ^ (hash >> 32)) as usize % BUCKETS
+fn buckets(hash: u64) -> [usize; 2] {
+    // FNV leaves the last byte in a few bits; Fibonacci hashing spreads it over the high ones.
+    let mixed = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    [mixed >> 48, mixed >> 32].map(|bits| bits as usize % BUCKETS)
 }
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
@@ -94,6 +101,16 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
+
+    /// With 5,000 watchers a client runtime was woken for every fourth key that none of them watched.
+    #[test]
+    fn thousands_of_watchers_leave_other_keys_of_no_concern() {
+        let (attention, key) = (Attention::default(), |number| format!("/pods/{number:08}"));
+        (0..5_000).for_each(|number| attention.add(key(number).as_bytes()));
+        let wrong = (5_000..15_000).filter(|number| attention.concerns(key(*number).as_bytes()));
+        let wrong = wrong.count();
+        assert!(wrong < 300, "{wrong} of 10000 were found that nobody watches");
+    }
 
     #[test]
     fn nothing_that_is_watched_is_missed_and_little_else_found() {
