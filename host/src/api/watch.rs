@@ -365,7 +365,7 @@ mod tests {
     fn deleted(revision: i64) -> Arc<WatchEvent> {
         let row = KeyValue { key: "k".into(), ..KeyValue::default() }.encode_to_vec();
         let row_key = [&revision.to_be_bytes()[..], b"_\0\0\0\0\0\0\0\0t"].concat();
-        Arc::new(WatchEvent::from_row(&row_key, row.into()).expect("a row"))
+        Arc::new(WatchEvent::from_row(&row_key, &row).expect("a row"))
     }
 
     /// A deletion of 100,000 keys, and one watcher that wanted their values, stopped half of all clients for three seconds: the

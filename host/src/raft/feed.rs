@@ -15,10 +15,11 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
-use proto::mvccpb::KeyValue;
+use proto::mvccpb::event::EventType;
+use proto::mvccpb::{Event, KeyValue};
 use tokio::sync::Notify;
 
 use super::attention::Attention;
@@ -49,28 +50,26 @@ pub struct WatchEvent {
 
 impl WatchEvent {
     /// Reads a row of the `key` table. None if it is no such row, which the machine never writes.
-    pub fn from_row(row_key: &[u8], row: Bytes) -> Option<WatchEvent> {
+    ///
+    /// The row is copied once, and nothing else is kept alive: what is limited by `bytes` is about the memory that events take.
+    pub fn from_row(row_key: &[u8], row: &[u8]) -> Option<WatchEvent> {
         let revision = i64::from_be_bytes(*row_key.first_chunk()?);
         let is_delete = row_key.len() > REVISION_KEY_BYTES;
-        let mut kv = KeyValue::decode(row.clone()).ok()?;
-        let mut encoded = BytesMut::with_capacity(row.len() + 24);
-        let row = match is_delete {
-            true => {
-                kv.mod_revision = revision;
-                // Event.type: DELETE
-                encoded.put_slice(&[0x08, 0x01]);
-                Bytes::from(kv.encode_to_vec())
-            }
-            false => row,
+        let (kv, encoded) = if is_delete {
+            let kv = KeyValue { mod_revision: revision, ..KeyValue::decode(row).ok()? };
+            let event =
+                Event { r#type: EventType::Delete.into(), kv: Some(kv.clone()), prev_kv: None };
+            (kv, event.encode_to_vec().into())
+        } else {
+            let encoded = encode_put(row);
+            (KeyValue::decode(encoded.slice(encoded.len() - row.len()..)).ok()?, encoded)
         };
-        // Event.kv
-        put_field(&mut encoded, 0x12, &row);
         Some(WatchEvent {
             revision,
             is_create: !is_delete && kv.create_revision == kv.mod_revision,
             is_delete,
             key: kv.key,
-            encoded: encoded.freeze(),
+            encoded,
             previous: OnceLock::new(),
         })
     }
@@ -80,12 +79,14 @@ impl WatchEvent {
     }
 }
 
-/// A length-delimited field with a tag of one byte.
-fn put_field(out: &mut BytesMut, tag: u8, content: &[u8]) {
-    out.reserve(1 + encoded_len_varint(content.len() as u64) + content.len());
-    out.put_u8(tag);
-    encode_varint(content.len() as u64, out);
-    out.put_slice(content);
+/// An `mvccpb.Event` that ends with this row as its `kv`.
+fn encode_put(row: &[u8]) -> Bytes {
+    const KV_TAG: u8 = 0x12;
+    let mut encoded = Vec::with_capacity(1 + encoded_len_varint(row.len() as u64) + row.len());
+    encoded.push(KV_TAG);
+    encode_varint(row.len() as u64, &mut encoded);
+    encoded.extend_from_slice(row);
+    encoded.into()
 }
 
 /// The events of what was applied at once.
@@ -265,7 +266,7 @@ impl EventFeed {
             before = &row.key;
             let mut event = None;
             let found = overlay.get(row.table, &row.key, &mut |value| {
-                event = WatchEvent::from_row(&row.key, Bytes::copy_from_slice(value));
+                event = WatchEvent::from_row(&row.key, value);
             });
             // What is not as it should be is left to the storage, which can say why.
             found.ok()?;
@@ -293,7 +294,6 @@ impl EventFeed {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use proto::mvccpb::{Event, event::EventType};
 
     use super::*;
     use crate::runtime::RowRef;
@@ -316,18 +316,19 @@ mod tests {
             value: vec![7; 200].into(),
             lease: 3,
         };
-        let put = WatchEvent::from_row(&row_key[..17], kv.encode_to_vec().into()).unwrap();
+        let put = WatchEvent::from_row(&row_key[..17], &kv.encode_to_vec()).unwrap();
         assert_eq!((put.revision, put.is_create, put.is_delete), (9, true, false));
+        assert!(put.encoded.as_ptr_range().contains(&put.key.as_ptr()), "the row is there once");
         let event = Event { kv: Some(kv), ..Default::default() };
         assert_eq!(put.encoded, event.encode_to_vec());
 
         let kv = KeyValue { key: "k".into(), ..Default::default() };
-        let delete = WatchEvent::from_row(&row_key, kv.encode_to_vec().into()).unwrap();
+        let delete = WatchEvent::from_row(&row_key, &kv.encode_to_vec()).unwrap();
         assert_eq!((delete.revision, delete.is_create, delete.is_delete), (9, false, true));
         let kv = KeyValue { mod_revision: 9, ..kv };
         let event = Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv: None };
         assert_eq!(delete.encoded, event.encode_to_vec());
-        assert!(WatchEvent::from_row(b"short", Bytes::new()).is_none());
+        assert!(WatchEvent::from_row(b"short", &[]).is_none());
     }
 
     #[test]
@@ -356,7 +357,7 @@ mod tests {
             let mut row_key = u64::to_be_bytes(revision).to_vec();
             row_key.extend_from_slice(b"_00000000");
             let row = KeyValue { key: key.to_owned().into(), ..Default::default() };
-            let event = WatchEvent::from_row(&row_key, row.encode_to_vec().into()).unwrap();
+            let event = WatchEvent::from_row(&row_key, &row.encode_to_vec()).unwrap();
             feed.publish(revision, Some(vec![Arc::new(event)]));
         };
         let is_woken = || feed.woken(0).now_or_never().is_some();

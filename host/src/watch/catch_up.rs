@@ -4,14 +4,13 @@
 //! lag that far. A stretch may be old by the time it is here; the recent batches close the gap, without waiting in
 //! between: so a watcher joins even while the store never rests. While others write, it is the catching up that rests.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message;
 use proto::instar::kv;
 
-use super::hub::{History, Hub, State, events_message};
+use super::hub::{HashMap, History, Hub, State, events_message};
 use super::interest::Interest;
 use super::outbox::WatchMessage;
 use super::past::Page;
@@ -142,9 +141,10 @@ impl Hub {
     async fn read(&self, from: i64, history: &impl History) -> Result<Stretch, String> {
         let mut stretch = self.begin(from, history).await?;
         let (mut read_bytes, mut wanted_bytes) = (0, 0);
+        let interest = self.lock().interest_from(from);
         while let Some(page) = stretch.pages.last() {
             read_bytes += page.events.iter().map(|event| event.bytes()).sum::<usize>();
-            wanted_bytes += self.lock().most_wanted_bytes(from, &page.events);
+            wanted_bytes += most_wanted_bytes(&interest, &page.events);
             let is_enough = read_bytes >= limits::WATCH_STRETCH_BYTES
                 || wanted_bytes >= limits::WATCH_RESPONSE_BYTES;
             let next = stretch.next;
@@ -186,7 +186,7 @@ impl Hub {
         let answer = history.page(request.encode_to_vec().into()).await;
         let answer = answer.map_err(|error| error.to_string())?;
         let page = kv::WatchPage::decode(answer).map_err(|error| error.to_string())?;
-        let events = page.keys.iter().zip(page.rows).map(|(key, row)| {
+        let events = page.keys.iter().zip(&page.rows).map(|(key, row)| {
             WatchEvent::from_row(key, row).map(Arc::new).ok_or("a row is no event")
         });
         Ok(Page {
@@ -197,6 +197,15 @@ impl Hub {
             events: events.collect::<Result<_, _>>()?,
         })
     }
+}
+
+/// The most that one watcher is to be told of these events.
+fn most_wanted_bytes(interest: &Interest, events: &[Arc<WatchEvent>]) -> usize {
+    let mut wanted = HashMap::<WatcherKey, usize>::default();
+    for event in events {
+        interest.visit(&event.key, &mut |key| *wanted.entry(key).or_default() += event.bytes());
+    }
+    wanted.into_values().max().unwrap_or_default()
 }
 
 impl State {
@@ -228,19 +237,19 @@ impl State {
         there.any(|(_, key)| asks(key)).then_some(self.last_watcher)
     }
 
-    /// The most that one of those who lag from here on is to be told of these events, in bytes; the first of them are asked.
-    fn most_wanted_bytes(&self, from: i64, events: &[Arc<WatchEvent>]) -> usize {
+    /// What the first of those watch who lag from here on.
+    fn interest_from(&self, from: i64) -> Interest {
+        self.interest_of(self.lagging.range((from, 0)..).take(WATCHERS_AT_ONCE).map(|(_, key)| key))
+    }
+
+    fn interest_of<'k>(&self, watchers: impl Iterator<Item = &'k WatcherKey>) -> Interest {
         let mut interest = Interest::default();
-        for (_, key) in self.lagging.range((from, 0)..).take(WATCHERS_AT_ONCE) {
+        for key in watchers {
             if let Some(watcher) = self.watchers.get(key) {
                 interest.insert(&watcher.key, watcher.end.as_ref(), *key);
             }
         }
-        let mut wanted = HashMap::<WatcherKey, usize>::new();
-        for event in events {
-            interest.visit(&event.key, &mut |key| *wanted.entry(key).or_default() += event.bytes());
-        }
-        wanted.into_values().max().unwrap_or_default()
+        interest
     }
 
     /// What its next response may have, a single revision aside.
@@ -307,13 +316,8 @@ struct Pending {
 
 impl<'s> Telling<'s> {
     fn new(state: &'s mut State, watchers: Vec<WatcherKey>, revision: i64, next: i64) -> Self {
-        let mut interest = Interest::default();
-        for key in &watchers {
-            if let Some(watcher) = state.watchers.get(key) {
-                interest.insert(&watcher.key, watcher.end.as_ref(), *key);
-            }
-        }
-        Telling { state, watchers, interest, revision, next, pending: HashMap::new() }
+        let interest = state.interest_of(watchers.iter());
+        Telling { state, watchers, interest, revision, next, pending: HashMap::default() }
     }
 
     fn tell<'e>(mut self, events: impl Iterator<Item = &'e Arc<WatchEvent>>) {

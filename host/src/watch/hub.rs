@@ -22,7 +22,7 @@ use crate::raft::{Attention, EventBatch, EventFeed, WatchEvent};
 const ALL_WATCHERS: i64 = -1;
 
 /// By numbers of our own, which no client can make collide.
-type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+pub(super) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 /// How a message gets to its stream.
 type Deliver = fn(&mut Outbox, WatchMessage);

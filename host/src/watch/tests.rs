@@ -45,7 +45,7 @@ impl Rows {
                 row.value = vec![b'v'; *bytes].into();
             }
             let row = Bytes::from(row.encode_to_vec());
-            events.push(Arc::new(WatchEvent::from_row(&row_key, row.clone()).unwrap()));
+            events.push(Arc::new(WatchEvent::from_row(&row_key, &row).unwrap()));
             rows.insert(row_key, row);
         }
         events
