@@ -405,8 +405,8 @@ mod tests {
         let (log, _) = Log::open(directory.path(), &files()).expect("the log opens");
         let disk = log.reader();
         let progress = Arc::new(Progress::new(0));
-        let (thread, _) =
-            LogThread::start(log, Arc::default(), progress.clone()).expect("a thread");
+        let (thread, _) = LogThread::start(log, Arc::default(), Arc::default(), progress.clone())
+            .expect("a thread");
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let last = Some(LogId { leader_id, index: 7 });
         let recovered = Recovered { last, ..Recovered::default() };

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Raft's thread alone sends tasks and carries them out, so none can come between a look at the queue and a write.
 //! - Tasks are carried out in the order in which they were sent, and their callbacks run in that order, each after the
-//!   fsync that covers it: openraft takes a callback for proof of everything before it.
+//!   fsync that covers it: openraft takes a callback for proof of everything before it. A leader's may wait (`flushes`).
 //! - After the first error nothing is written any more, every further task fails, and the member ends: raft hears of it with
 //!   the next task that has a callback only, and a purge has none.
 
@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
+use super::flushes::Flushes;
 use super::log_pace::LogPace;
 use super::progress::Progress;
 use super::types::{self, Entry, TypeConfig};
@@ -83,6 +84,7 @@ impl LogThread {
     pub fn start(
         log: Log,
         pace: Arc<LogPace>,
+        flushes: Arc<Flushes>,
         progress: Arc<Progress>,
     ) -> io::Result<(Self, JoinHandle<()>)> {
         let (sender, receiver) = mpsc::sync_channel(limits::LOG_TASKS);
@@ -90,6 +92,7 @@ impl LogThread {
         let committed = Arc::new(Committed::default());
         let writer = Arc::new(Mutex::new(Writer {
             log,
+            flushes,
             progress,
             committed: committed.clone(),
             flushed_index: flushed_index.clone(),
@@ -147,6 +150,7 @@ impl LogThread {
 
 struct Writer {
     log: Log,
+    flushes: Arc<Flushes>,
     /// Told when the disk has failed.
     progress: Arc<Progress>,
     committed: Arc<Committed>,
@@ -222,16 +226,22 @@ impl Writer {
         {
             self.flushed_index.store(index, Ordering::Release);
         }
-        for flushed in frame.flushed {
-            flushed.io_completed(match &self.failure {
-                None => Ok(()),
-                Some(reason) => Err(io::Error::other(reason.clone())),
-            });
+        match frame.first_of_entries_alone() {
+            Some(index) if self.failure.is_none() && self.progress.needs_followers() => {
+                self.flushes.tell_with_follower(frame.flushed, index);
+            }
+            _ => self.flushes.tell(frame.flushed, self.failure.as_deref()),
         }
     }
 }
 
 impl Frame {
+    /// The index of its first entry, unless raft waits for something else that it has.
+    fn first_of_entries_alone(&self) -> Option<u64> {
+        let (index, _) = self.batch.entries.first()?;
+        (self.batch.vote.is_none() && self.batch.truncate_from.is_none()).then_some(*index)
+    }
+
     /// Takes the task in, or gives it back when it must not share a frame with what is there already: within one
     /// frame a truncation comes first, and a purge last.
     fn add(&mut self, task: LogTask) -> Option<LogTask> {
@@ -309,7 +319,8 @@ mod tests {
     async fn a_task_is_carried_out_at_once_where_nothing_waits_and_the_disk_is_quick() {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("a log");
-        let (thread, handle) = LogThread::start(log, Arc::default(), progress()).expect("a thread");
+        let (thread, handle) =
+            LogThread::start(log, Arc::default(), Arc::default(), progress()).expect("a thread");
         assert!(thread.carry_out(append(1)).is_err(), "nobody knows yet how quick the disk is");
         let (flushed, on_disk) = TypeConfig::oneshot();
         let vote = LogTask::Vote { row: Bytes::new(), flushed: IOFlushed::signal(flushed) };
@@ -334,7 +345,8 @@ mod tests {
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
         let progress = progress();
         let (thread, handle) =
-            LogThread::start(log, Arc::default(), progress.clone()).expect("a thread");
+            LogThread::start(log, Arc::default(), Arc::default(), progress.clone())
+                .expect("a thread");
         let purge = LogTask::Purge { through: 1, row: Bytes::new() };
         thread.send(purge).expect("a thread");
         let failure = tokio::time::timeout(Duration::from_secs(20), progress.wait_failure()).await;

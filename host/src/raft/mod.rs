@@ -28,6 +28,7 @@ mod echoes;
 mod environment;
 mod execution;
 mod feed;
+mod flushes;
 mod force_new_cluster;
 mod gathering;
 mod integrity;

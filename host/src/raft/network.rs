@@ -32,6 +32,7 @@ use super::dialling::{self, Dialler};
 use super::dialogues::Dialogues;
 use super::digests::Digest;
 use super::echoes::Echoes;
+use super::flushes::Flushes;
 use super::integrity;
 use super::lease_rounds::{LeaseAsk, LeaseTime, LeaseTimes};
 use super::membership::MembershipChange;
@@ -379,6 +380,7 @@ impl Peers {
 /// Makes openraft's connections.
 pub struct Network {
     pub peers: Arc<Peers>,
+    pub flushes: Arc<Flushes>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -399,13 +401,15 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl Network {
     fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
-        Connection { peers: self.peers.clone(), target, node: node.clone(), purpose }
+        let (peers, flushes) = (self.peers.clone(), self.flushes.clone());
+        Connection { peers, flushes, target, node: node.clone(), purpose }
     }
 }
 
 /// One connection of openraft to one peer.
 pub struct Connection {
     peers: Arc<Peers>,
+    flushes: Arc<Flushes>,
     target: u64,
     node: Member,
     purpose: Purpose,
@@ -507,9 +511,11 @@ impl Connection {
             received_bytes.inc_by(response.encoded_len() as u64);
             Ok(append_result(response).map_err(PeerError::from)?)
         });
+        let flushes = self.flushes.clone();
         let told = results.filter(move |result| {
             let tell = match result {
                 Ok(Ok(matching)) => {
+                    flushes.acknowledged(*matching);
                     thrift.acknowledged(*matching);
                     acknowledgements.settle(*matching)
                 }

@@ -20,6 +20,7 @@ use super::confirmer::Confirmer;
 use super::dialling::Dialler;
 use super::digests::Digests;
 use super::feed::EventFeed;
+use super::flushes::Flushes;
 use super::lease_rounds::{LeaseRound, PeerLeaseRound};
 use super::machine_keeper::MachineKeeper;
 use super::membership::{ChangePolicy, MemberRecord, MembershipChange};
@@ -219,7 +220,7 @@ impl Node {
         tokio::spawn(Upkeep { reader, views, progress, shard: shard.clone() }.run());
         tokio::spawn(async move { shard.run().await });
         tokio::spawn(node.membership.clone().run());
-        tokio::spawn(node.clone().follow_metrics());
+        tokio::spawn(node.clone().follow_metrics(wiring.flushes));
         tokio::spawn(node.clone().notice_expulsion());
         tokio::spawn(node.clone().publish(own_record(&options)));
         Ok(node)
@@ -437,7 +438,7 @@ impl Node {
 
     /// Keeps `progress` level with what openraft publishes: what changes seldom when it changes, the rest, which changes
     /// with every entry, in its own time.
-    async fn follow_metrics(self: Arc<Self>) {
+    async fn follow_metrics(self: Arc<Self>, flushes: Arc<Flushes>) {
         let mut changes = self.raft.server_metrics();
         let mut ticks = tokio::time::interval(self.election_timeout / 10);
         let metrics = self.raft.metrics();
@@ -452,6 +453,7 @@ impl Node {
             };
             let (term, leader_id, leads) = current;
             self.progress.set_leader(term, leader_id, leads);
+            flushes.release();
             if last.replace(current) != Some(current) {
                 self.progress.leader_seen(Duration::ZERO);
                 let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();

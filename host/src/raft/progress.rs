@@ -143,6 +143,14 @@ impl Progress {
         self.membership().nodes().count() == 1
     }
 
+    /// Whether this member leads, and is no quorum by itself.
+    pub fn needs_followers(&self) -> bool {
+        let has_others = |membership: &StoredMembership| {
+            membership.membership().get_joint_config().iter().any(|voters| voters.len() > 1)
+        };
+        self.is_leader() && has_others(&self.membership.load())
+    }
+
     pub fn is_learner(&self) -> bool {
         self.is_learner.load(Ordering::Acquire)
     }

@@ -17,6 +17,7 @@ use super::clock::ReplicatedClock;
 use super::digests::{Digest, Digests};
 use super::environment;
 use super::feed::EventFeed;
+use super::flushes::Flushes;
 use super::force_new_cluster::force_new_cluster;
 use super::leader::Leader;
 use super::lease_rounds::{self, LeaseRound, PeerLeaseRound};
@@ -55,6 +56,7 @@ pub struct Wiring {
     pub clock: Arc<ReplicatedClock>,
     durable_applied_index: Arc<AtomicU64>,
     log_pace: Arc<LogPace>,
+    pub flushes: Arc<Flushes>,
     proposal_sender: mpsc::Sender<Vec<Proposal>>,
 }
 
@@ -113,6 +115,7 @@ impl Wiring {
             clock: Arc::new(ReplicatedClock::starting_at(view.mark().time_ms)),
             durable_applied_index: Arc::new(AtomicU64::new(applied_index)),
             log_pace: Arc::default(),
+            flushes: Arc::default(),
             progress,
             proposal_sender,
         };
@@ -143,7 +146,8 @@ impl Wiring {
     ) -> Result<(LogStore, JoinHandle<()>), StartError> {
         let disk = log.reader();
         let (durable, progress) = (self.durable_applied_index.clone(), self.progress.clone());
-        let (thread, handle) = LogThread::start(log, self.log_pace.clone(), progress.clone())?;
+        let (thread, handle) =
+            LogThread::start(log, self.log_pace.clone(), self.flushes.clone(), progress.clone())?;
         Ok((LogStore::new(thread, disk, recovered, durable, progress), handle))
     }
 
@@ -189,7 +193,7 @@ impl Wiring {
         state_machine: StateMachine,
     ) -> Result<Raft, StartError> {
         let config = configuration(options)?;
-        let network = Network { peers: self.peers.clone() };
+        let network = Network { peers: self.peers.clone(), flushes: self.flushes.clone() };
         let raft = Raft::new(options.own.member_id, config, network, log_store, state_machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;

@@ -50,7 +50,7 @@ impl TestCluster {
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
             let member = node.progress.membership().get_node(&id).expect("a member").clone();
-            let mut network = Network { peers: node.peers.clone() };
+            let mut network = Network { peers: node.peers.clone(), flushes: Default::default() };
             let mut connection = network.new_snapshot_client(id, &member).await;
             let sent =
                 connection.full_snapshot(vote, snapshot, pending(), RPCOption::new(PATIENCE));
