@@ -280,6 +280,11 @@ pub const DEFRAGMENT_LAST_ROWS: usize = 2_000;
 /// A key or a value of a snapshot.
 pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
 
+// --- allocator ----------------------------------------------------------------------------------------------------
+
+/// Freed memory of one size that a thread keeps for its next allocations; there are 32 sizes.
+pub const KEPT_CLASS_BYTES: usize = 8 << 10;
+
 // --- watch --------------------------------------------------------------------------------------------------------
 
 /// Events on their way to one client runtime. Beyond it they are read from the storage later.

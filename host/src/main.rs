@@ -1,5 +1,7 @@
 //! The program `instar`: reads what the operator wants, and runs the server.
 
+mod allocator;
+
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -8,7 +10,7 @@ use host::config::{Config, Invocation};
 use host::{logging, panics, server};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     let invocation =

@@ -27,7 +27,8 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// The map of the project is read in one sitting.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// Where `unsafe` is, and why it has to be.
-const UNSAFE_FILES: [(&str, &str); 3] = [
+const UNSAFE_FILES: [(&str, &str); 4] = [
+    ("host/src/allocator.rs", "allocators are unsafe by their nature"),
     ("guest-kv/src/arena.rs", "allocators are unsafe by their nature"),
     (
         "host/src/runtime/cache.rs",

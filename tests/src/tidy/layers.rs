@@ -7,7 +7,7 @@ const HOST: &str = "host/src/";
 /// The host's modules from left to right. A module may use those to its right; those of one group may
 /// use each other.
 const LAYERS: [&[&str]; 15] = [
-    &["main"],
+    &["main", "allocator"],
     &["server"],
     &["discovery"],
     &["api"],
