@@ -311,8 +311,8 @@ pub const WATCH_STREAM_LEAST_BYTES: usize = 16 << 10;
 pub const WATCH_PAGE_BYTES: usize = 256 << 10;
 /// Such pages that are kept for the watchers of other client runtimes.
 pub const WATCH_PAST_PAGES: usize = 16;
-/// How many times as long as it works catching up rests where others write. Sending what it has read comes on top.
-pub const WATCH_RESTS: u32 = 49;
+/// How many times as long as it works catching up rests where others write.
+pub const WATCH_RESTS: u32 = 29;
 /// Events that are read from the storage before watchers that lag are told of them.
 pub const WATCH_STRETCH_BYTES: usize = 4 << 20;
 /// Events in one response to a watcher that lags; a single revision may have more.

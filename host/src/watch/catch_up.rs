@@ -54,7 +54,7 @@ impl Pause {
         // An idle server has nobody to give way to.
         let is_idle = written * 1_000 <= caught_up;
         let pause = if is_idle { Duration::ZERO } else { busy * limits::WATCH_RESTS };
-        Pause { until: Instant::now() + pause, until_revision: revision + caught_up * 3 / 4 }
+        Pause { until: Instant::now() + pause, until_revision: revision + caught_up / 2 }
     }
 
     fn is_over(&self, revision: i64) -> bool {
@@ -412,9 +412,9 @@ mod tests {
         }
         for written in [2, 900] {
             assert!(!after(written).is_over(revision));
-            assert!(!after(written).is_over(revision + 749));
-            // Four are read for three that are written at least.
-            assert!(after(written).is_over(revision + 750));
+            assert!(!after(written).is_over(revision + 499));
+            // Two are read for one that is written at least.
+            assert!(after(written).is_over(revision + 500));
         }
     }
 }
