@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// Longer prefixes are cut off here, so that there is a bit for each length.
 const PREFIX_BYTES_MAX: usize = 63;
-/// Of a counting Bloom filter, in which a prefix has two. 256 KiB for each subscriber, which with 5,000 watchers is woken for
+/// Of a counting Bloom filter, in which a prefix has two. 264 KiB for each subscriber, which with 5,000 watchers is woken for
 /// one in fifty keys of others.
 const BUCKETS: usize = 1 << 16;
 
@@ -15,6 +15,8 @@ const BUCKETS: usize = 1 << 16;
 pub struct Attention {
     /// How many watchers there are in each bucket.
     watchers: Box<[AtomicU32]>,
+    /// A bit for each bucket that has any: few enough to stay in the caches of the thread that asks for every write.
+    watched: Box<[AtomicU64]>,
     /// How many watchers have a prefix of so many bytes.
     of_length: [AtomicU32; PREFIX_BYTES_MAX + 1],
     /// The lengths that there are: bit n for n bytes.
@@ -25,6 +27,7 @@ impl Default for Attention {
     fn default() -> Attention {
         Attention {
             watchers: std::iter::repeat_with(AtomicU32::default).take(BUCKETS).collect(),
+            watched: std::iter::repeat_with(AtomicU64::default).take(BUCKETS / 64).collect(),
             of_length: std::array::from_fn(|_| AtomicU32::default()),
             lengths: AtomicU64::default(),
         }
@@ -38,7 +41,9 @@ impl Attention {
     pub fn add(&self, prefix: &[u8]) {
         let prefix = cut(prefix);
         for bucket in buckets(hash(prefix)) {
-            self.watchers[bucket].fetch_add(1, Ordering::SeqCst);
+            if self.watchers[bucket].fetch_add(1, Ordering::SeqCst) == 0 {
+                self.watched[bucket / 64].fetch_or(1 << (bucket % 64), Ordering::SeqCst);
+            }
         }
         if self.of_length[prefix.len()].fetch_add(1, Ordering::SeqCst) == 0 {
             self.lengths.fetch_or(1 << prefix.len(), Ordering::SeqCst);
@@ -52,7 +57,9 @@ impl Attention {
             self.lengths.fetch_and(!(1 << prefix.len()), Ordering::SeqCst);
         }
         for bucket in buckets(hash(prefix)) {
-            self.watchers[bucket].fetch_sub(1, Ordering::SeqCst);
+            if self.watchers[bucket].fetch_sub(1, Ordering::SeqCst) == 1 {
+                self.watched[bucket / 64].fetch_and(!(1 << (bucket % 64)), Ordering::SeqCst);
+            }
         }
     }
 
@@ -61,7 +68,9 @@ impl Attention {
         let mut lengths = self.lengths.load(Ordering::SeqCst);
         let mut hashed = FNV_OFFSET;
         let mut rest = cut(key).iter();
-        let is_watched = |bucket: usize| self.watchers[bucket].load(Ordering::SeqCst) > 0;
+        let is_watched = |bucket: usize| {
+            self.watched[bucket / 64].load(Ordering::SeqCst) & (1 << (bucket % 64)) != 0
+        };
         while lengths != 0 {
             if lengths & 1 == 1 && buckets(hashed).into_iter().all(is_watched) {
                 return true;
