@@ -313,8 +313,12 @@ pub const WATCH_PAGE_BYTES: usize = 256 << 10;
 pub const WATCH_PAST_PAGES: usize = 16;
 /// How many times as long as it works catching up rests where others write.
 pub const WATCH_RESTS: u32 = 29;
-/// Events that are read from the storage before watchers that lag are told of them.
-pub const WATCH_STRETCH_BYTES: usize = 4 << 20;
+/// How often it looks how much was written while it rests. If nothing was, the rest is over.
+pub const WATCH_LULL: Duration = Duration::from_millis(10);
+/// How long catching up works in one go where others write, the step that it is at aside.
+pub const WATCH_SLICE: Duration = Duration::from_micros(500);
+/// Events that are read from the storage before watchers that lag are told of them. A response costs as much as ten events.
+pub const WATCH_STRETCH_BYTES: usize = 8 << 20;
 /// Events in one response to a watcher that lags; a single revision may have more.
 pub const WATCH_RESPONSE_BYTES: usize = 256 << 10;
 /// How long catching up rests after the storage could not be read.

@@ -205,7 +205,7 @@ async fn next_leader<C: Coordinator>(
     let lost = || Status::new(Code::Unknown, "the watch for a leader was lost");
     let told = watch.next().await?.ok_or_else(lost)?;
     let first = told.events.first().ok_or_else(lost)?;
-    let event = Event::decode(first.encoded.clone()).map_err(|_| lost())?;
+    let event = Event::decode(&*first.encoded).map_err(|_| lost())?;
     Ok(Answer { revision: first.revision as u64, message: event.kv.ok_or_else(lost)? })
 }
 
@@ -221,7 +221,7 @@ async fn follow<C: Coordinator>(
                 return Ok(true);
             }
             // The event of a put has the bytes of a LeaderResponse without its header: a KeyValue as the second field.
-            let response = event.encoded.clone();
+            let response = event.encoded.clone().into();
             responses.send(Frame::response(&service.header(told.revision), response)).await?;
         }
     }

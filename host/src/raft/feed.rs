@@ -13,16 +13,12 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
-use proto::mvccpb::event::EventType;
-use proto::mvccpb::{Event, KeyValue};
 use tokio::sync::Notify;
 
 use super::attention::Attention;
+use super::watch_event::WatchEvent;
 use crate::limits;
 use crate::runtime::Outcome;
 use crate::storage::{Overlay, TableId, Tables};
@@ -31,63 +27,6 @@ use crate::storage::{Overlay, TableId, Tables};
 pub(super) const KEYS: &str = "key";
 /// The revision of a store that was never written to, as etcd counts.
 const FIRST_REVISION: u64 = 1;
-/// The length of a revision key; one byte more is a tombstone's.
-pub(super) const REVISION_KEY_BYTES: usize = 17;
-
-/// One change of one key, encoded for all who get it.
-#[derive(Debug)]
-pub struct WatchEvent {
-    pub revision: i64,
-    pub key: Bytes,
-    pub is_delete: bool,
-    /// Whether the key was not there before.
-    pub is_create: bool,
-    /// An `mvccpb.Event` without the previous value.
-    pub encoded: Bytes,
-    /// The value before, an `mvccpb.KeyValue`: looked up by the first who needs it, and kept if it is short.
-    pub previous: OnceLock<Option<Bytes>>,
-}
-
-impl WatchEvent {
-    /// Reads a row of the `key` table. None if it is no such row, which the machine never writes.
-    ///
-    /// The row is copied once, and nothing else is kept alive: what is limited by `bytes` is about the memory that events take.
-    pub fn from_row(row_key: &[u8], row: &[u8]) -> Option<WatchEvent> {
-        let revision = i64::from_be_bytes(*row_key.first_chunk()?);
-        let is_delete = row_key.len() > REVISION_KEY_BYTES;
-        let (kv, encoded) = if is_delete {
-            let kv = KeyValue { mod_revision: revision, ..KeyValue::decode(row).ok()? };
-            let event =
-                Event { r#type: EventType::Delete.into(), kv: Some(kv.clone()), prev_kv: None };
-            (kv, event.encode_to_vec().into())
-        } else {
-            let encoded = encode_put(row);
-            (KeyValue::decode(encoded.slice(encoded.len() - row.len()..)).ok()?, encoded)
-        };
-        Some(WatchEvent {
-            revision,
-            is_create: !is_delete && kv.create_revision == kv.mod_revision,
-            is_delete,
-            key: kv.key,
-            encoded,
-            previous: OnceLock::new(),
-        })
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.key.len() + self.encoded.len()
-    }
-}
-
-/// An `mvccpb.Event` that ends with this row as its `kv`.
-fn encode_put(row: &[u8]) -> Bytes {
-    const KV_TAG: u8 = 0x12;
-    let mut encoded = Vec::with_capacity(1 + encoded_len_varint(row.len() as u64) + row.len());
-    encoded.push(KV_TAG);
-    encode_varint(row.len() as u64, &mut encoded);
-    encoded.extend_from_slice(row);
-    encoded.into()
-}
 
 /// The events of what was applied at once.
 #[derive(Debug)]
@@ -160,7 +99,7 @@ impl Subscriber {
             return;
         }
         let mut events = batch.events.iter().flatten();
-        let is_of_concern = events.any(|event| self.attention.concerns(&event.key));
+        let is_of_concern = events.any(|event| self.attention.concerns(event.key()));
         let mut queue = self.lock();
         let is_told = queue.push(batch) && (queue.is_due() || is_of_concern);
         drop(queue);
@@ -293,7 +232,10 @@ impl EventFeed {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use futures_util::FutureExt;
+    use prost::Message;
+    use proto::mvccpb::KeyValue;
 
     use super::*;
     use crate::runtime::RowRef;
@@ -301,35 +243,6 @@ mod tests {
 
     const KEY: TableId = 1;
     const LEASE: TableId = 2;
-
-    #[test]
-    fn events_are_encoded_as_prost_would() {
-        let mut row_key = [0; 18];
-        row_key[7] = 9;
-        row_key[8] = b'_';
-        row_key[17] = b't';
-        let kv = KeyValue {
-            key: "k".into(),
-            create_revision: 9,
-            mod_revision: 9,
-            version: 1,
-            value: vec![7; 200].into(),
-            lease: 3,
-        };
-        let put = WatchEvent::from_row(&row_key[..17], &kv.encode_to_vec()).unwrap();
-        assert_eq!((put.revision, put.is_create, put.is_delete), (9, true, false));
-        assert!(put.encoded.as_ptr_range().contains(&put.key.as_ptr()), "the row is there once");
-        let event = Event { kv: Some(kv), ..Default::default() };
-        assert_eq!(put.encoded, event.encode_to_vec());
-
-        let kv = KeyValue { key: "k".into(), ..Default::default() };
-        let delete = WatchEvent::from_row(&row_key, &kv.encode_to_vec()).unwrap();
-        assert_eq!((delete.revision, delete.is_create, delete.is_delete), (9, false, true));
-        let kv = KeyValue { mod_revision: 9, ..kv };
-        let event = Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv: None };
-        assert_eq!(delete.encoded, event.encode_to_vec());
-        assert!(WatchEvent::from_row(b"short", &[]).is_none());
-    }
 
     #[test]
     fn who_does_not_watch_is_sent_nothing_and_can_tell() {
@@ -438,7 +351,7 @@ mod tests {
         assert!(feed.collect(&overlay, keys, &outcomes).is_none());
         feed.set_active(0, true);
         let events = feed.collect(&overlay, keys, &outcomes).unwrap();
-        let told: Vec<_> = events.iter().map(|event| (event.revision, &event.key[..])).collect();
+        let told: Vec<_> = events.iter().map(|event| (event.revision, event.key())).collect();
         assert_eq!(told, [(8, &b"a"[..]), (9, b"b")]);
 
         feed.publish(9, Some(events));

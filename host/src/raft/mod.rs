@@ -77,6 +77,7 @@ mod thrift;
 mod types;
 mod upkeep;
 mod waiters;
+mod watch_event;
 mod wiring;
 
 pub use attention::Attention;
@@ -87,7 +88,7 @@ pub use authentication::{
 pub use by_host::{by_host, mark as host_mark};
 pub use dialling::Dialler;
 pub use digests::Verdict;
-pub use feed::{EventBatch, EventFeed, WatchEvent};
+pub use feed::{EventBatch, EventFeed};
 pub use join::{JoinError, Joined, join, was_started_before};
 pub use lease_rounds::{LeaseAnswer, LeaseAsk, LeaseRound, LeaseTime, LeaseTimes, PeerLeaseRound};
 pub use machine_commands::{
@@ -111,6 +112,7 @@ pub use running::{Replica, as_activated};
 pub use schema::{check_rehearsed, check_successor};
 pub use shadow::{Rehearsal, ShadowRefused};
 pub use shard::Shard;
+pub use watch_event::WatchEvent;
 
 /// Why a request got no answer of the machine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

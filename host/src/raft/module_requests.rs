@@ -13,7 +13,8 @@ use proto::instar::kv;
 use proto::instar::kv::request::Kind;
 
 use super::by_host::by_host;
-use super::feed::{KEYS, REVISION_KEY_BYTES};
+use super::feed::KEYS;
+use super::watch_event::REVISION_KEY_BYTES;
 use crate::runtime::{
     CallError, Fault, KeyValue, Keys, Operation, Outcome, QueryError, Reader, Written,
 };

@@ -319,7 +319,7 @@ impl Coordinator for ClientCoordinator {
     /// The value at the revision before the event's.
     fn previous(&self, event: &WatchEvent) -> Option<Bytes> {
         let range = RangeRequest {
-            key: event.key.clone(),
+            key: Bytes::copy_from_slice(event.key()),
             revision: event.revision - 1,
             ..RangeRequest::default()
         };

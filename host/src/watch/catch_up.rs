@@ -1,65 +1,38 @@
 //! How watchers that lag are told of what they missed.
 //!
 //! From the recent batches if they go back far enough, else from the storage, in stretches of which each serves all who
-//! lag that far. A stretch may be old by the time it is here; the recent batches close the gap, without waiting in
-//! between: so a watcher joins even while the store never rests. While others write, it is the catching up that rests.
+//! lag that far. The two go on side by side, for the second gives way to those who write (`Pace`). A stretch may be old by the
+//! time it is told of; the recent batches close the gap, without waiting in between: so a watcher joins even while the store
+//! never rests.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use prost::Message;
 use proto::instar::kv;
+use tokio::sync::Notify;
 
-use super::hub::{HashMap, History, Hub, State, events_message};
+use super::hub::{HashMap, History, Hub, State};
 use super::interest::Interest;
 use super::outbox::WatchMessage;
+use super::pace::Pace;
 use super::past::Page;
+use super::telling::Telling;
 use super::watcher::{Standing, WatcherKey};
 use crate::limits;
 use crate::raft::WatchEvent;
 
 /// Watchers that are caught up from memory before others get their turn on the runtime.
 const WATCHERS_AT_ONCE: usize = 256;
-/// Revisions in one response; etcd's watchBatchMaxRevs.
-const RESPONSE_REVISIONS: usize = 1_000;
+/// And those that are sent their part of a stretch.
+const RESPONSES_AT_ONCE: usize = 16;
 
-/// What is to be done next.
+/// What is to be done next for those whom memory can serve.
 enum Step {
     Rest,
     Again,
     /// The storage has to say that somebody's beginning is not compacted. From there on all is in memory.
     Ask(i64),
-    /// The storage has to be read, from this revision on.
-    Read(i64),
-}
-
-/// Who is served next where there are several.
-#[derive(Debug, Default, Clone, Copy)]
-struct Turn {
-    /// Those who need the storage, and not those whom memory can serve.
-    of_storage: bool,
-    /// Of these those who will be there first, and not those who are furthest behind.
-    of_last: bool,
-}
-
-/// The storage is left alone until it is time, or until others have written so much that it would be too long.
-struct Pause {
-    until: Instant,
-    until_revision: i64,
-}
-
-impl Pause {
-    /// After so many revisions were caught up with in this time, while so many were written.
-    fn after(busy: Duration, caught_up: i64, written: i64, revision: i64) -> Pause {
-        // An idle server has nobody to give way to.
-        let is_idle = written * 1_000 <= caught_up;
-        let pause = if is_idle { Duration::ZERO } else { busy * limits::WATCH_RESTS };
-        Pause { until: Instant::now() + pause, until_revision: revision + caught_up / 2 }
-    }
-
-    fn is_over(&self, revision: i64) -> bool {
-        Instant::now() >= self.until || revision >= self.until_revision
-    }
 }
 
 /// Pages of the storage, one behind the other.
@@ -68,7 +41,7 @@ struct Stretch {
     /// The first revision behind them.
     next: i64,
     compacted: i64,
-    /// The youngest watcher of whom it is known whether where it begins is compacted, if that was asked for.
+    /// The youngest watcher that there was before `compacted` was read; none of them if nobody asked for it.
     youngest: WatcherKey,
     /// The store's, for the headers.
     revision: i64,
@@ -76,70 +49,134 @@ struct Stretch {
 }
 
 impl Stretch {
+    fn new(first: Arc<Page>) -> Stretch {
+        let Page { from, next, compacted, revision, .. } = *first;
+        Stretch { from, next, compacted, youngest: 0, revision, pages: vec![first] }
+    }
+
     fn push(&mut self, page: Arc<Page>) {
         self.next = page.next;
         self.revision = self.revision.max(page.revision);
         self.pages.push(page);
     }
+
+    fn revisions(&self) -> i64 {
+        self.next - self.from
+    }
+
+    /// Those of `State::lagging` that it has an answer for.
+    fn reach(&self) -> Range<(i64, WatcherKey)> {
+        (self.from, 0)..(self.next.max(self.compacted).max(self.from), 0)
+    }
 }
 
 impl Hub {
     pub(super) async fn catch_up(&self, history: &impl History) {
-        let mut pause = Pause { until: Instant::now(), until_revision: 0 };
-        let (mut turn, mut has_read) = (Turn::default(), false);
+        let far_behind = Notify::new();
+        tokio::join!(
+            self.catch_up_from_memory(&far_behind, history),
+            self.catch_up_from_storage(&far_behind, history),
+        );
+    }
+
+    async fn catch_up_from_memory(&self, far_behind: &Notify, history: &impl History) {
         loop {
-            let is_paused = !pause.is_over(self.feed.revision());
-            turn.of_storage &= !is_paused;
-            let step = self.lock().catch_up_from_memory(turn);
-            turn.of_storage = matches!(step, Step::Again | Step::Ask(_));
-            let done = match step {
-                Step::Rest => {
-                    if std::mem::take(&mut has_read) {
-                        self.past.clear();
-                    }
-                    self.lagging.notified().await;
-                    continue;
-                }
-                Step::Again => Ok(()),
-                // Each batch that comes ends the wait, too.
-                Step::Read(_) if is_paused => {
-                    tokio::select! {
-                        () = tokio::time::sleep_until(pause.until.into()) => {}
-                        () = self.lagging.notified() => {}
-                    }
-                    continue;
-                }
-                Step::Ask(from) => self.begin(from, history).await.map(|first| {
-                    self.lock().tell_stretch(&first);
-                }),
-                Step::Read(from) => {
-                    (has_read, turn.of_last) = (true, !turn.of_last);
-                    self.catch_up_from_storage(from, history).await.map(|after| pause = after)
-                }
-            };
-            if let Err(reason) = done {
-                tracing::warn!(reason, "watchers cannot be caught up, which is tried again");
-                tokio::time::sleep(limits::WATCH_RETRY).await;
+            if self.lock().far_behind().next().is_some() {
+                far_behind.notify_one();
             }
-            tokio::task::yield_now().await;
+            let step = self.lock().tell_some_of_recent();
+            match step {
+                Step::Rest => self.lagging.notified().await,
+                Step::Again => tokio::task::yield_now().await,
+                Step::Ask(from) => match self.tell_page(from, history).await {
+                    Ok(()) => tokio::task::yield_now().await,
+                    Err(reason) => wait_to_retry(&reason).await,
+                },
+            }
         }
     }
 
-    async fn catch_up_from_storage(
-        &self,
-        from: i64,
-        history: &impl History,
-    ) -> Result<Pause, String> {
-        let (began, before) = (Instant::now(), self.feed.revision());
-        let stretch = self.read(from, history).await?;
-        self.lock().tell_stretch(&stretch);
-        let revision = self.feed.revision();
-        Ok(Pause::after(began.elapsed(), stretch.next - from, revision - before, revision))
+    async fn catch_up_from_storage(&self, far_behind: &Notify, history: &impl History) {
+        loop {
+            far_behind.notified().await;
+            let mut pace = Pace::new(&self.feed);
+            // In turn those who are furthest behind, and those who will be there first.
+            for is_furthest in [true, false].into_iter().cycle() {
+                let from = match is_furthest {
+                    true => self.lock().far_behind().next(),
+                    false => self.lock().far_behind().next_back(),
+                };
+                let Some(from) = from else { break };
+                if let Err(reason) = self.tell_stretch(from, &mut pace, history).await {
+                    wait_to_retry(&reason).await;
+                    pace = Pace::new(&self.feed);
+                }
+            }
+            self.past.clear();
+        }
     }
 
-    /// Many pages at once: who watches one key of many has little in each, and is told of it in one response.
-    async fn read(&self, from: i64, history: &impl History) -> Result<Stretch, String> {
-        let mut stretch = self.begin(from, history).await?;
+    /// Tells at once of one page, which is read anew.
+    async fn tell_page(&self, from: i64, history: &impl History) -> Result<(), String> {
+        let youngest = self.lock().last_watcher;
+        let page = Arc::new(self.read_page(from, limits::WATCH_PAGE_BYTES, history).await?);
+        let stretch = Stretch { youngest, ..Stretch::new(page.clone()) };
+        let state = &mut self.lock();
+        let mut telling = state.begin_telling(&stretch);
+        telling.sort_out(state, &page.events);
+        telling.finish(state, usize::MAX);
+        Ok(())
+    }
+
+    /// For the pace, a stretch is half done when it is read.
+    async fn tell_stretch(
+        &self,
+        from: i64,
+        pace: &mut Pace<'_>,
+        history: &impl History,
+    ) -> Result<(), String> {
+        let mut stretch = self.read_stretch(from, pace, history).await?;
+        // Last, so that those who came in the meantime are served, too: else all would be read a second time for them.
+        let youngest = self.lock().youngest_if_asked(&stretch);
+        if let Some(youngest) = youngest {
+            let compacted = self.read_page(from, 0, history).await?.compacted;
+            (stretch.youngest, stretch.compacted) = (youngest, stretch.compacted.max(compacted));
+        }
+        let mut telling = self.lock().begin_telling(&stretch);
+        // The first responses go with the last page: a few watchers of a short stretch wait for no pause.
+        let later_steps = telling.watchers().saturating_sub(1) / RESPONSES_AT_ONCE;
+        let steps = (stretch.pages.len() + later_steps) as i64;
+        let revisions = stretch.revisions();
+        let mut pages = stretch.pages.into_iter();
+        for step in 1..=steps {
+            if let Some(page) = pages.next() {
+                telling.sort_out(&mut self.lock(), &page.events);
+            }
+            if pages.len() == 0 {
+                telling.finish(&mut self.lock(), RESPONSES_AT_ONCE);
+            }
+            if step == steps {
+                // Memory may serve them from here on.
+                self.lagging.notify_one();
+            }
+            pace.give_way(revisions.saturating_mul(steps + step) / (2 * steps)).await;
+        }
+        pace.end_stretch(revisions);
+        Ok(())
+    }
+
+    /// Many pages: who watches one key of many has little in each, and is told of it in one response.
+    async fn read_stretch(
+        &self,
+        from: i64,
+        pace: &mut Pace<'_>,
+        history: &impl History,
+    ) -> Result<Stretch, String> {
+        let read = |from| {
+            self.past.page(from, move || self.read_page(from, limits::WATCH_PAGE_BYTES, history))
+        };
+        let mut stretch = Stretch::new(read(from).await?);
+        stretch.revision = stretch.revision.max(self.feed.revision());
         let (mut read_bytes, mut wanted_bytes) = (0, 0);
         let interest = self.lock().interest_from(from);
         while let Some(page) = stretch.pages.last() {
@@ -148,11 +185,13 @@ impl Hub {
             let is_enough = read_bytes >= limits::WATCH_STRETCH_BYTES
                 || wanted_bytes >= limits::WATCH_RESPONSE_BYTES;
             let next = stretch.next;
-            if is_enough || next > stretch.revision {
+            let is_awaited = self.lock().lagging.range(stretch.reach()).next().is_some();
+            if is_enough || !is_awaited || next > stretch.revision || from < stretch.compacted {
                 break;
             }
+            pace.give_way(stretch.revisions() / 2).await;
             // What is wrong shows when it is read again; rows that are gone have to be told of to those who lag that far.
-            match self.past.page(next, || self.read_page(next, history)).await {
+            match read(next).await {
                 Ok(page) if page.compacted <= next => stretch.push(page),
                 _ => break,
             }
@@ -160,28 +199,15 @@ impl Hub {
         Ok(stretch)
     }
 
-    /// The first page of a stretch.
-    async fn begin(&self, from: i64, history: &impl History) -> Result<Stretch, String> {
-        let youngest = self.lock().youngest_if_asked(from);
-        let page = match youngest {
-            Some(_) => Arc::new(self.read_page(from, history).await?),
-            None => self.past.page(from, || self.read_page(from, history)).await?,
-        };
-        Ok(Stretch {
-            from,
-            next: page.next,
-            compacted: page.compacted,
-            youngest: youngest.unwrap_or_default(),
-            revision: page.revision.max(self.feed.revision()),
-            pages: vec![page],
-        })
-    }
-
-    async fn read_page(&self, from: i64, history: &impl History) -> Result<Page, String> {
+    async fn read_page(
+        &self,
+        from: i64,
+        target_bytes: usize,
+        history: &impl History,
+    ) -> Result<Page, String> {
         // Before the view is chosen: the page may hold more.
         let revision = self.feed.revision();
-        let target_bytes = limits::WATCH_PAGE_BYTES as u64;
-        let step = kv::WatchStep { revision: from, target_bytes };
+        let step = kv::WatchStep { revision: from, target_bytes: target_bytes as u64 };
         let request = kv::Request { kind: Some(kv::request::Kind::WatchStep(step)) };
         let answer = history.page(request.encode_to_vec().into()).await;
         let answer = answer.map_err(|error| error.to_string())?;
@@ -203,38 +229,53 @@ impl Hub {
 fn most_wanted_bytes(interest: &Interest, events: &[Arc<WatchEvent>]) -> usize {
     let mut wanted = HashMap::<WatcherKey, usize>::default();
     for event in events {
-        interest.visit(&event.key, &mut |key| *wanted.entry(key).or_default() += event.bytes());
+        interest.visit(event.key(), &mut |key| *wanted.entry(key).or_default() += event.bytes());
     }
     wanted.into_values().max().unwrap_or_default()
 }
 
+async fn wait_to_retry(reason: &str) {
+    tracing::warn!(reason, "watchers cannot be caught up, which is tried again");
+    tokio::time::sleep(limits::WATCH_RETRY).await;
+}
+
 impl State {
-    fn catch_up_from_memory(&mut self, turn: Turn) -> Step {
-        let oldest = self.recent.front().map_or(self.revision, |batch| batch.before);
-        let mut behind = self.lagging.range(..(oldest + 1, 0));
-        let behind = if turn.of_last { behind.next_back() } else { behind.next() };
-        let behind = behind.map(|(next, _)| Step::Read(*next));
-        let covered = self.lagging.range((oldest + 1, 0)..).take(WATCHERS_AT_ONCE);
-        let covered: Vec<_> = covered.copied().collect();
-        let Some((next, _)) = covered.first().copied() else { return behind.unwrap_or(Step::Rest) };
-        if turn.of_storage
-            && let Some(read) = behind
-        {
-            return read;
-        }
-        let asks = |key| self.watchers.get(key).is_some_and(|watcher| watcher.asks_storage);
-        if let Some((next, _)) = covered.iter().find(|(_, key)| asks(key)) {
+    /// The first revision of the recent batches.
+    fn first_recent(&self) -> i64 {
+        self.recent.front().map_or(self.revision, |batch| batch.before) + 1
+    }
+
+    /// Where those are whom only the storage can serve, in ascending order.
+    fn far_behind(&self) -> impl DoubleEndedIterator<Item = i64> {
+        self.lagging.range(..(self.first_recent(), 0)).map(|(next, _)| *next)
+    }
+
+    fn asks_storage(&self, key: WatcherKey) -> bool {
+        self.watchers.get(&key).is_some_and(|watcher| watcher.asks_storage)
+    }
+
+    /// Tells some watchers of the recent batches, as far as their streams have room.
+    fn tell_some_of_recent(&mut self) -> Step {
+        let covered = self.lagging.range((self.first_recent(), 0)..).take(WATCHERS_AT_ONCE);
+        let Some((from, _)) = covered.clone().next() else { return Step::Rest };
+        if let Some((next, _)) = covered.clone().find(|(_, key)| self.asks_storage(*key)) {
             return Step::Ask(*next);
         }
-        self.tell_recent(covered.into_iter().map(|(_, key)| key).collect(), next);
+        let first = self.recent.partition_point(|batch| batch.revision < *from);
+        let recent: Vec<_> = self.recent.range(first..).cloned().collect();
+        let watchers = covered.map(|(_, key)| *key).collect();
+        let mut telling = Telling::new(self, watchers, self.revision, self.revision + 1);
+        for events in recent.iter().filter_map(|batch| batch.events.as_ref()) {
+            telling.sort_out(self, events);
+        }
+        telling.finish(self, usize::MAX);
         Step::Again
     }
 
-    /// The youngest watcher, if somebody at this revision asks whether that is compacted.
-    fn youngest_if_asked(&self, from: i64) -> Option<WatcherKey> {
-        let mut there = self.lagging.range((from, 0)..(from + 1, 0));
-        let asks = |key| self.watchers.get(key).is_some_and(|watcher| watcher.asks_storage);
-        there.any(|(_, key)| asks(key)).then_some(self.last_watcher)
+    /// The youngest watcher, if one whom the stretch reaches asks whether its beginning is compacted.
+    fn youngest_if_asked(&self, stretch: &Stretch) -> Option<WatcherKey> {
+        let mut reached = self.lagging.range(stretch.reach());
+        reached.any(|(_, key)| self.asks_storage(*key)).then_some(self.last_watcher)
     }
 
     /// What the first of those watch who lag from here on.
@@ -242,7 +283,10 @@ impl State {
         self.interest_of(self.lagging.range((from, 0)..).take(WATCHERS_AT_ONCE).map(|(_, key)| key))
     }
 
-    fn interest_of<'k>(&self, watchers: impl Iterator<Item = &'k WatcherKey>) -> Interest {
+    pub(super) fn interest_of<'k>(
+        &self,
+        watchers: impl Iterator<Item = &'k WatcherKey>,
+    ) -> Interest {
         let mut interest = Interest::default();
         for key in watchers {
             if let Some(watcher) = self.watchers.get(key) {
@@ -252,25 +296,9 @@ impl State {
         interest
     }
 
-    /// What its next response may have, a single revision aside.
-    fn most_response_bytes(&self, watcher: WatcherKey) -> usize {
-        let stream = self.watchers.get(&watcher).and_then(|it| self.streams.get(&it.stream));
-        stream.map_or(limits::WATCH_RESPONSE_BYTES, |stream| stream.outbox.most_response_bytes())
-    }
-
-    /// Tells watchers, none of whom is further behind than `next`, of the recent batches, as far as their streams have room.
-    fn tell_recent(&mut self, watchers: Vec<WatcherKey>, next: i64) {
-        let first = self.recent.partition_point(|batch| batch.revision < next);
-        let recent: Vec<_> = self.recent.range(first..).cloned().collect();
-        let events = recent.iter().flat_map(|batch| batch.events.iter().flatten());
-        let (revision, next) = (self.revision, self.revision + 1);
-        Telling::new(self, watchers, revision, next).tell(events);
-    }
-
-    /// Tells all who lag that far.
-    fn tell_stretch(&mut self, stretch: &Stretch) {
-        let end = stretch.next.max(stretch.compacted);
-        let reached: Vec<_> = self.lagging.range((stretch.from, 0)..(end, 0)).copied().collect();
+    /// For all who lag that far; those whose next revision is compacted are told so here.
+    fn begin_telling(&mut self, stretch: &Stretch) -> Telling {
+        let reached: Vec<_> = self.lagging.range(stretch.reach()).copied().collect();
         let mut told = Vec::new();
         for (next, key) in reached {
             let Some(watcher) = self.watchers.get_mut(&key) else { continue };
@@ -287,134 +315,6 @@ impl State {
                 told.push(key);
             }
         }
-        let telling = Telling::new(self, told, stretch.revision, stretch.next);
-        telling.tell(stretch.pages.iter().flat_map(|page| &page.events));
-    }
-}
-
-/// Events on their way to watchers that lag.
-struct Telling<'s> {
-    state: &'s mut State,
-    watchers: Vec<WatcherKey>,
-    interest: Interest,
-    /// For the headers.
-    revision: i64,
-    /// The first revision behind the events.
-    next: i64,
-    pending: HashMap<WatcherKey, Pending>,
-}
-
-/// What one watcher is told in its next response.
-#[derive(Default)]
-struct Pending {
-    events: Vec<Arc<WatchEvent>>,
-    revisions: usize,
-    bytes: usize,
-    /// Beyond it the response ends with its revision.
-    most_bytes: usize,
-}
-
-impl<'s> Telling<'s> {
-    fn new(state: &'s mut State, watchers: Vec<WatcherKey>, revision: i64, next: i64) -> Self {
-        let interest = state.interest_of(watchers.iter());
-        Telling { state, watchers, interest, revision, next, pending: HashMap::default() }
-    }
-
-    fn tell<'e>(mut self, events: impl Iterator<Item = &'e Arc<WatchEvent>>) {
-        let mut concerned = Vec::new();
-        for event in events {
-            concerned.clear();
-            self.interest.visit(&event.key, &mut |key| concerned.push(key));
-            for key in &concerned {
-                self.add(*key, event);
-            }
-        }
-        for key in std::mem::take(&mut self.watchers) {
-            if self.is_lagging(key) {
-                self.flush(key, self.next);
-            }
-        }
-    }
-
-    /// Not any more once its stream has no room.
-    fn is_lagging(&self, key: WatcherKey) -> bool {
-        self.state.watchers.get(&key).is_some_and(|watcher| watcher.standing == Standing::Lagging)
-    }
-
-    fn add(&mut self, key: WatcherKey, event: &Arc<WatchEvent>) {
-        let next = self.state.watchers.get(&key).map_or(i64::MAX, |watcher| watcher.next);
-        if event.revision < next || !self.is_lagging(key) {
-            return;
-        }
-        // A response ends between revisions only.
-        let ends = |pending: &Pending| pending.is_full() && !pending.has(event.revision);
-        if self.pending.get(&key).is_some_and(ends) {
-            self.flush(key, event.revision);
-            if !self.is_lagging(key) {
-                return;
-            }
-        }
-        let new =
-            || Pending { most_bytes: self.state.most_response_bytes(key), ..Pending::default() };
-        let pending = self.pending.entry(key).or_insert_with(new);
-        pending.revisions += usize::from(!pending.has(event.revision));
-        pending.bytes += event.bytes();
-        pending.events.push(event.clone());
-    }
-
-    /// Sends what a watcher is to be told; it has been told of all before `next` then.
-    fn flush(&mut self, key: WatcherKey, next: i64) {
-        let pending = self.pending.remove(&key).unwrap_or_default();
-        let state = &mut *self.state;
-        let Some(watcher) = state.watchers.get_mut(&key) else { return };
-        let Some(stream) = state.streams.get_mut(&watcher.stream) else { return };
-        let has_room = stream.outbox.has_room();
-        if has_room {
-            state.lagging.remove(&(watcher.next, key));
-            watcher.next = watcher.next.max(next);
-            stream.reached = stream.reached.max(next - 1);
-            state.lagging.insert((watcher.next, key));
-            let events = pending.events.into();
-            if let Some(message) = events_message(watcher, self.revision, &events) {
-                stream.outbox.push(message);
-            }
-        }
-        let is_there = watcher.next > state.revision;
-        if !has_room {
-            self.interest.remove(&watcher.key, watcher.end.as_ref(), key);
-            state.set_standing(key, Standing::Stalled);
-        } else if is_there {
-            state.set_standing(key, Standing::Synced);
-        }
-    }
-}
-
-impl Pending {
-    fn is_full(&self) -> bool {
-        self.revisions >= RESPONSE_REVISIONS || self.bytes >= self.most_bytes
-    }
-
-    fn has(&self, revision: i64) -> bool {
-        self.events.last().is_some_and(|event| event.revision == revision)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn catching_up_pauses_while_others_write_and_gets_there_all_the_same() {
-        let (busy, revision) = (Duration::from_secs(10), 5_000);
-        let after = |written| Pause::after(busy, 1_000, written, revision);
-        for idle in [-5, 0, 1] {
-            assert!(after(idle).is_over(revision));
-        }
-        for written in [2, 900] {
-            assert!(!after(written).is_over(revision));
-            assert!(!after(written).is_over(revision + 499));
-            // Two are read for one that is written at least.
-            assert!(after(written).is_over(revision + 500));
-        }
+        Telling::new(self, told, stretch.revision, stretch.next)
     }
 }

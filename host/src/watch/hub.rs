@@ -425,7 +425,7 @@ impl State {
     fn tell(&mut self, events: &[Arc<WatchEvent>], deliver: Deliver) {
         if let [event] = events {
             let mut concerned = Vec::new();
-            self.synced.visit(&event.key, &mut |watcher| concerned.push(watcher));
+            self.synced.visit(event.key(), &mut |watcher| concerned.push(watcher));
             if concerned.is_empty() {
                 return;
             }
@@ -438,7 +438,7 @@ impl State {
         let mut concerned = HashMap::<WatcherKey, Vec<Arc<WatchEvent>>>::default();
         for event in events {
             let add = &mut |key| concerned.entry(key).or_default().push(event.clone());
-            self.synced.visit(&event.key, add);
+            self.synced.visit(event.key(), add);
         }
         for (watcher, events) in concerned {
             let revision = events[0].revision;

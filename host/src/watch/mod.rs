@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! apply thread ── EventFeed, woken for its keys ──> Hub (one a client runtime) ──> outbox of a stream ──> api::watch
-//!                                                    └ catch-up: recent batches, or pages from the storage
+//!                                                    └ catch-up: recent batches, or pages from the storage at a Pace ──> Telling
 //! ```
 //!
 //! A watcher is *synced* while the hub tells it of every batch as it comes. One that begins in the past, or whose stream
@@ -24,8 +24,10 @@ mod hub;
 mod interest;
 mod intervals;
 mod outbox;
+mod pace;
 mod past;
 mod stream;
+mod telling;
 #[cfg(test)]
 mod tests;
 mod watcher;

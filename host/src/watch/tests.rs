@@ -11,6 +11,7 @@ use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use super::telling::Telling;
 use super::*;
 use crate::limits;
 use crate::raft::{EventFeed, WatchEvent};
@@ -175,7 +176,11 @@ impl Reader<'_> {
                     for event in events.iter() {
                         assert!(event.revision <= revision);
                         assert_eq!(prev_kv, client.request.prev_kv);
-                        client.told.push((event.revision, event.key.clone(), event.is_delete));
+                        client.told.push((
+                            event.revision,
+                            event.key().to_vec().into(),
+                            event.is_delete,
+                        ));
                     }
                     // Whole revisions.
                     let last = events.last().expect("no empty response").revision;
@@ -541,4 +546,79 @@ async fn what_came_while_a_hub_was_behind_is_told_without_another_batch() {
         () = read => {}
     }
     assert_eq!(told, [2, 3]);
+}
+
+/// A store with several pages of history, over so many keys in turn. Its last revision is `4 * keys + 1`.
+fn long_history(keys: i64) -> (Hub, Rows) {
+    let rows = Rows::default();
+    let bytes = limits::WATCH_PAGE_BYTES / keys as usize;
+    for number in 0..4 * keys {
+        rows.write(2 + number, &[(format!("k{}", number % keys), false, bytes)]);
+    }
+    (Hub::new(Arc::new(EventFeed::new(rows.revision() as u64, 1)), 0, Arc::default()), rows)
+}
+
+fn watch_from_the_first(hub: &Hub, key: i64) -> WatchStream<'_> {
+    let (stream, key) = (hub.open(), format!("k{key}").into());
+    stream.create(&WatchRequest { key, start_revision: 1, ..Default::default() });
+    assert!(matches!(stream.pop(), Some(WatchMessage::Created { .. })));
+    stream
+}
+
+/// The revisions of the events that wait.
+fn revisions_told(stream: &WatchStream<'_>) -> Vec<i64> {
+    let told = std::iter::from_fn(|| stream.pop()).flat_map(|message| match message {
+        WatchMessage::Events { events, .. } => events.to_vec(),
+        other => panic!("{other:?}"),
+    });
+    told.map(|event| event.revision).collect()
+}
+
+/// Of a thousand clients that came back together, the first few had the history read for themselves. All others followed a stretch
+/// behind, and had it read a second time.
+#[tokio::test]
+async fn who_comes_while_a_stretch_is_read_is_told_of_it() {
+    const KEYS: i64 = 50;
+    let (hub, rows) = long_history(KEYS);
+    let drive = async {
+        let mut streams = vec![watch_from_the_first(&hub, 0)];
+        while rows.pages.load(Ordering::SeqCst) < 2 {
+            tokio::task::yield_now().await;
+        }
+        streams.extend((1..KEYS).map(|key| watch_from_the_first(&hub, key)));
+        streams[0].ready().await;
+        let pages = rows.pages.load(Ordering::SeqCst);
+        hub.past.clear();
+        for (key, stream) in (0..).zip(&streams) {
+            stream.ready().await;
+            assert_eq!(revisions_told(stream), [0, 1, 2, 3].map(|round| 2 + key + round * KEYS));
+        }
+        assert_eq!(rows.pages.load(Ordering::SeqCst), pages);
+    };
+    tokio::select! {
+        () = hub.run(&rows) => panic!("the feed ended"),
+        () = drive => {}
+    }
+}
+
+#[test]
+fn a_watcher_that_moved_or_stalled_between_two_steps_is_left_out() {
+    let hub = Hub::new(Arc::new(EventFeed::new(9, 1)), 0, Arc::default());
+    let fills_a_response = [("k0".to_owned(), false, limits::WATCH_RESPONSE_BYTES)];
+    let [second, third] = [2, 3].map(|revision| Rows::default().write(revision, &fills_a_response));
+    let [steady, moved, stalled] = [0; 3].map(|key| watch_from_the_first(&hub, key));
+    let mut slow = Telling::new(&hub.lock(), vec![1, 2, 3], 9, 4);
+    slow.sort_out(&mut hub.lock(), &second);
+
+    let mut quick = Telling::new(&hub.lock(), vec![2], 9, 3);
+    quick.sort_out(&mut hub.lock(), &second);
+    quick.finish(&mut hub.lock(), 1);
+    stalled.set_unread(limits::WATCH_STREAM_QUEUE_BYTES);
+    slow.sort_out(&mut hub.lock(), &third);
+    stalled.set_unread(0);
+    assert!(stalled.pop().is_none());
+    slow.finish(&mut hub.lock(), 3);
+
+    assert_eq!([&steady, &moved, &stalled].map(revisions_told), [vec![2, 3], vec![2], vec![]]);
+    assert_eq!(hub.lock().lagging, [(4, 1), (3, 2), (1, 3)].into());
 }

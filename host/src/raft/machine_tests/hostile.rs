@@ -78,7 +78,7 @@ fn provoked(mode: &str, shared: &Arc<Machines>) -> [Replica; 3] {
             while let Some((batch, _)) = feed.take(0) {
                 let events = batch.events.as_deref().unwrap_or_default();
                 let is_before = |one: &Arc<WatchEvent>, next: &Arc<WatchEvent>| {
-                    (one.revision, &one.key) < (next.revision, &next.key)
+                    (one.revision, one.key()) < (next.revision, next.key())
                 };
                 assert!(events.is_sorted_by(is_before), "{mode}: watchers are told {events:?}");
             }
