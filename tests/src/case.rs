@@ -67,6 +67,7 @@ pub enum Turn {
 }
 
 /// One case.
+#[derive(Clone, Copy)]
 pub struct Case {
     pub name: &'static str,
     pub turn: Turn,

@@ -9,6 +9,7 @@ mod calls;
 mod figures;
 mod guest;
 mod missing;
+mod modules;
 mod registrar;
 mod store;
 #[cfg(test)]
@@ -17,8 +18,8 @@ mod tests;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use prometheus::{
-    CounterVec, Encoder, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    Registry, TextEncoder,
+    Encoder, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
+    TextEncoder,
 };
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
@@ -27,6 +28,7 @@ pub use figures::{Figures, MachineFigure};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;
+use modules::Modules;
 use registrar::Registrar;
 
 /// The process's metrics.
@@ -121,38 +123,6 @@ impl Peers {
 pub struct Traffic {
     pub sent_bytes: IntCounter,
     pub received_bytes: IntCounter,
-}
-
-/// What modules have cost here, by name and export.
-pub struct Modules {
-    pub runs: IntCounterVec,
-    pub failures: IntCounterVec,
-    pub fuel: IntCounterVec,
-    pub seconds: CounterVec,
-}
-
-impl Modules {
-    fn new(to: &mut Registrar) -> Modules {
-        let labels = &["module", "export"];
-        Modules {
-            runs: to.counters("instar_module_runs_total", "How often modules were run.", labels),
-            failures: to.counters(
-                "instar_module_failures_total",
-                "How often modules failed: traps, loops, and answers that are none.",
-                labels,
-            ),
-            fuel: to.counters(
-                "instar_module_fuel_total",
-                "The fuel that modules have used.",
-                labels,
-            ),
-            seconds: to.float_counters(
-                "instar_module_seconds_total",
-                "The time that modules have run for.",
-                labels,
-            ),
-        }
-    }
 }
 
 /// What health checks found.

@@ -1,15 +1,18 @@
 //! The end-to-end cases: real processes, judged from outside.
 
 mod authentication;
+mod backups;
 mod bench;
 mod certificates;
 mod clients;
 mod containers;
 mod ctl;
+mod damage;
 mod differential;
 mod discovering;
 mod endpoints;
 mod etcdctl;
+mod faults;
 mod gateway;
 mod hostile;
 mod kubernetes;
@@ -31,7 +34,9 @@ mod raw;
 mod refusals;
 mod rehearsing;
 mod restoring;
+mod safeguards;
 mod shapes;
+mod slow;
 mod spans;
 mod starting;
 mod surviving;
@@ -39,6 +44,7 @@ mod terminal;
 mod tls;
 mod track_record;
 mod tutorial;
+mod upgrades;
 mod watch;
 
 use std::process::ExitCode;
@@ -236,9 +242,19 @@ const KUBERNETES_CASES: &[Case] = &tests::cases![kubernetes::its_control_plane_w
 
 fn main() -> ExitCode {
     let is_set = |variable| std::env::var_os(variable).is_some();
+    let all = [
+        CASES,
+        backups::CASES,
+        damage::CASES,
+        faults::CASES,
+        safeguards::CASES,
+        slow::CASES,
+        upgrades::CASES,
+    ]
+    .concat();
     tests::case::run(match () {
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
-        () => CASES,
+        () => &all,
     })
 }

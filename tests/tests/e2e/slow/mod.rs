@@ -1,0 +1,5 @@
+//! Slow links, slow disks and lost quorums.
+
+use tests::case::Case;
+
+pub const CASES: &[Case] = &[];

@@ -1,0 +1,5 @@
+//! Compatibility with the released binary.
+
+use tests::case::Case;
+
+pub const CASES: &[Case] = &[];
