@@ -21,7 +21,7 @@ const META: &str = "meta";
 const ENABLED: &[u8] = b"authEnabled";
 
 /// The row of the host's table that has the key.
-const TOKEN_KEY: &[u8] = &[32];
+pub const TOKEN_KEY: &[u8] = &[32];
 /// Of HMAC-SHA256.
 pub const TOKEN_KEY_BYTES: usize = 32;
 

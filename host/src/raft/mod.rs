@@ -82,7 +82,7 @@ mod wiring;
 
 pub use attention::Attention;
 pub use authentication::{
-    TokenKey, is_enabled as is_authentication_enabled,
+    TOKEN_KEY as TOKEN_KEY_ROW, TokenKey, is_enabled as is_authentication_enabled,
     is_known_everywhere as is_authentication_known, token_key,
 };
 pub use by_host::{by_host, mark as host_mark};
