@@ -90,9 +90,10 @@ impl Hub {
     fn receive_quiet(&self) {
         for _ in 0..limits::WATCH_QUIET_BATCHES {
             if !self.receive() {
-                return;
+                break;
             }
         }
+        self.wake_if_lagging();
     }
 
     /// A stream without watchers. It ends when the result is dropped.
@@ -185,9 +186,11 @@ impl WatchStream<'_> {
             state.push(self.number, WatchMessage::Refused { revision, reason });
         }
         state.rest(self.hub);
+        let reached = state.revision;
         drop(state);
-        if self.hub.feed.revision() != revision {
-            // It came when there was no such watcher to be woken for.
+        if self.hub.feed.revision() != reached {
+            // The feed does not wake the hub for batches that were published before this watcher existed. The watcher may
+            // need them, however: catching up ends at the hub's revision, not at the store's.
             self.hub.feed.hurry(self.hub.number);
         }
         self.hub.wake_if_lagging();
@@ -215,15 +218,13 @@ impl WatchStream<'_> {
         self.hub.receive_quiet();
         let mut state = self.hub.lock();
         let revision = self.hub.feed.revision();
-        let reached = state.revision;
         let Some(stream) = state.streams.get_mut(&self.number) else { return };
         if stream.is_synced(revision) {
             stream.progress_wanted = Some(revision);
-            if reached < revision {
-                state.progress_wanted.push(self.number);
+            state.answer_progress(self.number);
+            if !state.progress_wanted.is_empty() {
+                // The batch that the response waits for may concern no watcher.
                 self.hub.feed.hurry(self.hub.number);
-            } else {
-                state.answer_progress(self.number);
             }
         }
     }

@@ -15,6 +15,7 @@
 //! - `Watcher::next` is the first revision that its stream's outbox does not cover yet. It never goes back, and moves
 //!   by whole revisions: so nothing is lost, repeated or torn, whatever way a revision comes.
 //! - `Hub` promises a revision as progress only when the outbox covers it for every watcher that the promise is for.
+//! - No event and no progress response waits for a later write: the hub asks the feed for every batch that one depends on.
 //! - What waits for a stream is bounded; what a stream cannot take is not kept for it, but read again later.
 //!
 //! It must not hold up the apply thread, and knows nothing of gRPC.

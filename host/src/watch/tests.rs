@@ -9,6 +9,7 @@ use prost::Message;
 use proto::instar::kv;
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::telling::Telling;
@@ -255,19 +256,48 @@ fn write_some(random: &mut StdRng, rows: &Rows, feed: &EventFeed) {
     feed.publish(revision as u64, (!is_lost).then_some(events));
 }
 
-/// Random writes, watchers, readers of every speed, lost batches: all is told once and in order, and every promise kept.
+/// A backlog on keys that only ranges cover, so that it often stays in the feed's queue: large values, or many revisions.
+fn write_backlog(random: &mut StdRng, rows: &Rows, feed: &EventFeed) {
+    let (count, bytes) = *[(3, 200 << 10), (40, 8 << 10)].choose(random).unwrap();
+    let key = format!("k{}", 1 + 2 * random.random_range(0..3));
+    for _ in 0..random.random_range(1..=count) {
+        let revision = feed.revision() + 1;
+        feed.publish(revision as u64, Some(rows.write(revision, &[(key.clone(), false, bytes)])));
+    }
+}
+
+/// Reads until every watcher has all its events. Nothing is written and no progress is requested: either would wake the hub.
+async fn read_while_idle(readers: &mut [Reader<'_>], rows: &Rows) {
+    let end = rows.revision();
+    for _ in 0..10_000 {
+        for reader in readers.iter_mut() {
+            reader.stream.set_unread(0);
+            reader.read(rows, usize::MAX);
+        }
+        let is_told = |client: &Client| client.told == client.expects(rows, end);
+        if readers.iter().all(|reader| reader.clients.values().all(is_told)) {
+            return;
+        }
+        tokio::task::yield_now().await;
+    }
+    panic!("events are missing on an idle store");
+}
+
+/// Random writes, backlogs, watchers, readers of every speed, lost batches and idle periods: all is told once and in order,
+/// and every promise kept.
 #[tokio::test]
 async fn whatever_happens_all_is_told_once_and_in_order() {
     let mut pages = 0;
-    for seed in 0..30 {
+    for seed in 0..300 {
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Arc::new(Rows::default()));
         let hub = Hub::new(feed.clone(), 0, Arc::default());
         let mut readers: Vec<Reader<'_>> = Vec::new();
         let drive = async {
-            for _ in 0..400 {
-                match random.random_range(0..12) {
+            // Short runs too: with few watchers, most batches concern none of them.
+            for step in 0..if seed < 20 { 400 } else { 30 } {
+                match random.random_range(0..14) {
                     0 if readers.len() < 4 => {
                         let (clients, created, wire) = Default::default();
                         readers.push(Reader { stream: hub.open(), clients, created, wire });
@@ -288,26 +318,15 @@ async fn whatever_happens_all_is_told_once_and_in_order() {
                             reader.read(&rows, most);
                         }
                     }
+                    6 if step < 100 => write_backlog(&mut random, &rows, &feed),
+                    7 => read_while_idle(&mut readers, &rows).await,
                     _ => write_some(&mut random, &rows, &feed),
                 }
                 if random.random() {
                     tokio::task::yield_now().await;
                 }
             }
-            // Now all who read are told everything.
-            let end = feed.revision();
-            for _ in 0..10_000 {
-                for reader in &mut readers {
-                    reader.stream.set_unread(0);
-                    reader.read(&rows, usize::MAX);
-                }
-                let is_told = |client: &Client| client.told == client.expects(&rows, end);
-                if readers.iter().all(|reader| reader.clients.values().all(is_told)) {
-                    return;
-                }
-                tokio::task::yield_now().await;
-            }
-            panic!("seed {seed}: something was never told");
+            read_while_idle(&mut readers, &rows).await;
         };
         tokio::select! {
             () = hub.run(&*rows) => panic!("the feed ended"),
@@ -621,4 +640,56 @@ fn a_watcher_that_moved_or_stalled_between_two_steps_is_left_out() {
 
     assert_eq!([&steady, &moved, &stalled].map(revisions_told), [vec![2, 3], vec![2], vec![]]);
     assert_eq!(hub.lock().lagging, [(4, 1), (3, 2), (1, 3)].into());
+}
+
+/// The backlog concerns no watcher when it is written, so it is still in the feed's queue when the second watcher starts.
+#[tokio::test]
+async fn a_resumed_watcher_gets_its_whole_backlog_on_an_idle_store() {
+    for (count, bytes) in [(5, 200_000), (2_000, 2_000)] {
+        let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Rows::default());
+        let hub = Hub::new(feed.clone(), 0, Arc::default());
+        let drive = async {
+            let other = hub.open();
+            other.create(&WatchRequest { key: "other".into(), ..Default::default() });
+            for revision in 2..2 + count {
+                let events = rows.write(revision, &[("k0".into(), false, bytes)]);
+                feed.publish(revision as u64, Some(events));
+                tokio::task::yield_now().await;
+            }
+            let (resumed, mut told) = (watch_from_the_first(&hub, 0), Vec::new());
+            for _ in 0..10_000 {
+                told.extend(revisions_told(&resumed));
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(told, Vec::from_iter(2..2 + count));
+        };
+        tokio::select! {
+            () = hub.run(&rows) => panic!("the feed ended"),
+            () = drive => {}
+        }
+    }
+}
+
+/// A view is published before its batch, so a watcher can read a revision from the storage that the feed does not have yet.
+#[tokio::test]
+async fn progress_does_not_wait_for_a_later_write() {
+    let (feed, rows) = (Arc::new(EventFeed::new(2, 1)), Rows::default());
+    let hub = Hub::new(feed.clone(), 0, Arc::default());
+    rows.write(2, &[("k0".into(), false, 1)]);
+    let unpublished = rows.write(3, &[("other".into(), false, 1)]);
+    let drive = async {
+        let stream = watch_from_the_first(&hub, 0);
+        stream.ready().await;
+        assert_eq!(revisions_told(&stream), [2]);
+        stream.request_progress();
+        feed.publish(3, Some(unpublished));
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+        assert!(matches!(stream.pop(), Some(WatchMessage::Progress { id: -1, revision: 3 })));
+    };
+    tokio::select! {
+        () = hub.run(&rows) => panic!("the feed ended"),
+        () = drive => {}
+    }
 }

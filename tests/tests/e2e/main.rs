@@ -220,6 +220,7 @@ const CASES: &[Case] = &tests::cases![
     hostile::idle_connections,
     hostile::a_client_that_never_reads,
     watch::same_streams,
+    watch::backlogs_arrive_on_an_idle_store,
     watch::etcds_tools_work,
     watch::requests_and_responses_are_etcds,
     watch::etcds_known_bugs,

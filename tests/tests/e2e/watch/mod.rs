@@ -1,5 +1,6 @@
 //! Watches: beside etcd's, under faults, and against clients that mean no good.
 
+mod backlogs;
 mod differential;
 mod named;
 mod progress;
@@ -8,6 +9,7 @@ mod shapes;
 mod tools;
 mod writer;
 
+pub use backlogs::backlogs_arrive_on_an_idle_store;
 pub use differential::same_streams;
 pub use named::{etcds_known_bugs, no_leader_ends_the_stream};
 pub use progress::periodic_progress_is_etcds;
