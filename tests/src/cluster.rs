@@ -3,22 +3,28 @@
 //! Every member gets two ports of its own, its data directory and a log file below one directory.
 //! Processes never outlive the value that stands for them.
 
+mod disk;
 mod faults;
 mod growth;
 mod links;
 mod member;
 mod ports;
 mod program;
+mod proxy;
+mod wire;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+pub use disk::{Flip, Fsync};
 pub use faults::Fault;
 pub use member::{Exit, Member};
 pub use ports::free_port;
 pub use program::{Program, etcd_programs, instarctl};
+pub use proxy::Proxy;
+pub use wire::Shape;
 
 use crate::client::{Client, within};
 use links::{Links, PeerPort};
@@ -42,19 +48,44 @@ pub struct Plan {
     /// Flags in addition to those every member gets.
     pub flags: Vec<String>,
     has_links: bool,
+    has_disks: bool,
+    /// Instead of the program's own.
+    binary: Option<PathBuf>,
 }
 
 impl Plan {
     /// `members` members of `program` below `directory`, with default flags.
     pub fn new(program: Program, members: usize, directory: &Path) -> Self {
         let directory = directory.to_owned();
-        Self { program, members, directory, flags: Vec::new(), has_links: false }
+        Self {
+            program,
+            members,
+            directory,
+            flags: Vec::new(),
+            has_links: false,
+            has_disks: false,
+            binary: None,
+        }
     }
 
-    /// The same with a network between the members that can be cut.
+    /// The same with a network between the members that can be cut, delayed and throttled.
     #[must_use]
     pub fn with_links(mut self) -> Self {
         self.has_links = true;
+        self
+    }
+
+    /// The same with members whose fsync can be slowed: `Member::set_fsync`.
+    #[must_use]
+    pub fn with_disks(mut self) -> Self {
+        self.has_disks = true;
+        self
+    }
+
+    /// The same with another build of the program, such as an earlier release.
+    #[must_use]
+    pub fn with_binary(mut self, binary: &Path) -> Self {
+        self.binary = Some(binary.to_owned());
         self
     }
 
@@ -89,7 +120,7 @@ impl Plan {
     }
 
     fn lay_out(&self, attempt: usize) -> Result<Cluster> {
-        let binary = self.program.binary()?;
+        let binary = self.binary.clone().map_or_else(|| self.program.binary(), Ok)?;
         let names: Vec<String> = (0..self.members).map(|at| format!("m{at}")).collect();
         let mut links = self.has_links.then(Links::default);
         let ports = names.iter().map(|_| PeerPort::free(links.as_mut()));
@@ -103,7 +134,9 @@ impl Plan {
             flags.extend(program::timing_flags());
             flags.extend(self.program.cache_flag());
             flags.extend(self.flags.iter().cloned());
-            Member::new(&binary, name, &directory, port, flags)
+            let mut member = Member::new(&binary, name, &directory, port, flags);
+            member.has_disk_faults = self.has_disks;
+            member
         });
         Ok(Cluster { members: members.collect(), links })
     }

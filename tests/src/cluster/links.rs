@@ -1,4 +1,4 @@
-//! The network between members, which tests can cut: a relay before the peer port of each.
+//! The network between members, which tests can cut, delay and throttle: a relay before the peer port of each.
 //!
 //! A member listens behind its relay and tells its peers the relay's address. Who dials a relay, /proc knows, so this
 //! takes no right that a test does not have.
@@ -7,20 +7,18 @@
 //! whole again, for TCP sends it until then, even if its sender has long given up; and who dials meanwhile is kept
 //! waiting, also if only one way is cut.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::wire::{self, Shape, Wire};
 use super::{Cluster, Member, free_port};
-
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// From one member to another; both by the peer URLs that they tell.
 type Way = (String, String);
@@ -49,23 +47,34 @@ impl PeerPort {
 /// All relays of a cluster. They end with this value.
 #[derive(Debug, Default)]
 pub struct Links {
-    cut: watch::Sender<BTreeSet<Way>>,
+    wires: Arc<Mutex<Wires>>,
     relays: JoinSet<()>,
+}
+
+#[derive(Debug, Default)]
+struct Wires {
+    known: BTreeMap<Way, Arc<Wire>>,
+    /// For ways that have not been used yet, such as those of a new member.
+    shape: Shape,
+}
+
+impl Wires {
+    fn get(&mut self, way: Way) -> Arc<Wire> {
+        self.known.entry(way).or_insert_with(|| Arc::new(Wire::new(self.shape))).clone()
+    }
+}
+
+fn lock(wires: &Mutex<Wires>) -> MutexGuard<'_, Wires> {
+    wires.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Links {
     /// Starts a relay to the member that listens for its peers on `port`. Gives the relay's own port.
     fn relay(&mut self, port: u16) -> Result<u16> {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").context("start a relay")?;
+        let listener = wire::listen().context("start a relay")?;
         let relay = listener.local_addr()?.port();
-        listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
-        self.relays.spawn(serve(listener, port, self.cut.subscribe()));
+        self.relays.spawn(serve(listener, port, self.wires.clone()));
         Ok(relay)
-    }
-
-    fn cut(&self, ways: impl IntoIterator<Item = Way>) {
-        self.cut.send_modify(|cut| cut.extend(ways));
     }
 }
 
@@ -75,24 +84,33 @@ impl Cluster {
         Ok(self.members[0].sibling(name, PeerPort::free(self.links.as_mut())?))
     }
 
-    fn links(&self) -> Result<&Links> {
-        self.links.as_ref().context("only what was planned `with_links` can be cut off")
+    fn wires(&self) -> Result<MutexGuard<'_, Wires>> {
+        let links = self.links.as_ref();
+        Ok(lock(&links.context("only what was planned `with_links` can be cut or shaped")?.wires))
+    }
+
+    fn wire(&self, from: usize, to: usize) -> Result<Arc<Wire>> {
+        Ok(self.wires()?.get((self.members[from].peer_url(), self.members[to].peer_url())))
+    }
+
+    fn others(&self, at: usize) -> impl Iterator<Item = usize> {
+        (0..self.members.len()).filter(move |other| *other != at)
+    }
+
+    /// Cuts or restores one direction between two members.
+    pub fn set_cut(&self, from: usize, to: usize, is_cut: bool) -> Result<()> {
+        self.wire(from, to)?.set_cut(is_cut);
+        Ok(())
     }
 
     /// Cuts the ways to a member, from all others.
     pub fn deafen(&self, at: usize) -> Result<()> {
-        let own = self.members[at].peer_url();
-        let others = self.members.iter().map(Member::peer_url).filter(|other| *other != own);
-        self.links()?.cut(others.map(|other| (other, own.clone())));
-        Ok(())
+        self.others(at).try_for_each(|other| self.set_cut(other, at, true))
     }
 
     /// Cuts the ways from a member, to all others.
     pub fn silence(&self, at: usize) -> Result<()> {
-        let own = self.members[at].peer_url();
-        let others = self.members.iter().map(Member::peer_url).filter(|other| *other != own);
-        self.links()?.cut(others.map(|other| (own.clone(), other)));
-        Ok(())
+        self.others(at).try_for_each(|other| self.set_cut(at, other, true))
     }
 
     /// Cuts all ways to and from a member.
@@ -101,63 +119,56 @@ impl Cluster {
         self.silence(at)
     }
 
-    /// Makes all ways whole again.
+    /// Makes all ways whole again. They keep their shapes.
     pub fn heal(&self) -> Result<()> {
-        self.links()?.cut.send_replace(BTreeSet::new());
+        self.wires()?.known.values().for_each(|wire| wire.set_cut(false));
+        Ok(())
+    }
+
+    /// Delays or throttles one direction between two members, open connections included.
+    pub fn shape_link(&self, from: usize, to: usize, shape: Shape) -> Result<()> {
+        self.wire(from, to)?.set_shape(shape);
+        Ok(())
+    }
+
+    /// The same for both directions between a member and each of the others.
+    pub fn shape_member(&self, at: usize, shape: Shape) -> Result<()> {
+        self.others(at).try_for_each(|other| {
+            self.shape_link(at, other, shape)?;
+            self.shape_link(other, at, shape)
+        })
+    }
+
+    /// The same for all links, those of members that join later included.
+    pub fn shape_all(&self, shape: Shape) -> Result<()> {
+        let mut wires = self.wires()?;
+        wires.shape = shape;
+        wires.known.values().for_each(|wire| wire.set_shape(shape));
         Ok(())
     }
 }
 
-async fn serve(listener: TcpListener, port: u16, cut: watch::Receiver<BTreeSet<Way>>) {
+async fn serve(listener: TcpListener, port: u16, wires: Arc<Mutex<Wires>>) {
     let mut connections = JoinSet::new();
     // Accepting fails only where the process has no file descriptors left; then no test can go on.
     while let Ok((dialler, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        connections.spawn(connect(dialler, port, cut.clone()));
+        connections.spawn(connect(dialler, port, wires.clone()));
     }
 }
 
 /// Carries one connection, until both sides are done with it.
-async fn connect(dialler: TcpStream, port: u16, mut cut: watch::Receiver<BTreeSet<Way>>) {
+async fn connect(dialler: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
     // Who is not found has gone already.
     let Some((from, to)) = way_of(&dialler) else { return };
-    let (there, back) = ((from.clone(), to.clone()), (to, from));
+    let [there, back] = [(from.clone(), to.clone()), (to, from)].map(|way| lock(&wires).get(way));
     // TCP needs both ways to begin, and who has given up by then has never been connected.
-    let whole = cut.wait_for(|cut| !cut.contains(&there) && !cut.contains(&back)).await.is_ok();
+    while there.is_cut() || back.is_cut() {
+        tokio::join!(there.connected(), back.connected());
+    }
     let given_up = dialler.ready(Interest::READABLE | Interest::WRITABLE).await;
-    if !whole || given_up.is_ok_and(|ready| ready.is_read_closed()) {
-        return;
-    }
-    // A member that is down refuses. The dialler is not told so, but sees its connection end at once.
-    let Ok(member) = TcpStream::connect(("127.0.0.1", port)).await else { return };
-    if dialler.set_nodelay(true).and(member.set_nodelay(true)).is_err() {
-        return;
-    }
-    let ((dialler_says, to_dialler), (member_says, to_member)) =
-        (dialler.into_split(), member.into_split());
-    tokio::join!(
-        carry(dialler_says, to_member, there, cut.clone()),
-        carry(member_says, to_dialler, back, cut)
-    );
-}
-
-/// Carries one direction. Its end is told as everything else is: when the way is whole.
-async fn carry(
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
-    way: Way,
-    mut cut: watch::Receiver<BTreeSet<Way>>,
-) {
-    let mut buffer = vec![0; BUFFER_BYTES];
-    loop {
-        let read = from.read(&mut buffer).await;
-        if cut.wait_for(|cut| !cut.contains(&way)).await.is_err() {
-            return;
-        }
-        match read {
-            Ok(length @ 1..) if to.write_all(&buffer[..length]).await.is_ok() => {}
-            _ => return,
-        }
+    if !given_up.is_ok_and(|ready| ready.is_read_closed()) {
+        wire::relay(dialler, &format!("127.0.0.1:{port}"), &there, &back).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! One member: a process, its data directory, its log.
 
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -30,7 +31,9 @@ pub struct Member {
     pub flags: Vec<String>,
     /// What clients of it show, where authentication is on.
     pub token: Option<String>,
-    binary: PathBuf,
+    /// A change counts from the next start on.
+    pub binary: PathBuf,
+    pub(super) has_disk_faults: bool,
     child: Option<Child>,
     paused: bool,
     /// Where in the log the running process began to write.
@@ -72,6 +75,7 @@ impl Member {
             data_directory,
             log_path: directory.join(format!("{name}.log")),
             binary: binary.to_owned(),
+            has_disk_faults: false,
             flags: all,
             token: None,
             child: None,
@@ -89,6 +93,7 @@ impl Member {
             |flag: &&String| own.iter().any(|name| flag.trim_start_matches("--").starts_with(name));
         let flags = self.flags.iter().filter(|flag| !is_own(flag)).cloned().collect();
         let mut sibling = Self::new(&self.binary, name, directory, peer_port, flags);
+        sibling.has_disk_faults = self.has_disk_faults;
         sibling.token.clone_from(&self.token);
         sibling
     }
@@ -122,6 +127,9 @@ impl Member {
         let mut command = Command::new(&self.binary);
         command.args(&self.flags).stdin(Stdio::null());
         command.stdout(log.try_clone()?).stderr(log);
+        if self.has_disk_faults {
+            self.preload_slow_fsync(&mut command)?;
+        }
         let child = command.spawn();
         self.child = Some(child.with_context(|| format!("start {}", self.binary.display()))?);
         Ok(())
@@ -131,6 +139,18 @@ impl Member {
     pub async fn start(&mut self) -> Result<()> {
         self.spawn()?;
         self.wait_ready().await
+    }
+
+    /// Stops the process if it runs (SIGTERM), starts `binary` on the same data, and waits until it serves.
+    pub async fn restart_with(&mut self, binary: &Path) -> Result<()> {
+        if self.is_started() {
+            let status = self.terminate().await?.status;
+            // etcd ends by raising the signal again.
+            let is_clean = status.success() || status.signal() == Some(Signal::SIGTERM as i32);
+            ensure!(is_clean, "{} ended with {status} when it was stopped", self.name);
+        }
+        binary.clone_into(&mut self.binary);
+        self.start().await
     }
 
     /// Waits until the process has logged that it serves; fails when it ends before.

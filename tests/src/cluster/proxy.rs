@@ -1,0 +1,85 @@
+//! A proxy in front of a member's client port, for a client that is far away or on a slow link.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use tokio::task::JoinSet;
+
+use super::wire::{self, Shape, Wire};
+
+/// It stops, and closes its connections, when this is dropped.
+#[derive(Debug)]
+pub struct Proxy {
+    /// `host:port` for clients.
+    pub address: String,
+    wires: Arc<[Wire; 2]>,
+    _accepting: JoinSet<()>,
+}
+
+impl Proxy {
+    /// Forwards to `target` (`host:port`), with this shape in each direction.
+    pub fn start(target: &str, shape: Shape) -> Result<Self> {
+        let listener = wire::listen().context("start a proxy")?;
+        let address = listener.local_addr()?.to_string();
+        let wires = Arc::new([Wire::new(shape), Wire::new(shape)]);
+        let (target, shared) = (target.to_owned(), wires.clone());
+        let mut accepting = JoinSet::new();
+        accepting.spawn(async move {
+            let mut connections = JoinSet::new();
+            // Accepting fails only where the process has no file descriptors left; then no test can go on.
+            while let Ok((client, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                let (target, wires) = (target.clone(), shared.clone());
+                connections
+                    .spawn(async move { wire::relay(client, &target, &wires[0], &wires[1]).await });
+            }
+        });
+        Ok(Self { address, wires, _accepting: accepting })
+    }
+
+    /// Changes both directions, for open connections too.
+    pub fn set_shape(&self, shape: Shape) {
+        self.wires.iter().for_each(|wire| wire.set_shape(shape));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// How long it takes until so many bytes have come back from an echo server, unchanged and followed by the end.
+    async fn echo(shape: Shape, length: usize) -> Duration {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Proxy::start(&server.local_addr().unwrap().to_string(), shape).unwrap();
+        tokio::spawn(async move {
+            let (mut from, mut to) = server.accept().await.unwrap().0.into_split();
+            tokio::io::copy(&mut from, &mut to).await.unwrap();
+        });
+        let started = Instant::now();
+        let (mut from, mut to) = TcpStream::connect(&proxy.address).await.unwrap().into_split();
+        let sent: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
+        let mut received = Vec::new();
+        let send = async {
+            to.write_all(&sent).await?;
+            to.shutdown().await
+        };
+        tokio::try_join!(send, from.read_to_end(&mut received)).unwrap();
+        assert!(received == sent, "{} of {length} bytes came back", received.len());
+        started.elapsed()
+    }
+
+    /// Lower bounds only: they hold on a busy machine too.
+    #[tokio::test]
+    async fn bytes_are_delayed_and_throttled_and_stay_in_order() {
+        let round_trip = Duration::from_millis(60);
+        let far = Shape { jitter: round_trip, ..Shape::round_trip(round_trip) };
+        assert!(echo(far, 3 << 20).await >= 2 * round_trip);
+        assert!(echo(Shape::throttled(500_000), 100_000).await >= Duration::from_millis(200));
+        echo(Shape::default(), 10 << 20).await;
+    }
+}

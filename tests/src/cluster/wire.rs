@@ -1,0 +1,165 @@
+//! One direction of a simulated network path: it can be cut, delayed and throttled.
+//!
+//! Bytes are never lost or reordered, as with TCP. All connections on a path share its bandwidth.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+/// The most that is read from a socket at once.
+const CHUNK_BYTES: usize = 64 << 10;
+/// On a throttled path a chunk takes this long at most, so that other connections get their turn.
+const CHUNK_TIME: Duration = Duration::from_millis(5);
+/// What one connection may have in flight in one direction: Linux's default limit for a TCP send buffer.
+const IN_FLIGHT_BYTES: usize = 4 << 20;
+/// The kernel's receive buffer of a relay. It would grow to megabytes, and hide throttling from the sender.
+const RECEIVE_BUFFER_BYTES: u32 = 256 << 10;
+const LISTEN_BACKLOG: u32 = 1_024;
+
+/// How slow one direction of a path is. The default is as fast as loopback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shape {
+    /// One way: half of the round trip.
+    pub delay: Duration,
+    /// A random time of up to this is added to the delay of each chunk.
+    pub jitter: Duration,
+    /// `None`: unlimited.
+    pub bytes_per_second: Option<u64>,
+}
+
+impl Shape {
+    /// The shape that gives this round trip if both directions have it.
+    pub fn round_trip(time: Duration) -> Self {
+        Self { delay: time / 2, ..Self::default() }
+    }
+
+    pub fn throttled(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second: Some(bytes_per_second), ..Self::default() }
+    }
+
+    fn chunk_bytes(self) -> usize {
+        let in_time = |rate| (rate as f64 * CHUNK_TIME.as_secs_f64()) as usize;
+        self.bytes_per_second.map_or(CHUNK_BYTES, in_time).clamp(1, CHUNK_BYTES)
+    }
+}
+
+/// One direction of a path, shared by its connections.
+#[derive(Debug, Default)]
+pub(super) struct Wire {
+    is_cut: watch::Sender<bool>,
+    shape: Mutex<Shape>,
+    /// When the bytes that were accepted so far will have been transmitted.
+    busy_until: Mutex<Option<Instant>>,
+}
+
+impl Wire {
+    pub(super) fn new(shape: Shape) -> Self {
+        Self { shape: Mutex::new(shape), ..Self::default() }
+    }
+
+    pub(super) fn shape(&self) -> Shape {
+        *self.shape.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies to bytes that are sent from now on.
+    pub(super) fn set_shape(&self, shape: Shape) {
+        *self.shape.lock().unwrap_or_else(PoisonError::into_inner) = shape;
+    }
+
+    pub(super) fn is_cut(&self) -> bool {
+        *self.is_cut.borrow()
+    }
+
+    pub(super) fn set_cut(&self, is_cut: bool) {
+        self.is_cut.send_replace(is_cut);
+    }
+
+    /// Returns once the wire is not cut.
+    pub(super) async fn connected(&self) {
+        // It fails only without a sender, which is `self`.
+        drop(self.is_cut.subscribe().wait_for(|is_cut| !is_cut).await);
+    }
+
+    /// Reserves bandwidth. Returns when the bytes will have been transmitted, and when they arrive.
+    fn schedule(&self, bytes: usize) -> (Instant, Instant) {
+        let (shape, mut sent) = (self.shape(), Instant::now());
+        if let Some(rate) = shape.bytes_per_second {
+            let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let takes = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+            sent = busy_until.map_or(sent, |until| until.max(sent)) + takes;
+            *busy_until = Some(sent);
+        }
+        (sent, sent + shape.delay + shape.jitter.mul_f64(rand::random()))
+    }
+
+    /// Carries one direction of a connection. Its end is delayed like its bytes.
+    async fn carry(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+        let room = Semaphore::new(IN_FLIGHT_BYTES);
+        // Bounded by `room`. An empty chunk is the end.
+        let (sender, mut in_flight) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
+        let read = async {
+            let mut buffer = vec![0; CHUNK_BYTES];
+            loop {
+                let most = self.shape().chunk_bytes();
+                // A reset ends the connection as a close does.
+                let length = from.read(&mut buffer[..most]).await.unwrap_or(0);
+                room.acquire_many(length as u32).await.expect("it is never closed").forget();
+                let (sent, arrives) = self.schedule(length);
+                if sender.send((arrives, buffer[..length].to_vec())).is_err() || length == 0 {
+                    return std::future::pending().await;
+                }
+                // One chunk ahead: timers fire late, and the wire must not go idle for that.
+                wait_until(sent - CHUNK_TIME).await;
+            }
+        };
+        let write = async {
+            while let Some((arrives, chunk)) = in_flight.recv().await {
+                wait_until(arrives).await;
+                self.connected().await;
+                if chunk.is_empty() || to.write_all(&chunk).await.is_err() {
+                    return;
+                }
+                room.add_permits(chunk.len());
+            }
+        };
+        tokio::select! {
+            biased;
+            () = read => {}
+            () = write => {}
+        }
+    }
+}
+
+/// A timer would round a time that has passed up to the next millisecond.
+async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        sleep_until(time).await;
+    }
+}
+
+/// A listener for a relay, on a free loopback port.
+pub(super) fn listen() -> std::io::Result<TcpListener> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    socket.bind(([127, 0, 0, 1], 0).into())?;
+    socket.listen(LISTEN_BACKLOG)
+}
+
+/// Connects an accepted connection to `target`, and carries both directions until both have ended.
+pub(super) async fn relay(dialler: TcpStream, target: &str, there: &Wire, back: &Wire) {
+    // TCP's handshake, which the kernel has completed at once.
+    wait_until(Instant::now() + there.shape().delay + back.shape().delay).await;
+    // A server that is down refuses. The dialler is not told so, but sees its connection end at once.
+    let Ok(server) = TcpStream::connect(target).await else { return };
+    if dialler.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
+        return;
+    }
+    let ((from_dialler, to_dialler), (from_server, to_server)) =
+        (dialler.into_split(), server.into_split());
+    tokio::join!(there.carry(from_dialler, to_server), back.carry(from_server, to_dialler));
+}
