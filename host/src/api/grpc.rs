@@ -134,6 +134,8 @@ pub(super) enum Method {
     MachineActivate,
     MachineRollback,
     MachineFinalise,
+    UpgradeStatus,
+    UpgradeFinalise,
     ModulePut,
     ModuleList,
     ModuleActivate,
@@ -190,6 +192,8 @@ impl Method {
             "/instar.v1.Machine/Activate" => Method::MachineActivate,
             "/instar.v1.Machine/Rollback" => Method::MachineRollback,
             "/instar.v1.Machine/Finalise" => Method::MachineFinalise,
+            "/instar.v1.Upgrade/Status" => Method::UpgradeStatus,
+            "/instar.v1.Upgrade/Finalise" => Method::UpgradeFinalise,
             "/instar.v1.Module/Put" => Method::ModulePut,
             "/instar.v1.Module/List" => Method::ModuleList,
             "/instar.v1.Module/Activate" => Method::ModuleActivate,
@@ -239,10 +243,11 @@ impl Method {
 }
 
 /// The services of which at least one method is served.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 12] = [
     authentication::SERVICE,
     "instar.v1.Machine",
     "instar.v1.Module",
+    "instar.v1.Upgrade",
     "etcdserverpb.Watch",
     "v3lockpb.Lock",
     "v3electionpb.Election",
@@ -585,7 +590,9 @@ async fn answer_rare<C: Coordinator>(
         | Method::MachinePrepare
         | Method::MachineActivate
         | Method::MachineRollback
-        | Method::MachineFinalise => machine::unary(service, method, caller, message).await,
+        | Method::MachineFinalise
+        | Method::UpgradeStatus
+        | Method::UpgradeFinalise => machine::unary(service, method, caller, message).await,
         Method::ModuleList
         | Method::ModuleActivate
         | Method::ModuleDisable

@@ -243,19 +243,13 @@ const KUBERNETES_CASES: &[Case] = &tests::cases![kubernetes::its_control_plane_w
 
 fn main() -> ExitCode {
     let is_set = |variable| std::env::var_os(variable).is_some();
-    let all = [
-        CASES,
-        backups::CASES,
-        damage::CASES,
-        faults::CASES,
-        safeguards::CASES,
-        slow::CASES,
-        upgrades::CASES,
-    ]
-    .concat();
+    let all = [CASES, backups::CASES, damage::CASES, faults::CASES, safeguards::CASES, slow::CASES]
+        .concat();
     tests::case::run(match () {
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
+        // Only with the released programs, which `cargo xtask compat` builds.
+        () if is_set("INSTAR_RELEASED") => upgrades::CASES,
         () => &all,
     })
 }
