@@ -3,11 +3,13 @@
 //! Everything that a fresh machine with Rust lacks is set up here; nothing else has to be installed by hand.
 
 mod cluster;
+mod compat;
 mod container;
 mod dist;
 mod fuzz;
 mod kubernetes;
 mod manifests;
+mod released;
 mod setup;
 mod shipped;
 mod test;
@@ -19,7 +21,9 @@ usage: cargo xtask COMMAND [ARGUMENTS]
 
   serve [FLAGS]     build what is missing and serve 127.0.0.1:2379 (FLAGS are those of `instar --help`)
   cluster           run three members on 127.0.0.1: 2379, 22379, 32379
-  test              everything that CI checks: format, lints, unit tests, end-to-end tests
+  test              everything that CI checks: format, lints, unit tests, end-to-end tests, `compat --short`
+  compat [WORDS]    this tree against the released commit, which is built from git history: data, upgrade, rollback, backups;
+                    with --short as in CI, with --build only builds; WORDS select cases
   bench [OPTIONS]   Instar beside etcd, a table of ratios (OPTIONS: `cargo xtask bench --help`)
   machines          the KV machines of this tree, as files in target/machines: to put, and to upgrade to
   container         make the image, start compose/compose.yaml with it, and play the tutorial there (docker or podman);
@@ -38,6 +42,7 @@ fn main() -> ExitCode {
         Some("serve") => serve(&rest),
         Some("cluster") => setup::build_server().and_then(|server| cluster::run(&server)),
         Some("test") => test::run(),
+        Some("compat") => compat::run(&rest),
         Some("bench") => bench(&rest),
         Some("machines") => machines(),
         Some("container") => container::run(&rest),

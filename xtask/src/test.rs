@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::{fuzz, manifests, setup};
+use crate::{compat, fuzz, manifests, released, setup};
 
 /// What all steps build. Of a part of the workspace cargo would build the dependencies again, with other features.
 const ALL: [&str; 2] = ["--release", "--workspace"];
@@ -12,6 +12,7 @@ const WITH_EXAMPLES: [&str; 2] = ["--package", "bolt"];
 
 pub fn run() -> Result<(), String> {
     setup::wasm_target()?;
+    released::check_history()?;
     let etcd = Background::etcd();
     let mut steps = Steps::default();
     let result = check(&mut steps);
@@ -38,13 +39,19 @@ fn check(steps: &mut Steps) -> Result<(), String> {
     steps.run("programs and tests", &[&["build"], &ALL[..], &["--bins", "--tests"]].concat())?;
     steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;
     steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
-    // The fuzzer wants one processor for a minute, and end-to-end tests often wait.
-    std::thread::scope(|scope| {
+    let build = released::Build::prepare()?;
+    // End-to-end tests often wait. The fuzzer takes one core for a minute meanwhile, and the released commit's build what is left.
+    let programs = std::thread::scope(|scope| {
         let fuzzing = scope.spawn(|| fuzz::run(&[]));
+        let building = scope.spawn(|| build.finish());
         steps.run("end-to-end tests", &[&["test"], &ALL[..], &["--test", "*"]].concat())?;
         let fuzzed = fuzzing.join().map_err(|_| "the fuzzer's thread has panicked".to_owned());
-        steps.time("the rest of fuzzing", || fuzzed?)
+        steps.time("the rest of fuzzing", || fuzzed?)?;
+        steps.time("the rest of the released commit's build", || {
+            building.join().map_err(|_| "its thread has panicked".to_owned())?
+        })
     })?;
+    steps.time("compatibility", || compat::short(&programs))?;
     steps.time("manifests", manifests::run)
 }
 
@@ -58,11 +65,11 @@ impl Steps {
         self.time(name, || setup::run(setup::cargo().args(arguments)))
     }
 
-    fn time(
+    fn time<T>(
         &mut self,
         name: &'static str,
-        work: impl FnOnce() -> Result<(), String>,
-    ) -> Result<(), String> {
+        work: impl FnOnce() -> Result<T, String>,
+    ) -> Result<T, String> {
         let started = Instant::now();
         let result = work();
         let took = started.elapsed();

@@ -1,0 +1,156 @@
+//! The programs and components of the released commit, built from git history and cached in `target/released/COMMIT`.
+//!
+//! They are built from that commit's sources, lock file and toolchain. Two things make the build short, and neither changes
+//! what the programs do: it starts from a copy of this tree's compiled dependencies, and what is left to compile is hardly
+//! optimised. The Wasm components are built by the commit's own build scripts, which ignore both.
+//!
+//! Invariant: the cache directory has its name only when it is complete.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::setup;
+
+/// The release that this tree must stay compatible with.
+const COMMIT: &str = "bc53c25de26c9e544d3511e0ae225fdcd97410f2";
+const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
+/// The packages whose build scripts leave components in their `OUT_DIR`, by directory and name.
+const GUESTS: [(&str, &str); 2] = [("tests/machines", "machines"), ("tests/modules", "modules")];
+/// The example in C, which is kept among the sources as a component.
+const KEPT_GUEST: &str = "examples/json-shape/json-shape.wasm";
+/// Where cargo keeps compiled dependencies, below the target directory.
+const COMPILED: [&str; 3] = ["release/.fingerprint", "release/build", "release/deps"];
+
+/// Lowers the optimisation of whatever has to be compiled. A profile would do that too, but then cargo would reuse nothing.
+/// Cranelift stays optimised a little, or members would take many times as long to compile each component.
+const WRAPPER: &str = r#"#!/bin/sh
+case "$CARGO_PKG_NAME $*" in
+  cranelift-*opt-level=3* | regalloc2*opt-level=3*) exec "$@" -C opt-level=1 ;;
+  *opt-level=*) exec "$@" -C opt-level=0 -C debug-assertions=off ;;
+  *) exec "$@" ;;
+esac
+"#;
+
+fn cache() -> PathBuf {
+    setup::target_directory().join("released").join(COMMIT)
+}
+
+/// Fails, with the remedy, if the programs are not cached and git does not have their sources.
+pub fn check_history() -> Result<(), String> {
+    let mut look = git();
+    look.args(["cat-file", "-e", &format!("{COMMIT}^{{tree}}")]).stderr(Stdio::null());
+    if cache().is_dir() || look.status().is_ok_and(|status| status.success()) {
+        return Ok(());
+    }
+    Err(format!(
+        "the compatibility test builds the released commit {COMMIT}, and git does not find it here: in a shallow \
+         clone run `git fetch --unshallow`; instead of a source archive, use a clone"
+    ))
+}
+
+/// The directory with `instar`, `instarctl` and the components; built if need be. Build this tree first, and nothing of it
+/// at the same time.
+pub fn programs() -> Result<PathBuf, String> {
+    Build::prepare()?.finish()
+}
+
+/// A build that no longer needs this tree's target directory.
+pub struct Build {
+    /// None if the programs are cached.
+    work: Option<PathBuf>,
+}
+
+impl Build {
+    /// Unpacks the sources, and copies the compiled dependencies. No cargo may be writing those meanwhile.
+    pub fn prepare() -> Result<Self, String> {
+        if cache().is_dir() {
+            return Ok(Self { work: None });
+        }
+        check_history()?;
+        let work = cache().with_extension("work");
+        if work.exists() {
+            fs::remove_dir_all(&work).map_err(at(&work))?;
+        }
+        let (source, release) = (work.join("source"), work.join("target/release"));
+        for directory in [&source, &release] {
+            fs::create_dir_all(directory).map_err(at(directory))?;
+        }
+        let archive = work.join("source.tar");
+        setup::run(git().args(["archive", "--output"]).arg(&archive).arg(COMMIT))?;
+        // With -m the sources are newer than anything that was compiled of this tree, so cargo never takes that for theirs.
+        setup::run(Command::new("tar").arg("-xmf").arg(&archive).current_dir(&source))?;
+        let compiled = COMPILED.map(|path| setup::target_directory().join(path));
+        setup::run(Command::new("cp").arg("-pR").args(compiled).arg(&release))?;
+        // For the code generators that the components need. Their own code has other flags there, and is compiled again.
+        let guests = setup::target_directory().join("guests");
+        setup::run(Command::new("cp").arg("-pR").arg(guests).arg(work.join("target")))?;
+        Ok(Self { work: Some(work) })
+    }
+
+    /// Compiles, at a low priority, and fills the cache.
+    pub fn finish(self) -> Result<PathBuf, String> {
+        let Some(work) = self.work else { return Ok(cache()) };
+        eprintln!("building the released commit {COMMIT}; this is done once");
+        compile(&work).map_err(|error| format!("the released commit did not build: {error}"))?;
+        let collected = work.join("collected");
+        collect(&work, &collected)?;
+        fs::rename(&collected, cache()).map_err(at(&collected))?;
+        fs::remove_dir_all(&work).map_err(at(&work))?;
+        Ok(cache())
+    }
+}
+
+fn compile(work: &Path) -> Result<(), String> {
+    let wrapper = work.join("rustc-wrapper");
+    fs::write(&wrapper, WRAPPER).map_err(at(&wrapper))?;
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).map_err(at(&wrapper))?;
+    // Cargo from the PATH and without what this tree's cargo has set: rustup picks the toolchain that the commit names.
+    let mut build = Command::new("nice");
+    build.args(["cargo", "build", "--quiet", "--locked", "--release", "--workspace"]);
+    for (name, _) in std::env::vars_os() {
+        let is_set_by = |start: &&str| name.to_string_lossy().starts_with(start);
+        if ["CARGO_MANIFEST_", "CARGO_PKG_", "RUSTUP_TOOLCHAIN"].iter().any(is_set_by) {
+            build.env_remove(&name);
+        }
+    }
+    build.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
+    // An example tells where a package's components are. It also gives the dependencies the features that they have in this
+    // tree's build with tests, without which the copies would be of no use.
+    for (directory, name) in GUESTS {
+        let examples = work.join("source").join(directory).join("examples");
+        fs::create_dir_all(&examples).map_err(at(&examples))?;
+        let program = r#"fn main() { print!("{}", env!("OUT_DIR")); }"#;
+        fs::write(examples.join(format!("where_{name}.rs")), program).map_err(at(&examples))?;
+        build.args(["--example", &format!("where_{name}")]);
+    }
+    build.env("RUSTC_WRAPPER", wrapper).env("CARGO_TARGET_DIR", work.join("target"));
+    setup::run(build.current_dir(work.join("source")))
+}
+
+fn collect(work: &Path, into: &Path) -> Result<(), String> {
+    let release = work.join("target/release");
+    let mut files = PROGRAMS.map(|program| release.join(program)).to_vec();
+    files.push(work.join("source").join(KEPT_GUEST));
+    for (_, name) in GUESTS {
+        let example = release.join(format!("examples/where_{name}"));
+        let printed = Command::new(&example).output().map_err(at(&example))?.stdout;
+        let out = PathBuf::from(String::from_utf8_lossy(&printed).into_owned());
+        for component in fs::read_dir(&out).map_err(at(&out))? {
+            files.push(component.map_err(at(&out))?.path());
+        }
+    }
+    fs::create_dir_all(into).map_err(at(into))?;
+    setup::run(Command::new("cp").args(files).arg(into))
+}
+
+fn git() -> Command {
+    let mut git = Command::new("git");
+    git.current_dir(setup::workspace());
+    git
+}
+
+fn at(path: &Path) -> impl FnOnce(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
