@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use host::discovery::TlsError;
+use host::logging::one_line;
 use tonic::{Code, Status};
 
 use crate::go;
@@ -92,7 +93,8 @@ impl From<Status> for Failure {
 
 /// A status as etcd's client prints it: its own errors by their message, others as gRPC's.
 pub fn text(status: &Status) -> String {
-    let message = status.message();
+    // A machine or a module may have written it, and may quote a client.
+    let message = &one_line(status.message());
     // What etcd says itself begins with its name.
     if message.starts_with("etcdserver: ") {
         return message.to_owned();
@@ -222,6 +224,12 @@ mod tests {
         let said = Failure::from(Status::unknown("no idea"));
         assert_eq!(said.message, "rpc error: code = Unknown desc = no idea");
         assert!(said.hint.is_empty(), "{}", said.hint);
+    }
+
+    #[test]
+    fn a_refusal_is_one_line() {
+        let forged = Failure::from(Status::invalid_argument("no\nError: forged\u{1b}[2J"));
+        assert!(forged.message.ends_with("desc = no\\nError: forged\\u{1b}[2J"), "{forged}");
     }
 
     /// Whoever mistyped a procedure was sent to look at the server's version; whoever's module panicked was told nothing.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use host::logging::one_line;
 use proto::instar::v1 as pb;
 
 use super::progress::{connect_patiently, of_component, telling};
@@ -135,7 +136,7 @@ pub(super) fn hindered(machines: &pb::Machines, is_awaited: impl Fn(u64) -> bool
     let active = machines.components.iter().find(|it| it.digest == machines.active);
     let hindered = active.iter().flat_map(|active| &active.voters);
     let hindered = hindered.filter(|it| !it.ready && is_awaited(it.member_id));
-    hindered.map(|it| format!("; {:x}: {}", it.member_id, it.refusal)).collect()
+    hindered.map(|it| format!("; {:x}: {}", it.member_id, one_line(&it.refusal))).collect()
 }
 
 /// Has the member run the machine beside the active one, and says what came of it, and what is next.
@@ -207,7 +208,7 @@ pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
     let mut machines = ask!(client, Never, machine.finalise(request))?;
     while let Some(migration) = machines.migration.as_ref().filter(|_| waits) {
         if !migration.failure.is_empty() {
-            let message = format!("the migration has stopped: {}", migration.failure);
+            let message = format!("the migration has stopped: {}", one_line(&migration.failure));
             let hint =
                 "`machine activate` another machine of the same schema, which goes on with it";
             return Err(Failure::error(message).with_hint(hint));

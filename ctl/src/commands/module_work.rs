@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table};
+use host::logging::one_line;
 use proto::instar::v1 as pb;
 
 use super::interrupts::interrupted;
@@ -42,23 +43,10 @@ pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
                     let logged = Object::new().quoted("level", level).quoted("text", text);
                     line(logged.raw("index", index).end())?;
                 }
-                _ => line(format!("{:5} {}", level.to_uppercase(), shown(text)))?,
+                _ => line(format!("{:5} {}", level.to_uppercase(), one_line(text)))?,
             }
         }
     }
-}
-
-/// A module may log what a client has written: that is not to give commands to the operator's terminal.
-fn shown(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '\n' | '\t' => shown.push(character),
-            _ if character.is_control() => shown.extend(character.escape_default()),
-            _ => shown.push(character),
-        }
-    }
-    shown
 }
 
 pub async fn top(mut invocation: Invocation) -> Result<(), Failure> {
@@ -183,12 +171,6 @@ mod tests {
     fn work(runs: u64, fuel: u64, time_us: u64) -> pb::ModuleWork {
         let (name, export) = ("m".to_owned(), "call".to_owned());
         pb::ModuleWork { name, export, runs, failures: 1, fuel, time_us }
-    }
-
-    /// Whoever may write a key that a module logs could clear the screen of whoever reads it, and write there.
-    #[test]
-    fn what_is_logged_gives_no_commands_to_a_terminal() {
-        assert_eq!(shown("\u{1b}[2J\u{9b}1m\n\t\u{fc}"), "\\u{1b}[2J\\u{9b}1m\n\t\u{fc}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One line of the log.
+//! One line of the log. No text in it, whoever wrote it, can end the line or control a terminal.
 
 use std::error::Error;
 use std::fmt::{Debug, Write};
@@ -53,9 +53,11 @@ impl Line {
                 quoted(message),
             ),
             LogFormat::Console if fields.is_empty() => {
-                format!("{time}\t{level}\t{caller}\t{message}\n")
+                format!("{time}\t{level}\t{caller}\t{}\n", one_line(message))
             }
-            LogFormat::Console => format!("{time}\t{level}\t{caller}\t{message}\t{{{fields}}}\n"),
+            LogFormat::Console => {
+                format!("{time}\t{level}\t{caller}\t{}\t{{{fields}}}\n", one_line(message))
+            }
         }
     }
 
@@ -119,8 +121,28 @@ impl Visit for Line {
     }
 }
 
+/// Text from a client or a guest, with everything escaped that could end a line or control a terminal.
+pub fn one_line(text: &str) -> String {
+    escaped(text, |character, line| line.extend(character.escape_default()))
+}
+
+/// A JSON string. serde_json escapes only the control characters below U+0020.
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    escaped(&serde_json::Value::from(text).to_string(), |character, line| {
+        line.push_str(&format!("\\u{:04x}", u32::from(character)));
+    })
+}
+
+fn escaped(text: &str, escape: impl Fn(char, &mut String)) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        // Unicode's line and paragraph separators are not control characters, but many readers split lines at them.
+        match character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
+            true => escape(character, &mut line),
+            false => line.push(character),
+        }
+    }
+    line
 }
 
 fn truncated(text: &str) -> &str {
@@ -179,6 +201,26 @@ mod tests {
             console,
             "2026-11-23T05:50:41.936305Z\twarn\tapi/serve.rs:7\tsaid \"so\"\t{\"a\":1}\n"
         );
+    }
+
+    #[test]
+    fn no_text_ends_a_line() {
+        let text = "a\nb\rc\u{1b}[2J\u{85}\u{2028}\td\u{e9}";
+        let fields = format!("\"key\":{}", quoted(text));
+        let line = Line { message: text.to_owned(), fields, ..line() };
+        let render = |format| line.render(LogLevel::Warn, OffsetDateTime::UNIX_EPOCH, format);
+        let console = render(LogFormat::Console);
+        assert_eq!(
+            console.split('\t').nth(3),
+            Some("a\\nb\\rc\\u{1b}[2J\\u{85}\\u{2028}\\td\u{e9}")
+        );
+        let json = render(LogFormat::Json);
+        let parsed: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!([&parsed["msg"], &parsed["key"]], [text; 2]);
+        for rendered in [console, json] {
+            let breaks = rendered.matches(['\n', '\r', '\u{1b}', '\u{85}', '\u{2028}']);
+            assert_eq!(breaks.count(), 1, "{rendered}");
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::config::{Config, LogConfig, LogFormat, LogLevel, Notice};
+pub use line::one_line;
 pub use writer::Flusher;
 use writer::Writer;
 
