@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
@@ -12,6 +12,7 @@ const FILES: [&str; 9] = [
     "instar/machine.proto",
     "instar/module.proto",
     "instar/peer.proto",
+    "instar/upgrade.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

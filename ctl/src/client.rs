@@ -21,6 +21,7 @@ use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::instar::v1::machine_client::MachineClient;
 use proto::instar::v1::module_client::ModuleClient;
+use proto::instar::v1::upgrade_client::UpgradeClient;
 use tokio::net::UnixStream;
 use tonic::body::Body;
 use tonic::codegen::{Body as _, Service as _, http};
@@ -214,6 +215,7 @@ impl Client {
         maintenance: MaintenanceClient,
         machine: MachineClient,
         module: ModuleClient,
+        upgrade: UpgradeClient,
         auth: AuthClient,
     }
 

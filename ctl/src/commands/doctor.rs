@@ -6,6 +6,7 @@ mod clock;
 mod judgement;
 mod ports;
 mod room;
+mod safeguards;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,6 +15,7 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use host::logging::one_line;
 use proto::etcdserverpb as pb;
 use tokio::net::TcpStream;
 
@@ -45,12 +47,12 @@ struct Findings {
 
 impl Findings {
     fn well(&self, what: impl AsRef<str>) -> Result<(), Failure> {
-        line(format!("ok    {}", what.as_ref()))
+        line(format!("ok    {}", one_line(what.as_ref())))
     }
 
     fn mend(&mut self, what: impl AsRef<str>, how: &str) -> Result<(), Failure> {
         self.to_mend += 1;
-        line(format!("MEND  {}", what.as_ref()))?;
+        line(format!("MEND  {}", one_line(what.as_ref())))?;
         line(format!("      {how}"))
     }
 
@@ -68,7 +70,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     findings.take(judgement::open_files(&limits))?;
     look_at_disk(Path::new(&invocation.text("data-dir")), &mut findings)?;
     let settings = Settings::read(&mut invocation)?;
-    let mut statuses = Vec::new();
+    let (mut statuses, mut serving) = (Vec::new(), None);
     for address in &settings.endpoints {
         let asked = async {
             let client = endpoint::connect(&invocation, &settings, address).await?;
@@ -78,19 +80,27 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 Reading,
                 cluster.member_list(pb::MemberListRequest { linearizable: false })
             )?;
-            Ok::<_, Failure>((status, members.members))
+            Ok::<_, Failure>((client, status, members.members))
         };
         match asked.await {
-            Ok((status, members)) => {
+            Ok((client, status, members)) => {
                 look_at_status(address, &status, &mut findings)?;
                 look_at_clock(address, &mut findings).await?;
                 look_at_room(address, status.db_size, &mut findings).await?;
+                if status.leader != 0 && !status.is_learner {
+                    serving.get_or_insert(client);
+                }
                 statuses.push((status, members));
             }
             Err(why) => look_at_silence(address, &why, &mut findings).await?,
         }
     }
     look_at_cluster(&statuses, &mut findings).await?;
+    if let Some(client) = serving {
+        for judgement in safeguards::look(&client).await {
+            findings.take(judgement)?;
+        }
+    }
     match findings.to_mend {
         0 => line("nothing to mend"),
         count => {

@@ -38,6 +38,7 @@ pub mod role;
 pub mod session;
 pub mod snapshot;
 pub mod txn;
+pub mod upgrade;
 pub mod user;
 pub mod version;
 pub mod watch;

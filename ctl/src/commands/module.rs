@@ -12,7 +12,7 @@ use super::{ask, connect, no_arguments};
 use crate::client::{Client, Repeat};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
-use crate::output::{Answer, Format, json_of_answer, line, write_out};
+use crate::output::{Answer, Format, json_of_answer, line, policy_name, write_out};
 
 /// How long the name of a module that was put is waited for, and how often it is looked for: a voter asks for it as soon
 /// as it has the component.
@@ -118,9 +118,14 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
         text if text.is_empty() => Bytes::new(),
         text => parse(&text, "module")?,
     };
-    let grants = grants(&invocation);
+    let (grants, policy) = (grants(&invocation), policy(&invocation)?);
     let (client, output) = connect_patiently(&mut invocation).await?;
-    let request = pb::ActivateModuleRequest { name: name.clone(), digest, grants };
+    if matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore) {
+        // An older server would skip the field, and activate the module without the policy.
+        ask!(client, Reading, upgrade.status(pb::UpgradeStatusRequest {}))?;
+    }
+    let failure_policy = policy.into();
+    let request = pb::ActivateModuleRequest { name: name.clone(), digest, grants, failure_policy };
     let activated = async { ask!(client, Never, module.activate(request)) };
     let modules = telling(&output, activated, async || {
         let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}))?;
@@ -134,6 +139,18 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
     })
     .await?;
     output.print(&Answer::Modules(modules))
+}
+
+fn policy(invocation: &Invocation) -> Result<pb::FailurePolicy, Failure> {
+    use pb::FailurePolicy::{Disable, Ignore, Reject, Unspecified};
+    let name = invocation.text("on-failure");
+    if name.is_empty() {
+        return Ok(Unspecified);
+    }
+    let policy = [Reject, Ignore, Disable].into_iter().find(|policy| policy_name(*policy) == name);
+    policy.ok_or_else(|| {
+        Failure::arguments(format!("--on-failure is reject, ignore or disable, not {name:?}"))
+    })
 }
 
 fn standing(component: &pb::ModuleComponent) -> String {

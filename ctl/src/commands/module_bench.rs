@@ -303,12 +303,17 @@ async fn activate(client: &Client, component: Vec<u8>, grant: &str) -> Result<St
     let name = match compiled(client, &digest, START_WITHIN).await? {
         None => return Err(Failure::error("the server has not compiled the module")),
         Some(component) if component.name.is_empty() => {
-            return Err(Failure::error(component.refusal));
+            return Err(Failure::error(host::logging::one_line(&component.refusal)));
         }
         Some(component) => component.name,
     };
     let grants = vec![grant.to_owned().into()];
-    let request = module_pb::ActivateModuleRequest { name: name.clone(), digest, grants };
+    let request = module_pb::ActivateModuleRequest {
+        name: name.clone(),
+        digest,
+        grants,
+        ..Default::default()
+    };
     ask!(client, Never, module.activate(request))?;
     Ok(name)
 }

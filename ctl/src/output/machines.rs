@@ -68,7 +68,7 @@ pub fn text(machines: &Machines) -> String {
             lines.push(format!("it has stopped: {}", migration.failure));
         }
     }
-    lines.join("\n")
+    super::joined(&lines)
 }
 
 fn rehearsed(rehearsal: &Rehearsal) -> String {

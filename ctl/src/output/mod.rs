@@ -19,7 +19,7 @@ use proto::instar::v1::{
 
 pub use json::{Object, array};
 pub use machines::{digest_name, migrating};
-pub use modules::json_of_answer;
+pub use modules::{json_of_answer, policy_name};
 
 use crate::failure::{self, Failure};
 use crate::go;
@@ -196,6 +196,11 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
         }
         written => Ok(written?),
     }
+}
+
+/// Joins lines that may hold text from a machine or a module, which must not add lines of its own.
+pub fn joined(lines: &[String]) -> String {
+    lines.iter().map(|line| host::logging::one_line(line)).collect::<Vec<_>>().join("\n")
 }
 
 /// Writes a line to standard output.

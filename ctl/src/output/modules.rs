@@ -1,6 +1,6 @@
 //! The modules of a cluster, for people and for programs.
 
-use proto::instar::v1::{ModuleComponent, ModuleStatus, Modules};
+use proto::instar::v1::{FailurePolicy, ModuleComponent, ModuleStatus, Modules};
 
 use super::digest_name;
 use super::json::{Object, array, base64, string};
@@ -22,6 +22,15 @@ fn grants(module: &ModuleStatus) -> Vec<String> {
     module.grants.iter().map(|grant| String::from_utf8_lossy(grant).into_owned()).collect()
 }
 
+/// A failure policy as `--on-failure` takes it. A module without one behaves as under `disable`.
+pub fn policy_name(policy: FailurePolicy) -> &'static str {
+    match policy {
+        FailurePolicy::Reject => "reject",
+        FailurePolicy::Ignore => "ignore",
+        FailurePolicy::Disable | FailurePolicy::Unspecified => "disable",
+    }
+}
+
 pub fn text(modules: &Modules) -> String {
     let mut lines = Vec::new();
     for module in &modules.modules {
@@ -37,6 +46,13 @@ pub fn text(modules: &Modules) -> String {
         let (name, digest) = (&module.name, digest_name(&module.digest));
         let version = version(modules, &module.digest);
         lines.push(format!("{name} {version}  {digest}  {state}, granted {grants}"));
+        match module.failure_policy() {
+            FailurePolicy::Reject => {}
+            FailurePolicy::Unspecified => lines.push(
+                "  warning: no failure policy, so repeated failures disable it; see `instarctl doctor`".to_owned(),
+            ),
+            policy => lines.push(format!("  on failure: {}", policy_name(policy))),
+        }
         if module.failures > 0 {
             let (failures, reason) = (module.failures, &module.last_failure);
             lines.push(format!("  failed {failures} times in a row: {reason}"));
@@ -57,7 +73,7 @@ pub fn text(modules: &Modules) -> String {
     if lines.is_empty() {
         lines.push("no modules".to_owned());
     }
-    lines.join("\n")
+    super::joined(&lines)
 }
 
 pub fn json(modules: &Modules) -> String {
@@ -72,6 +88,8 @@ pub fn json(modules: &Modules) -> String {
             .raw("failures", module.failures)
             .quoted("last_failure", &module.last_failure)
             .raw("removing", module.removing)
+            .quoted("failure_policy", policy_name(module.failure_policy()))
+            .raw("disabled_by_failures", module.disabled_by_failures)
             .end()
     };
     let component = |component: &ModuleComponent| {

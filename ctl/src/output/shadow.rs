@@ -47,7 +47,7 @@ pub fn text(report: &ShadowReport) -> String {
             lines.push(format!("  command: \"{}\"", difference.command));
         }
     }
-    lines.join("\n")
+    super::joined(&lines)
 }
 
 fn place(difference: &Difference) -> String {

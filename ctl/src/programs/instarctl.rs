@@ -3,7 +3,7 @@
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::{
-    doctor, machine, migrate, module, module_bench, module_project, module_work,
+    doctor, machine, migrate, module, module_bench, module_project, module_work, upgrade,
 };
 
 pub static ROOT: Command =
@@ -18,13 +18,9 @@ pub static ROOT: Command =
         .shared(&etcdctl::GLOBAL)
         .children(&ALL);
 
-const SNAPSHOT: Command = Command::new(
-    "snapshot",
-    "<subcommand>",
-    "Snapshots of the whole store, but for machines and modules",
-)
-.group(etcdctl::MAINTENANCE)
-.children(&[etcdutl::SNAPSHOT_RESTORE, etcdctl::SNAPSHOT_SAVE, etcdutl::SNAPSHOT_STATUS]);
+const SNAPSHOT: Command = Command::new("snapshot", "<subcommand>", "Snapshots of the whole store")
+    .group(etcdctl::MAINTENANCE)
+    .children(&[etcdutl::SNAPSHOT_RESTORE, etcdctl::SNAPSHOT_SAVE, etcdutl::SNAPSHOT_STATUS]);
 
 /// Of running members, or of the data directory of one that does not run.
 const DEFRAG: Command = etcdctl::DEFRAG.flags(&[etcdutl::DATA_DIR]);
@@ -67,6 +63,23 @@ const DOCTOR: Command =
             "where to measure the disk: a directory to write in",
         )])
         .run(|invocation| Box::pin(doctor::run(invocation)));
+
+const UPGRADE: Command = Command::new("upgrade", "<subcommand>", "Upgrades of the server binary")
+    .group(etcdctl::MAINTENANCE)
+    .children(&[
+        Command::new(
+            "status",
+            "",
+            "Shows what the members run, and whether the upgrade is finalised",
+        )
+        .run(|invocation| Box::pin(upgrade::status(invocation))),
+        Command::new(
+            "finalise",
+            "",
+            "Turns on what the new binary adds; the old one cannot return",
+        )
+        .run(|invocation| Box::pin(upgrade::finalise(invocation))),
+    ]);
 
 const EXPECT: Flag = flag(
     "expect",
@@ -135,91 +148,91 @@ const GRANT: Flag = flag(
 const SERVER: Flag =
     flag("server", Kind::Text, "", "the program instar, which runs modules; found beside this one");
 
-const MODULE: Command =
-    Command::new("module", "<subcommand>", "Programs of your own that run beside the data")
-        .group(etcdctl::MAINTENANCE)
-        .children(&[
-            Command::new("new", "<name> [options]", "Begins a module in a directory of its own")
-                .flags(&[
-                    flag("template", Kind::Text, "call", "what it serves: call, admit or react"),
-                    flag(
-                        "sdk",
-                        Kind::Text,
-                        "",
-                        "Instar's SDK elsewhere, instead of a copy in <name>/sdk",
-                    ),
-                ])
-                .run(|invocation| Box::pin(async move { module_project::new(&invocation) })),
-            Command::new("test", "[options]", "Runs the tests of the module in this directory")
-                .flags(&[SERVER])
-                .run(|invocation| Box::pin(async move { module_project::test(&invocation) })),
-            Command::new("build", "", "Makes a component of the module in this directory")
-                .run(|invocation| Box::pin(async move { module_project::build(&invocation) })),
-            Command::new("bench", "[file] [options]", "Measures a module, on a server of its own")
-                .flags(&[
-                    flag("prefix", Kind::Text, "/bench/", "the prefix that it is granted"),
-                    flag("value", Kind::Text, "", "what is put there; 64 digits if none is given"),
-                    flag("call", Kind::Text, "", "the procedure to call, if it has any"),
-                    flag("argument", Kind::Text, "", "what to call it with"),
-                    flag("clients", Kind::Integer, "16", "how many ask at once"),
-                    flag("time", Kind::Duration, "3s", "how long each load lasts"),
-                    SERVER,
-                ])
-                .run(|invocation| Box::pin(module_bench::bench(invocation))),
-            Command::new("logs", "<name> [options]", "Shows what a module logs on the member")
-                .flags(&[
-                    flag("follow", Kind::Bool, "", "go on until interrupted").short('f'),
-                    flag("tail", Kind::Integer, "0", "begin with so many lines; 0: with all"),
-                ])
-                .run(|invocation| Box::pin(module_work::logs(invocation))),
-            Command::new("top", "[options]", "Shows what modules cost on the member")
-                .flags(&[
-                    flag("interval", Kind::Duration, "1s", "how often"),
-                    flag("count", Kind::Integer, "0", "how many times; 0: until interrupted"),
-                ])
-                .run(|invocation| Box::pin(module_work::top(invocation))),
-            Command::new("list", "", "Lists the modules that the cluster has")
-                .run(|invocation| Box::pin(module::list(invocation))),
-            Command::new("put", "<file> [options]", "Brings a component into the cluster")
-                .flags(&[GRANT])
-                .run(|invocation| Box::pin(module::put(invocation))),
-            Command::new("activate", "<name> [options]", "Lets a module serve from now on")
-                .flags(&[
-                    flag(
-                        "digest",
-                        Kind::Text,
-                        "",
-                        "the component, where there are several of the name",
-                    ),
-                    GRANT,
-                ])
-                .run(|invocation| Box::pin(module::activate(invocation))),
-            Command::new("disable", "<name>", "Lets a module serve no more; its rows stay")
-                .run(|invocation| Box::pin(module::disable(invocation))),
-            Command::new("remove", "<name>", "Removes a disabled module, and its own rows with it")
-                .run(|invocation| Box::pin(module::remove(invocation))),
-            Command::new(
-                "call",
-                "<name> <procedure> [argument]",
-                "Runs a procedure of a module; its argument may come from standard input",
-            )
-            .examples(&[
-                ("instarctl module call counter add 2", "prints what the module answers"),
-                (
-                    "instarctl module call counter add 2 -w json",
-                    "the same; what is no JSON as a string, or as {\"base64\":\"...\"}",
-                ),
-            ])
-            .run(|invocation| Box::pin(module::call(invocation))),
-        ]);
+const MODULE: Command = Command::new(
+    "module",
+    "<subcommand>",
+    "Programs of your own that run beside the data",
+)
+.group(etcdctl::MAINTENANCE)
+.children(&[
+    Command::new("new", "<name> [options]", "Begins a module in a directory of its own")
+        .flags(&[
+            flag("template", Kind::Text, "call", "what it serves: call, admit or react"),
+            flag("sdk", Kind::Text, "", "Instar's SDK elsewhere, instead of a copy in <name>/sdk"),
+        ])
+        .run(|invocation| Box::pin(async move { module_project::new(&invocation) })),
+    Command::new("test", "[options]", "Runs the tests of the module in this directory")
+        .flags(&[SERVER])
+        .run(|invocation| Box::pin(async move { module_project::test(&invocation) })),
+    Command::new("build", "", "Makes a component of the module in this directory")
+        .run(|invocation| Box::pin(async move { module_project::build(&invocation) })),
+    Command::new("bench", "[file] [options]", "Measures a module, on a server of its own")
+        .flags(&[
+            flag("prefix", Kind::Text, "/bench/", "the prefix that it is granted"),
+            flag("value", Kind::Text, "", "what is put there; 64 digits if none is given"),
+            flag("call", Kind::Text, "", "the procedure to call, if it has any"),
+            flag("argument", Kind::Text, "", "what to call it with"),
+            flag("clients", Kind::Integer, "16", "how many ask at once"),
+            flag("time", Kind::Duration, "3s", "how long each load lasts"),
+            SERVER,
+        ])
+        .run(|invocation| Box::pin(module_bench::bench(invocation))),
+    Command::new("logs", "<name> [options]", "Shows what a module logs on the member")
+        .flags(&[
+            flag("follow", Kind::Bool, "", "go on until interrupted").short('f'),
+            flag("tail", Kind::Integer, "0", "begin with so many lines; 0: with all"),
+        ])
+        .run(|invocation| Box::pin(module_work::logs(invocation))),
+    Command::new("top", "[options]", "Shows what modules cost on the member")
+        .flags(&[
+            flag("interval", Kind::Duration, "1s", "how often"),
+            flag("count", Kind::Integer, "0", "how many times; 0: until interrupted"),
+        ])
+        .run(|invocation| Box::pin(module_work::top(invocation))),
+    Command::new("list", "", "Lists the modules that the cluster has")
+        .run(|invocation| Box::pin(module::list(invocation))),
+    Command::new("put", "<file> [options]", "Brings a component into the cluster")
+        .flags(&[GRANT])
+        .run(|invocation| Box::pin(module::put(invocation))),
+    Command::new("activate", "<name> [options]", "Lets a module serve from now on")
+        .flags(&[
+            flag("digest", Kind::Text, "", "the component, where there are several of the name"),
+            GRANT,
+            flag(
+                "on-failure",
+                Kind::Text,
+                "",
+                "reject, ignore or disable; by default the module's current policy, or reject",
+            ),
+        ])
+        .run(|invocation| Box::pin(module::activate(invocation))),
+    Command::new("disable", "<name>", "Lets a module serve no more; its rows stay")
+        .run(|invocation| Box::pin(module::disable(invocation))),
+    Command::new("remove", "<name>", "Removes a disabled module, and its own rows with it")
+        .run(|invocation| Box::pin(module::remove(invocation))),
+    Command::new(
+        "call",
+        "<name> <procedure> [argument]",
+        "Runs a procedure of a module; its argument may come from standard input",
+    )
+    .examples(&[
+        ("instarctl module call counter add 2", "prints what the module answers"),
+        (
+            "instarctl module call counter add 2 -w json",
+            "the same; what is no JSON as a string, or as {\"base64\":\"...\"}",
+        ),
+    ])
+    .run(|invocation| Box::pin(module::call(invocation))),
+]);
 
-static ALL: [Command; etcdctl::COMMANDS + 5] = {
+static ALL: [Command; etcdctl::COMMANDS + 6] = {
     let commands = etcdctl::commands(SNAPSHOT, DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 5];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 6];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
     all[etcdctl::COMMANDS + 4] = MODULE;
+    all[etcdctl::COMMANDS + 5] = UPGRADE;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

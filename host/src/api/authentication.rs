@@ -125,7 +125,7 @@ async fn authenticate<C: Coordinator>(
     let pb::AuthenticateRequest { name, password } = decode(message)?;
     check_metadata(service, caller, false)?;
     service.coordinator.read_index().await?;
-    let user = identity::user(service, &name)?;
+    let user = identity::user_to_log_in(service, &name).await?;
     if !user.enabled {
         let message = "etcdserver: authentication is not enabled";
         return Err(Status::new(Code::FailedPrecondition, message));

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::etcdserverpb::AlarmType;
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, Machines, Modules, ShadowReport, ShadowRequest,
+    CallModuleRequest, CallModuleResponse, FailurePolicy, Machines, Modules, ShadowReport,
+    ShadowRequest, UpgradeStatus,
 };
 use tokio::sync::mpsc;
 
 use crate::metrics::MachineFigure;
-use crate::raft::{ChangeRefused, MembershipChange, TokenKey, WatchEvent};
+use crate::raft::{ChangeRefused, MembershipChange, Standby, TokenKey, WatchEvent};
 use crate::runtime::{Admission, Journal, Rejection};
 use crate::watch::Hub;
 
@@ -157,6 +158,31 @@ pub trait Coordinator: Send + Sync + 'static {
         request: MachineRequest,
     ) -> impl Future<Output = Result<Machines, RequestError>> + Send;
 
+    /// The machine that a rollback would make active; none unless the active one is on probation.
+    fn previous_machine(
+        &self,
+    ) -> impl Future<Output = Result<Option<Standby>, RequestError>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// A machine that is to be activated while authentication is on; none if the log will refuse it anyway.
+    fn candidate_machine(
+        &self,
+        _digest: &[u8],
+    ) -> impl Future<Output = Result<Option<Standby>, RequestError>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// The cluster's execution environment, and what its members run.
+    fn upgrade_status(&self) -> impl Future<Output = Result<UpgradeStatus, RequestError>> + Send {
+        std::future::ready(Err(RequestError::Unavailable("there are no upgrades".to_owned())))
+    }
+
+    /// Moves the cluster to the newest execution environment.
+    fn finalise_upgrade(&self) -> impl Future<Output = Result<UpgradeStatus, RequestError>> + Send {
+        std::future::ready(Err(RequestError::Unavailable("there are no upgrades".to_owned())))
+    }
+
     /// Rehearses a machine. It ends when nobody takes its reports any more.
     fn shadow(
         &self,
@@ -213,7 +239,7 @@ pub enum MachineRequest {
 pub enum ModuleRequest {
     List,
     Put { component: Bytes, grants: Vec<Bytes> },
-    Activate { name: String, digest: Bytes, grants: Vec<Bytes> },
+    Activate { name: String, digest: Bytes, grants: Vec<Bytes>, policy: FailurePolicy },
     Disable { name: String },
     Remove { name: String },
 }

@@ -21,7 +21,8 @@ use super::grpc::Service;
 use super::status::{Code, Status};
 use super::tokens::Cluster;
 use crate::logging;
-use crate::raft::{by_host, host_mark};
+use crate::raft::{Standby, by_host, host_mark};
+use crate::runtime::QueryError;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
@@ -80,6 +81,29 @@ impl Asker {
     }
 }
 
+/// The machine that is asked about users and permissions.
+#[derive(Clone, Copy)]
+enum Authority<'a> {
+    Active,
+    Standby(&'a Standby),
+}
+
+impl Authority<'_> {
+    fn ask<C: Coordinator>(
+        self,
+        service: &Service<C>,
+        request: &[u8],
+    ) -> Result<Bytes, RequestError> {
+        match self {
+            Authority::Active => service.coordinator.ask(request),
+            Authority::Standby(standby) => standby.ask(request).map_err(|error| match error {
+                QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
+                QueryError::Failed(error) => RequestError::Unavailable(error.to_string()),
+            }),
+        }
+    }
+}
+
 /// Finds out who makes a call.
 ///
 /// # Errors
@@ -88,24 +112,33 @@ pub(super) async fn asker<C: Coordinator>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Asker, Status> {
+    asker_by(service, Authority::Active, caller).await
+}
+
+async fn asker_by<C: Coordinator>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    caller: Caller<'_>,
+) -> Result<Asker, Status> {
     match (caller.token(), caller.common_name) {
         // In a box: a call without a token needs no room for it.
-        (Some(token), _) => Box::pin(by_token(service, token)).await,
-        (None, Some(CommonName(name))) => by_common_name(service, name),
+        (Some(token), _) => Box::pin(by_token(service, by, token)).await,
+        (None, Some(CommonName(name))) => by_common_name(service, by, name),
         (None, None) => Ok(Asker::default()),
     }
 }
 
 async fn by_token<C: Coordinator>(
     service: &Service<C>,
+    by: Authority<'_>,
     token: &HeaderValue,
 ) -> Result<Asker, Status> {
     let token = token.to_str().unwrap_or_default();
     let token = token.strip_prefix("Bearer ").unwrap_or(token);
-    let mut asker = judge(service, token)?;
+    let mut asker = judge(service, by, token)?;
     // As in etcd, a token is good everywhere as soon as it is given out: this member may not know its user yet.
     if asker.is_none() && service.coordinator.read_index().await.is_ok() {
-        asker = judge(service, token)?;
+        asker = judge(service, by, token)?;
     }
     asker.ok_or_else(|| {
         // Of each client whose token is over, and whoever likes to can send them.
@@ -115,9 +148,13 @@ async fn by_token<C: Coordinator>(
 }
 
 /// Who shows a token, as of this member's state; none if it is not right.
-fn judge<C: Coordinator>(service: &Service<C>, token: &str) -> Result<Option<Asker>, Status> {
+fn judge<C: Coordinator>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    token: &str,
+) -> Result<Option<Asker>, Status> {
     let claim = service.tokens.read(token);
-    let user = user(service, claim.as_ref().map_or("", |claim| claim.user()))?;
+    let user = user_by(service, by, claim.as_ref().map_or("", |claim| claim.user()))?;
     if !user.enabled {
         return Ok(Some(Asker::default()));
     }
@@ -126,19 +163,50 @@ fn judge<C: Coordinator>(service: &Service<C>, token: &str) -> Result<Option<Ask
     Ok(identity.map(Asker::user))
 }
 
-fn by_common_name<C: Coordinator>(service: &Service<C>, name: &str) -> Result<Asker, Status> {
-    let known = user(service, name)?;
+fn by_common_name<C: Coordinator>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    name: &str,
+) -> Result<Asker, Status> {
+    let known = user_by(service, by, name)?;
     let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
     Ok(if known.enabled { Asker::user(identity) } else { Asker::default() })
 }
 
-/// What the machine knows of a user, and whether authentication is on at all.
+/// The record that a password is checked against. While a machine is on probation, the previous one has the last word on its
+/// administrators, so that they can always log in to roll back.
+pub(super) async fn user_to_log_in<C: Coordinator>(
+    service: &Service<C>,
+    name: &str,
+) -> Result<kv::AuthUser, RequestError> {
+    let administrator = |previous: Standby| {
+        let by = Authority::Standby(&previous);
+        let known = user_by(service, by, name).ok().filter(|known| known.enabled)?;
+        let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
+        check(service, by, &Asker::user(identity), Right::Administer(true)).ok().map(|()| known)
+    };
+    let previous = service.coordinator.previous_machine().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "the previous machine cannot be asked about a user");
+        None
+    });
+    previous.and_then(administrator).map_or_else(|| user(service, name), Ok)
+}
+
+/// What the active machine knows of a user, and whether authentication is on at all.
 pub(super) fn user<C: Coordinator>(
     service: &Service<C>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
+    user_by(service, Authority::Active, name)
+}
+
+fn user_by<C: Coordinator>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    name: &str,
+) -> Result<kv::AuthUser, RequestError> {
     let question = by_host(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
-    match service.coordinator.ask(&question) {
+    match by.ask(service, &question) {
         Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
             let message = format!("the machine says of a user what cannot be read: {error}");
             RequestError::Unavailable(message)
@@ -178,13 +246,31 @@ async fn ask_machine<C: Coordinator>(
     caller: Caller<'_>,
     right: Right,
 ) -> Result<(), Status> {
-    let check = kv::AuthCheck { right: Some(right) };
-    let question = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
-    service.coordinator.ask(&asker(service, caller).await?.ask(question.into()))?;
-    Ok(())
+    Ok(check(service, Authority::Active, &asker(service, caller).await?, right)?)
 }
 
-/// The same for those who may do anything.
+fn check<C: Coordinator>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    asker: &Asker,
+    right: Right,
+) -> Result<(), RequestError> {
+    let check = kv::AuthCheck { right: Some(right) };
+    let question = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
+    by.ask(service, &asker.ask(question.into())).map(drop)
+}
+
+/// Refuses a caller whom a machine that is not active would not let administer the cluster.
+pub(super) async fn require_root_by<C: Coordinator>(
+    service: &Service<C>,
+    machine: &Standby,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
+    let by = Authority::Standby(machine);
+    Ok(check(service, by, &asker_by(service, by, caller).await?, Right::Administer(true))?)
+}
+
+/// As [`require`], for the right to administer the cluster.
 pub(super) async fn require_root<C: Coordinator>(
     service: &Service<C>,
     caller: Caller<'_>,

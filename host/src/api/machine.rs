@@ -1,4 +1,6 @@
-//! The Machine service: which state machine runs, and how another one takes its place.
+//! The Machine service: which state machine runs, and how another one takes its place. And the Upgrade service.
+//!
+//! A machine on probation has no say in who may roll it back: the previous one decides.
 
 use bytes::{Bytes, BytesMut};
 use proto::instar::v1 as pb;
@@ -32,6 +34,9 @@ pub(super) async fn unary<C: Coordinator>(
     message: &Bytes,
 ) -> Result<Frame, Status> {
     let request = match method {
+        Method::UpgradeStatus | Method::UpgradeFinalise => {
+            return upgrade(service, method, caller).await;
+        }
         Method::MachinePrepare => {
             MachineRequest::Prepare(decode::<pb::PrepareRequest>(message)?.digest)
         }
@@ -50,13 +55,62 @@ pub(super) async fn unary<C: Coordinator>(
         _ => MachineRequest::List,
     };
     check_metadata(service, caller, false)?;
-    identity::require_root(service, caller).await?;
+    authorise(service, caller, &request).await?;
     let changes = [Method::MachineActivate, Method::MachineRollback, Method::MachineFinalise];
     if changes.contains(&method) {
         check_right(service)?;
     }
     let machines = service.coordinator.machine(request).await?;
     Ok(Frame::message(&machines))
+}
+
+/// Refuses a caller who is not root, and an activation after which the caller would not be.
+async fn authorise<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: &MachineRequest,
+) -> Result<(), Status> {
+    let coordinator = &service.coordinator;
+    if !coordinator.is_authentication_on()? {
+        return Ok(());
+    }
+    coordinator.read_index().await?;
+    if matches!(request, MachineRequest::List | MachineRequest::Rollback { .. })
+        && let Some(previous) = coordinator.previous_machine().await?
+    {
+        let permitted = identity::require_root_by(service, &previous, caller).await;
+        // Either machine may permit a list.
+        if permitted.is_ok() || *request != MachineRequest::List {
+            return permitted;
+        }
+    }
+    identity::require_root(service, caller).await?;
+    if let MachineRequest::Activate { digest, .. } = request
+        && let Some(candidate) = coordinator.candidate_machine(digest).await?
+        && let Err(refusal) = identity::require_root_by(service, &candidate, caller).await
+    {
+        let message = format!(
+            "instar: this machine cannot take over: it would not let you administer the cluster ({}); fix its \
+             permission rules, or first grant yourself the role that it requires",
+            refusal.message
+        );
+        return Err(Status::new(Code::FailedPrecondition, message));
+    }
+    Ok(())
+}
+
+async fn upgrade<C: Coordinator>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+) -> Result<Frame, Status> {
+    check_metadata(service, caller, false)?;
+    identity::require_root(service, caller).await?;
+    let status = match method {
+        Method::UpgradeFinalise => service.coordinator.finalise_upgrade().await?,
+        _ => service.coordinator.upgrade_status().await?,
+    };
+    Ok(Frame::message(&status))
 }
 
 /// Machine.Put: one answer once the whole component is in the state.

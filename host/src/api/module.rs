@@ -39,8 +39,14 @@ pub(super) async fn unary<C: Coordinator>(
         }
         Method::ModuleActivate => {
             check_right(service)?;
-            let pb::ActivateModuleRequest { name, digest, grants } = decode(message)?;
-            ModuleRequest::Activate { name, digest, grants }
+            let pb::ActivateModuleRequest { name, digest, grants, failure_policy } =
+                decode(message)?;
+            let policy = pb::FailurePolicy::try_from(failure_policy).map_err(|_| {
+                let message =
+                    format!("instar: this server knows no failure policy {failure_policy}");
+                Status::new(Code::InvalidArgument, message)
+            })?;
+            ModuleRequest::Activate { name, digest, grants, policy }
         }
         Method::ModuleDisable => {
             check_right(service)?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 // What a machine may ask for and give back (`runtime`). All of them decide answers, so a change needs a new
-// `runtime::ENVIRONMENT`; the test beside that has each.
+// `runtime::Environment`; a test in `runtime/engine.rs` pins each.
 
 /// Linear memory of one instance of a machine, in bytes.
 pub const MACHINE_MEMORY_BYTES: usize = 512 << 20;
@@ -75,7 +75,7 @@ pub const MODULE_BLOBS: usize = 64;
 pub const MODULE_REMOVED_ROWS: usize = 500;
 /// The same in bytes, of its components as well; the last row may exceed it.
 pub const MODULE_REMOVED_BYTES: usize = 4 << 20;
-/// Failures in a row that disable a module.
+/// Failures in a row that disable a module whose failure policy is `disable`.
 pub const MODULE_FAILURES: u32 = 10;
 
 // What machines and modules cost the process, and may do beside that; what comes of an entry depends on none of these.

@@ -1,9 +1,9 @@
-//! In which execution environment the cluster runs its machines (`runtime::ENVIRONMENT`): whatever may make two hosts
-//! disagree about what a machine does. It is part of the state, so a member with another one does not run by mistake.
+//! The execution environment that the cluster runs in (`runtime::Environment`), as part of the replicated state.
 //!
-//! Members publish with their names which environments they have. Once all voters have the newest one, the leader
-//! proposes it. So members may be replaced by those of a newer version one after the other, as long as that one still has
-//! the environment of the older.
+//! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later ones in the new one.
+//! - A member that lacks the environment, or has another CPU architecture, stalls at that entry. It never guesses.
+//! - Every supported binary accepts and refuses a `Settle` alike, from the log alone. Checks that need more, such as whether
+//!   members respond, are made before it is proposed (`upgrade`).
 
 use proto::instar::log as pb;
 
@@ -12,29 +12,54 @@ use super::machine_commands::{
 };
 use super::stalled::Hindrance;
 use super::types::StoredMembership;
-use crate::runtime::ENVIRONMENTS;
+use crate::runtime::{ARCHITECTURE, Environment};
 use crate::storage::Overlay;
 
-/// What this version publishes of itself.
-pub fn published() -> Vec<String> {
-    ENVIRONMENTS.iter().map(ToString::to_string).collect()
+/// Why this binary cannot run a cluster's state.
+#[derive(Debug, thiserror::Error)]
+pub enum Unsupported {
+    #[error(
+        "the cluster runs its machines in the execution environment {0}, and this Instar has only {own}: start the \
+         version that the other members run",
+        own = published().join(", ")
+    )]
+    Environment(String),
+    #[error(
+        "the cluster runs on {0} CPUs and this member on {ARCHITECTURE}, where a machine or module could overflow its \
+         stack at another depth: run this member on {0}, or restore a backup to move the whole cluster"
+    )]
+    Architecture(String),
 }
 
-/// Whether this member has the environment that a state is of. States from before there was any are of every one.
-pub fn check(slots: &pb::Slots) -> Result<(), Hindrance> {
-    match has(&slots.environment) {
-        true => Ok(()),
-        false => Err(Hindrance::CannotRun(format!(
-            "the cluster runs its machines in the execution environment {}, and this Instar has only {}: start the \
-             version that the other members run",
-            slots.environment,
-            ENVIRONMENTS.join(", ")
-        ))),
+/// What this binary publishes in its membership record.
+pub fn published() -> Vec<String> {
+    Environment::ALL.iter().map(ToString::to_string).collect()
+}
+
+/// The environment of a state. A member applies nothing to a state whose environment it lacks ([`check`]); that one is later
+/// than all that it knows.
+pub fn of(slots: &pb::Slots) -> Environment {
+    match slots.environment.is_empty() {
+        true => Environment::OLDEST,
+        false => Environment::parse(&slots.environment).unwrap_or(Environment::NEWEST),
     }
 }
 
-pub fn has(environment: &str) -> bool {
-    environment.is_empty() || ENVIRONMENTS.contains(&environment)
+/// Whether this member can run a state.
+pub fn check(slots: &pb::Slots) -> Result<(), Hindrance> {
+    check_support(&slots.environment, &slots.architecture)
+        .map_err(|why| Hindrance::CannotRun(why.to_string()))
+}
+
+/// Both are empty as long as the cluster has not settled them.
+pub fn check_support(environment: &str, architecture: &str) -> Result<(), Unsupported> {
+    if !environment.is_empty() && Environment::parse(environment).is_none() {
+        return Err(Unsupported::Environment(environment.to_owned()));
+    }
+    if !architecture.is_empty() && architecture != ARCHITECTURE {
+        return Err(Unsupported::Architecture(architecture.to_owned()));
+    }
+    Ok(())
 }
 
 /// Those that all voters have, as they have published.
@@ -52,13 +77,32 @@ pub fn common(membership: &StoredMembership) -> Vec<String> {
     common.unwrap_or_default()
 }
 
-/// What the leader is to propose: the newest one, if it is another one than now and everybody has it.
-pub fn due(slots: &pb::Slots, membership: &StoredMembership) -> Option<pb::Settle> {
-    let newest = ENVIRONMENTS.last().filter(|newest| **newest != slots.environment)?;
-    common(membership).iter().any(|it| it == newest).then(|| pb::Settle {
-        environment: (*newest).to_owned(),
+/// Whether the state names its environment, and its architecture where that environment needs one.
+pub fn is_settled(slots: &pb::Slots) -> bool {
+    let lacks_architecture = of(slots).pins_architecture() && slots.architecture.is_empty();
+    !slots.environment.is_empty() && !lacks_architecture
+}
+
+/// The command that moves a state to an environment, on this member's architecture.
+pub fn command(slots: &pb::Slots, target: Environment) -> pb::Settle {
+    let architecture = if target.pins_architecture() { ARCHITECTURE } else { "" };
+    pb::Settle {
+        environment: target.to_string(),
         expected: slots.environment.clone(),
-    })
+        architecture: architecture.to_owned(),
+    }
+}
+
+/// What the leader proposes without an operator. Only a new cluster gets the newest environment that way.
+pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Option<pb::Settle> {
+    if is_settled(slots) {
+        return None;
+    }
+    let common = common(membership);
+    let is_common = |target: &Environment| common.iter().any(|name| name == target.name());
+    let newest = (is_new && slots.environment.is_empty()).then_some(Environment::NEWEST);
+    let target = newest.into_iter().chain([of(slots)]).find(is_common)?;
+    Some(command(slots, target))
 }
 
 /// Carries it out.
@@ -68,7 +112,10 @@ pub fn settle(
     circumstances: &Circumstances<'_>,
 ) -> Result<(), Failed> {
     let mut slots = slots(overlay)?;
-    if slots.environment != settle.expected {
+    let target = Environment::parse(&settle.environment);
+    // A leader with an older binary proposes its own newest environment, whichever the cluster has.
+    let goes_back = target.is_some_and(|target| target < of(&slots));
+    if slots.environment != settle.expected || goes_back {
         let message = "the cluster has another execution environment already";
         return Err(refuse(FAILED_PRECONDITION, message).into());
     }
@@ -78,6 +125,9 @@ pub fn settle(
         return Err(refuse(FAILED_PRECONDITION, message).into());
     }
     slots.environment = settle.environment.clone();
+    if slots.architecture.is_empty() && target.is_some_and(Environment::pins_architecture) {
+        slots.architecture = settle.architecture.clone();
+    }
     Ok(write_slots(overlay, &slots)?)
 }
 
@@ -87,10 +137,14 @@ mod tests {
 
     use super::*;
     use crate::raft::types::{Member, MemberAttributes, Membership};
+    use crate::runtime::Environment::{V3, V4};
+
+    const OLD: &[Environment] = &[V3];
+    const NEW: &[Environment] = &[V3, V4];
 
     /// Three voters that have published these.
-    fn membership(environments: [&[&str]; 3]) -> StoredMembership {
-        let member = |environments: &[&str]| {
+    fn membership(environments: [&[Environment]; 3]) -> StoredMembership {
+        let member = |environments: &[Environment]| {
             let environments = environments.iter().map(ToString::to_string).collect();
             Member::new(MemberAttributes { environments, ..MemberAttributes::default() })
         };
@@ -99,26 +153,41 @@ mod tests {
         StoredMembership::new(None, membership.expect("a membership"))
     }
 
-    #[test]
-    fn an_environment_is_settled_once_all_voters_have_it() {
-        let newest = *ENVIRONMENTS.last().expect("there is one");
-        let fresh = pb::Slots::default();
-        assert_eq!(due(&fresh, &membership([&[newest], &["older", newest], &[]])), None);
-        let all = membership([&[newest], &["older", newest], &["older", newest]]);
-        let settle = due(&fresh, &all).expect("it is due");
-        assert_eq!((settle.environment.as_str(), settle.expected.as_str()), (newest, ""));
-        assert_eq!(common(&all), [newest]);
-        let older = pb::Slots { environment: "older".to_owned(), ..fresh.clone() };
-        assert_eq!(due(&older, &all).expect("it is due").expected, "older");
-        let settled = pb::Slots { environment: newest.to_owned(), ..fresh };
-        assert_eq!(due(&settled, &all), None);
+    fn slots(environment: &str, architecture: &str) -> pb::Slots {
+        let (environment, architecture) = (environment.to_owned(), architecture.to_owned());
+        pb::Slots { environment, architecture, ..pb::Slots::default() }
     }
 
     #[test]
-    fn a_member_does_not_run_in_another_environment() {
-        assert!(check(&pb::Slots::default()).is_ok());
-        let other = pb::Slots { environment: "wasmtime-99/1".to_owned(), ..pb::Slots::default() };
-        let refused = check(&other).expect_err("it has no such environment").to_string();
-        assert!(refused.contains("wasmtime-99/1"), "{refused}");
+    fn only_a_new_cluster_gets_the_newest_environment_without_an_operator() {
+        let (fresh, upgraded) = (slots("", ""), membership([NEW; 3]));
+        assert_eq!(due(&fresh, &upgraded, true), Some(command(&fresh, V4)));
+        assert_eq!(due(&fresh, &upgraded, false), Some(command(&fresh, V3)));
+        assert_eq!(due(&fresh, &membership([NEW, OLD, NEW]), true), Some(command(&fresh, V3)));
+        assert_eq!(due(&fresh, &membership([NEW, NEW, &[]]), true), None);
+        for is_new in [true, false] {
+            assert_eq!(due(&slots(V3.name(), ""), &upgraded, is_new), None);
+            assert_eq!(due(&slots(V4.name(), ARCHITECTURE), &upgraded, is_new), None);
+        }
+    }
+
+    #[test]
+    fn a_restored_cluster_gets_the_architecture_of_its_leader() {
+        let settle = due(&slots(V4.name(), ""), &membership([NEW; 3]), false).expect("it is due");
+        assert_eq!([settle.environment, settle.expected], [V4.name(); 2]);
+        assert_eq!(settle.architecture, ARCHITECTURE);
+    }
+
+    #[test]
+    fn a_member_runs_in_no_other_environment_and_on_no_other_architecture() {
+        for supported in [slots("", ""), slots(V3.name(), ""), slots(V4.name(), ARCHITECTURE)] {
+            check(&supported).expect("it is supported");
+        }
+        for (other, named) in
+            [(slots("wasmtime-99/1", ""), "wasmtime-99/1"), (slots(V4.name(), "vax"), "on vax")]
+        {
+            let refused = check(&other).expect_err("it is not supported").to_string();
+            assert!(refused.contains(named), "{refused}");
+        }
     }
 }

@@ -16,7 +16,7 @@ use super::stalled::Hindrance;
 use super::types::{Command, Entry};
 use super::{environment, module_removal, probation, schema};
 use crate::metrics::metrics;
-use crate::runtime::{self, Applied, ApplyError, Cost, Machine, Outcome, Spent};
+use crate::runtime::{self, Applied, ApplyError, Cost, Environment, Machine, Outcome, Spent};
 use crate::storage::Overlay;
 
 /// What some entries did.
@@ -42,6 +42,11 @@ impl Execution {
 }
 
 impl Applier {
+    /// The environment in which the next entry is applied.
+    pub(super) fn environment(&self) -> Environment {
+        environment::of(&self.slots)
+    }
+
     /// Runs the first entries of these, one at least.
     pub(super) fn execute(&self, entries: &[Entry]) -> Result<Execution, Hindrance> {
         if let Some(command) = entries.first().and_then(of_host) {
@@ -118,7 +123,7 @@ impl Applier {
         };
         let mut overlay = Overlay::new(view);
         let response = machine_commands::carry_out(command, &mut overlay, &circumstances)?;
-        let mut outcome = Outcome::of_host(response, &mut overlay, revision);
+        let mut outcome = Outcome::of_host(response, &mut overlay, revision, self.environment());
         let slots = machine_commands::slots(&overlay)?;
         outcome.task_pending =
             schema::next_step(&slots).is_some() || module_removal::next_step(&overlay)?.is_some();
@@ -157,6 +162,12 @@ impl Applier {
                 machine = name_of(&machine.digest()),
                 version = machine.description().version,
                 "another machine is active"
+            );
+        }
+        if slots.environment != self.slots.environment {
+            tracing::info!(
+                environment = slots.environment,
+                "the cluster's execution environment is set"
             );
         }
         self.machines.set_active(machine.clone(), probation::previous_of(&slots));

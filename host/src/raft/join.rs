@@ -13,10 +13,9 @@ use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
 
 use super::dialling::Dialler;
-use super::environment;
+use super::environment::{self, Unsupported};
 use crate::config::{InitialCluster, Url};
 use crate::limits;
-use crate::runtime::ENVIRONMENTS;
 
 /// How long a member of a running cluster may take to tell who the members are; etcd's figure.
 const ASK_WITHIN: Duration = Duration::from_secs(10);
@@ -57,11 +56,8 @@ pub enum JoinError {
          cluster and add it as a new member"
     )]
     Bootstrapped(u64),
-    #[error(
-        "the cluster runs its machines in the execution environment {cluster}, and this Instar has only {own}; start the \
-         version that the other members run"
-    )]
-    Environment { cluster: String, own: String },
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
     #[error("cannot ask the running cluster: {0}")]
     System(#[from] std::io::Error),
 }
@@ -182,10 +178,7 @@ fn find(
     if running.members.len() != flags.members.len() {
         return Err(JoinError::Count { running: listed() });
     }
-    if !environment::has(&running.environment) {
-        let (cluster, own) = (running.environment.clone(), ENVIRONMENTS.join(", "));
-        return Err(JoinError::Environment { cluster, own });
-    }
+    environment::check_support(&running.environment, &running.architecture)?;
     let mut own = None;
     for member in &running.members {
         let flag = flags.members.iter().find(|flag| has_urls(&flag.peer_urls, &member.peer_urls));
@@ -226,6 +219,7 @@ mod tests {
     use proto::instar::log::Member;
 
     use super::*;
+    use crate::runtime::{ARCHITECTURE, Environment};
 
     fn member(id: u64, name: &str, url: &str, is_learner: bool, data: &'static [u8]) -> Member {
         Member {
@@ -242,8 +236,9 @@ mod tests {
     fn running(last: Member) -> pb::MembersResponse {
         let members = vec![member(1, "a", "http://127.0.0.1:1", false, b"data of a"), last];
         let first_machine = Bytes::from_static(b"a component");
-        let environment = ENVIRONMENTS[0].to_owned();
-        pb::MembersResponse { cluster_id: 77, members, first_machine, environment }
+        let (environment, architecture) =
+            (Environment::NEWEST.to_string(), ARCHITECTURE.to_owned());
+        pb::MembersResponse { cluster_id: 77, members, first_machine, environment, architecture }
     }
 
     #[test]
@@ -270,7 +265,10 @@ mod tests {
         let lost = running(member(9, "b", "http://127.0.0.1:2", false, b"data of b"));
         let mut newer = running(member(9, "", "http://127.0.0.1:2", false, b""));
         newer.environment = "wasmtime-99/1".to_owned();
+        let mut foreign = running(member(9, "", "http://127.0.0.1:2", false, b""));
+        foreign.architecture = "vax".to_owned();
         for (said, words) in [
+            (refused(&foreign, 1), "the cluster runs on vax CPUs"),
             (refused(&alone, 1), "member count is unequal"),
             (
                 refused(&elsewhere, 1),

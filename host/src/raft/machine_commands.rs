@@ -6,7 +6,7 @@
 //! It compiles nothing (`machine_keeper`), and switches nothing (`apply`).
 //!
 //! A version that does not know a command refuses it, and its state is another one from then on. So whoever adds a kind, or has
-//! one do something else, raises `runtime::ENVIRONMENT`, and waits with it until the cluster has the new one (`environment`).
+//! one do something else, adds a `runtime::Environment`, and waits with it until the cluster has the new one (`environment`).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,7 +25,7 @@ use crate::storage::{Overlay, StorageError, TableId, TableKind, TableSpec, Table
 /// Where the host keeps it. Machines' tables have lower ids.
 pub const TABLE: TableId = limits::HOST_TABLES_FROM;
 
-const SLOTS: &[u8] = &[0];
+pub const SLOTS: &[u8] = &[0];
 const BLOB: u8 = 1;
 const CHUNK: u8 = 2;
 const READY: u8 = 3;

@@ -3,7 +3,7 @@
 //! It follows the state and nothing else, so a member that starts, joins, or was sent a snapshot does the same. What it
 //! says goes through the log: an activation counts on no member's word but that which all have read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,13 +83,14 @@ pub struct MachineKeeper {
 
 impl MachineKeeper {
     pub async fn run(self) {
-        let mut found = BTreeMap::new();
+        let (mut found, mut warnings) = (BTreeMap::new(), BTreeSet::new());
         // What earlier processes have left. One that cannot read its state finds out below.
         if let Ok(blobs) = machine_commands::blobs(&*self.views.latest()) {
             self.machines.sweep(|digest| blobs.contains_key(digest));
         }
         loop {
-            let all_told = match self.look(&mut found).await {
+            let looked = self.look(&mut found).await;
+            let all_told = match self.warn_of_modules(&mut warnings).and(looked) {
                 Ok(all_told) => all_told,
                 Err(error) => return self.progress.fail(error.to_string()),
             };

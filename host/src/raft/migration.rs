@@ -23,7 +23,7 @@ use super::schema;
 use super::stalled::Hindrance;
 use super::types::Entry;
 use crate::runtime::{
-    self, CallError, Description, Machine, Machines, Outcome, RuntimeError, UpkeepError,
+    self, CallError, Description, Fault, Machine, Machines, Outcome, RuntimeError, UpkeepError,
 };
 use crate::storage::{Overlay, View};
 
@@ -45,7 +45,7 @@ impl Applier {
             let message = "this step of the migration was taken already";
             let mut overlay = Overlay::new(view);
             let refused = Err(refuse(FAILED_PRECONDITION, message));
-            let outcome = Outcome::of_host(refused, &mut overlay, revision);
+            let outcome = Outcome::of_host(refused, &mut overlay, revision, self.environment());
             return Ok(Execution::of_host(entry, overlay, outcome));
         };
         let (mut overlay, migrated) =
@@ -53,7 +53,8 @@ impl Applier {
         let slots = schema::after_step(&self.slots, migrated);
         tell(&slots, migration);
         write_slots(&mut overlay, &slots)?;
-        let mut outcome = Outcome::of_host(Ok(Bytes::new()), &mut overlay, revision);
+        let mut outcome =
+            Outcome::of_host(Ok(Bytes::new()), &mut overlay, revision, self.environment());
         outcome.task_pending = schema::next_step(&slots).is_some();
         let switch = Some((self.machine.clone(), slots));
         Ok(Execution { switch, ..Execution::of_host(entry, overlay, outcome) })
@@ -142,7 +143,7 @@ fn tell(slots: &pb::Slots, before: &pb::Migration) {
             tracing::info!(from_schema, schema, steps, "the rows are brought to another schema");
         }
         Some(migration) if !migration.failure.is_empty() => {
-            let failure = &migration.failure;
+            let failure = Fault::explain(&migration.failure);
             tracing::error!(from_schema, schema, "the rows stay between two schemas: {failure}");
         }
         Some(_) => {}

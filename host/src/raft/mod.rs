@@ -69,12 +69,14 @@ mod shadow_comparison;
 mod shard;
 mod snapshot_stream;
 mod stalled;
+mod standby;
 mod state_machine;
 mod superseded;
 #[cfg(test)]
 mod tests;
 mod thrift;
 mod types;
+mod upgrade;
 mod upkeep;
 mod waiters;
 mod watch_event;
@@ -83,23 +85,24 @@ mod wiring;
 pub use attention::Attention;
 pub use authentication::{
     TOKEN_KEY as TOKEN_KEY_ROW, TokenKey, is_enabled as is_authentication_enabled,
-    is_known_everywhere as is_authentication_known, token_key,
+    is_known_everywhere as is_authentication_known, is_known_to as knows_authentication, token_key,
 };
 pub use by_host::{by_host, mark as host_mark};
 pub use dialling::Dialler;
 pub use digests::Verdict;
+pub use environment::{command as settle_command, of as environment_of};
 pub use feed::{EventBatch, EventFeed};
 pub use join::{JoinError, Joined, join, was_started_before};
 pub use lease_rounds::{LeaseAnswer, LeaseAsk, LeaseRound, LeaseTime, LeaseTimes, PeerLeaseRound};
 pub use machine_commands::{
-    MachineDigest, TABLE as HOST_TABLE, blobs, component, name_of as machine_name, readiness,
-    slots, with_host_tables,
+    MachineDigest, SLOTS as SLOTS_ROW, TABLE as HOST_TABLE, blobs, component,
+    name_of as machine_name, readiness, slots, with_host_tables,
 };
 pub use membership::{
     ChangePolicy, ChangeRefused, MemberRecord, MembershipChange, recorded_members, removed_members,
 };
 pub use membership_keeper::ChangeError;
-pub use module_commands::{module_slots, row_prefix};
+pub use module_commands::{is_disabled_by_failures, module_slots, row_prefix};
 pub use module_requests::MachineKeys;
 pub use network::OwnIdentity;
 pub use node::{Ended, MoveLeaderError, Node, NodeOptions, StartError};
@@ -112,6 +115,8 @@ pub use running::{Replica, as_activated};
 pub use schema::{check_rehearsed, check_successor};
 pub use shadow::{Rehearsal, ShadowRefused};
 pub use shard::Shard;
+pub use standby::Standby;
+pub use upgrade::{label as member_label, upload_disagreement};
 pub use watch_event::WatchEvent;
 
 /// Why a request got no answer of the machine.

@@ -5,7 +5,9 @@
 use bytes::Bytes;
 use prost::Message;
 use proto::instar::log as pb;
+use proto::instar::v1::FailurePolicy;
 
+use super::environment;
 use super::machine_commands::{
     self, Circumstances, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, MachineDigest, NOT_FOUND,
     TABLE, refuse,
@@ -61,7 +63,7 @@ pub(super) fn activate(
     overlay: &mut Overlay,
     circumstances: &Circumstances<'_>,
 ) -> Result<(), Failed> {
-    let pb::ActivateModule { name, digest, prefixes } = activate;
+    let pb::ActivateModule { name, digest, prefixes, .. } = activate;
     let key: MachineDigest = machine_commands::digest_of(digest)?;
     check_prefixes(prefixes)?;
     let blob = machine_commands::whole(overlay, &key, true)?;
@@ -90,11 +92,16 @@ pub(super) fn activate(
         return Err(refuse(FAILED_PRECONDITION, message).into());
     }
     let before = slots.iter().find(|slot| slot.name == *name);
+    let policy = match environment::of(&machine_commands::slots(overlay)?).has_failure_policies() {
+        true => policy_after(activate, before),
+        false => FailurePolicy::Unspecified,
+    };
     let slot = pb::ModuleSlot {
         name: name.clone(),
         digest: digest.clone(),
         prefixes: prefixes.clone(),
         enabled: true,
+        failure_policy: policy.into(),
         previous: match before {
             Some(slot) if slot.digest == *digest => slot.previous.clone(),
             Some(slot) => slot.digest.clone(),
@@ -108,6 +115,13 @@ pub(super) fn activate(
         machine_commands::write_blob(overlay, &key, &blob)?;
     }
     Ok(write_slot(overlay, &slot)?)
+}
+
+/// The policy that an activation names, or else the one that the operator chose before, or else `reject`.
+fn policy_after(activate: &pb::ActivateModule, before: Option<&pb::ModuleSlot>) -> FailurePolicy {
+    let mut chosen =
+        [activate.failure_policy()].into_iter().chain(before.map(|it| it.failure_policy()));
+    chosen.find(|policy| *policy != FailurePolicy::Unspecified).unwrap_or(FailurePolicy::Reject)
 }
 
 /// Notes what a component is to be granted.
@@ -148,11 +162,21 @@ pub(super) fn unknown(name: &str) -> Rejection {
     refuse(NOT_FOUND, message)
 }
 
-/// The slot after a failure: enough of them in a row, and the module is out.
-pub(super) fn after_failure(slot: &pb::ModuleSlot, reason: &str) -> pb::ModuleSlot {
+/// Whether a module has failed as often in a row as its policy tolerates.
+pub fn is_disabled_by_failures(slot: &pb::ModuleSlot) -> bool {
+    let disables = match slot.failure_policy() {
+        FailurePolicy::Unspecified | FailurePolicy::Disable => true,
+        FailurePolicy::Reject | FailurePolicy::Ignore => false,
+    };
+    disables && slot.failures >= limits::MODULE_FAILURES
+}
+
+/// The slot after a failure. `stored` is what the state keeps of the fault.
+pub(super) fn after_failure(slot: &pb::ModuleSlot, stored: &str) -> pb::ModuleSlot {
     let failures = slot.failures.saturating_add(1);
-    let enabled = slot.enabled && failures < limits::MODULE_FAILURES;
-    pb::ModuleSlot { failures, enabled, last_failure: reason.to_owned(), ..slot.clone() }
+    let mut slot = pb::ModuleSlot { failures, last_failure: stored.to_owned(), ..slot.clone() };
+    slot.enabled &= !is_disabled_by_failures(&slot);
+    slot
 }
 
 /// Puts rows of a module's own in their place.

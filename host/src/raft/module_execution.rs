@@ -7,8 +7,8 @@
 //!
 //! An entry that concerns a module is applied alone, on the view before it: what a module reads is what the machine's
 //! own query answers there. Which entries these are, and what comes of them, depends on the state and the log alone.
-//! Whatever fails leaves nothing of the entry behind but the count of failures. Only leases end all the same: time cannot
-//! be refused.
+//! A module that fails leaves nothing behind but its count of failures. The request is rejected, unless the module's failure
+//! policy is `ignore` or the request ends leases: no module can keep a lease alive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use proto::instar::log as pb;
+use proto::instar::v1::FailurePolicy;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::apply::{Applier, command_of};
@@ -27,6 +28,7 @@ use super::running::compile;
 use super::stalled::Hindrance;
 use super::types::{Command, Entry};
 use crate::limits;
+use crate::metrics::metrics;
 use crate::runtime::{
     Access, CallError, Fault, Keys, Machines, Module, Moment, Operation, Outcome, Rejection,
     TouchedKey, Written,
@@ -59,6 +61,7 @@ impl ActiveModules {
     pub fn load(tables: &impl Tables, machines: &Arc<Machines>) -> Result<Self, Hindrance> {
         let mut modules = Vec::new();
         for slot in module_slots(tables)? {
+            metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
             if !slot.enabled {
                 continue;
             }
@@ -126,8 +129,13 @@ impl ActiveModule {
         &self.slot.name
     }
 
+    /// Whether a request goes on without this module when it fails in `admit` or `react`.
+    fn is_optional(&self) -> bool {
+        self.slot.failure_policy() == FailurePolicy::Ignore
+    }
+
     /// What clients are told of a failure.
-    fn failed(&self, reason: &str) -> Rejection {
+    fn failed(&self, reason: &Fault) -> Rejection {
         let message =
             format!("instar: the module {:?} failed on this request: {reason}", self.name());
         Rejection { code: INTERNAL, message }
@@ -140,7 +148,7 @@ struct Traces {
     /// By module: rows of its own.
     rows: Vec<(String, BTreeMap<Bytes, Option<Bytes>>)>,
     /// By module: why it failed, or none where it did not.
-    runs: BTreeMap<String, Option<String>>,
+    runs: BTreeMap<String, Option<Fault>>,
 }
 
 /// What stopped an entry: an answer, or this member's own failure.
@@ -287,11 +295,11 @@ impl<'a> Turn<'a> {
         let slots = module_slots(&*self.applier.state.view())?;
         Ok(match slots.iter().find(|slot| slot.name == name) {
             None => module_commands::unknown(name),
-            Some(slot) if slot.failures < limits::MODULE_FAILURES => {
+            Some(slot) if !module_commands::is_disabled_by_failures(slot) => {
                 refuse(FAILED_PRECONDITION, format!("the module {name:?} is disabled"))
             }
             Some(slot) => {
-                let (failures, reason) = (slot.failures, &slot.last_failure);
+                let (failures, reason) = (slot.failures, Fault::explain(&slot.last_failure));
                 let message = format!(
                     "the module {name:?} is disabled since it failed {failures} times in a row: {reason}"
                 );
@@ -356,8 +364,12 @@ impl<'a> Turn<'a> {
             check_count(shown.len())?;
             let admitted = self.run(active, |module, access, moment, fuel| {
                 module.admit(access, shown, moment, fuel)
-            })?;
-            admitted.map_err(Stop::Refused)?;
+            });
+            match admitted {
+                Err(Stop::Refused(_)) if active.is_optional() => {}
+                // A module's own refusal is not a failure: it holds under every policy.
+                admitted => admitted?.map_err(Stop::Refused)?,
+            }
         }
         Ok(())
     }
@@ -420,6 +432,7 @@ impl<'a> Turn<'a> {
                     missed(&refusal);
                     continue;
                 }
+                Err(Stop::Refused(_)) if active.is_optional() => continue,
                 reaction => reaction?,
             };
             added.keys.extend(written.keys);
@@ -466,24 +479,30 @@ impl<'a> Turn<'a> {
                 )));
             }
             Err(CallError::Fault(fault)) => {
-                let reason = fault.to_string();
                 tracing::warn!(
                     module = active.name(),
                     index = self.moment.index,
-                    "a module failed: {reason}"
+                    "a module failed: {fault}"
                 );
-                let stop = Stop::Refused(active.failed(&reason));
-                (Some(reason), Err(stop))
+                let stop = Stop::Refused(active.failed(&fault));
+                (Some(fault), Err(stop))
             }
         };
-        self.traces.runs.insert(active.name().to_owned(), failure);
+        // An ignored failure in `admit` counts, even if `react` then succeeds.
+        let noted = self.traces.runs.entry(active.name().to_owned()).or_default();
+        *noted = noted.take().or(failure);
         result
     }
 
     /// An entry that the machine has no part in.
     fn answer(&self, response: Result<Bytes, Rejection>) -> Execution {
         let mut overlay = Overlay::new(self.applier.state.view());
-        let outcome = Outcome::of_host(response, &mut overlay, self.moment.revision);
+        let outcome = Outcome::of_host(
+            response,
+            &mut overlay,
+            self.moment.revision,
+            self.applier.environment(),
+        );
         Execution::of_host(self.entry, overlay, outcome)
     }
 
@@ -503,7 +522,9 @@ impl<'a> Turn<'a> {
         }
         for active in &self.applier.modules.0 {
             let slot = match self.traces.runs.get(active.name()) {
-                Some(Some(reason)) => after_failure(&active.slot, reason),
+                Some(Some(fault)) => {
+                    after_failure(&active.slot, fault.stored(self.applier.environment()))
+                }
                 Some(None) if active.slot.failures > 0 => {
                     pb::ModuleSlot { failures: 0, ..active.slot.clone() }
                 }

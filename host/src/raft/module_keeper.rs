@@ -1,10 +1,16 @@
-//! Has modules compiled that are in the state, as `machine_keeper` has machines.
+//! Has modules compiled that are in the state, as `machine_keeper` has machines, and warns of those that need attention.
+
+use std::collections::BTreeSet;
 
 use proto::instar::log as pb;
+use proto::instar::v1::FailurePolicy;
 
 use super::machine_commands::{self, MachineDigest};
 use super::machine_keeper::{GAVE_UP, LOST, MachineKeeper, Refusal};
-use super::module_commands::module_slots;
+use super::module_commands::{is_disabled_by_failures, module_slots};
+use crate::limits::MODULE_FAILURES;
+use crate::metrics::metrics;
+use crate::runtime::Fault;
 use crate::storage::StorageError;
 
 impl MachineKeeper {
@@ -16,6 +22,21 @@ impl MachineKeeper {
         let slots = module_slots(&*self.views.latest())?;
         let is_gone = |name: &&String| slots.iter().all(|slot| slot.name != **name);
         known.iter().filter(is_gone).for_each(|name| journal.forget(name));
+        metrics().modules.retain_states(|name| slots.iter().any(|slot| slot.name == name));
+        Ok(())
+    }
+
+    /// Logs a warning for each module that needs the operator, unless it is among those that were `logged` already.
+    pub(super) fn warn_of_modules(
+        &self,
+        logged: &mut BTreeSet<String>,
+    ) -> Result<(), StorageError> {
+        let slots = module_slots(&*self.views.latest())?;
+        let warnings: BTreeSet<String> = slots.iter().filter_map(warning).collect();
+        for warning in warnings.difference(logged) {
+            tracing::warn!("{warning}");
+        }
+        *logged = warnings;
         Ok(())
     }
 
@@ -41,4 +62,18 @@ impl MachineKeeper {
         tracing::info!(module = name, digest, "a module is compiled");
         Ok(pb::Ready { name, version, ..pb::Ready::default() })
     }
+}
+
+fn warning(slot: &pb::ModuleSlot) -> Option<String> {
+    let name = &slot.name;
+    if is_disabled_by_failures(slot) && !slot.removing {
+        let reason = Fault::explain(&slot.last_failure);
+        return Some(format!("the module {name:?} is disabled because it kept failing: {reason}"));
+    }
+    (slot.enabled && slot.failure_policy() == FailurePolicy::Unspecified).then(|| {
+        format!(
+            "the module {name:?} has no failure policy, so {MODULE_FAILURES} failing requests in a row from any client \
+             disable it; once the upgrade is finalised, run `instarctl module activate {name} --on-failure reject`"
+        )
+    })
 }

@@ -273,6 +273,16 @@ impl Peers {
         Ok(digests.into_iter().filter_map(integrity::digest_from_pb).collect())
     }
 
+    /// Asks a peer what its binary supports; none if that binary is too old to know the request.
+    pub async fn describe(&self, peer_id: u64) -> Result<Option<pb::DescribeResponse>, PeerError> {
+        let request = pb::DescribeRequest { identity: Some(self.identity(peer_id)) };
+        match self.client(peer_id, Purpose::Request)?.describe(request).await {
+            Ok(response) => Ok(Some(response.into_inner())),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.into()),
+        }
+    }
+
     /// Asks the leader's machine; none if it could not confirm that it leads.
     pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
         let request = pb::QueryRequest { identity: Some(self.identity(leader_id)), query };

@@ -35,6 +35,7 @@ use super::shadow::Shadows;
 use super::shard::{Shard, Shards};
 use super::state_machine::StateMachine;
 use super::types::{Member, Raft, StoredMembership};
+use super::upgrade::Upgrade;
 use super::upkeep::Upkeep;
 use super::wiring::{Wiring, own_record};
 use crate::limits;
@@ -149,6 +150,7 @@ pub struct Node {
     pub feed: Arc<EventFeed>,
     /// Where machines are rehearsed.
     pub shadows: Arc<Shadows>,
+    pub upgrade: Arc<Upgrade>,
     shards: Arc<Shards>,
     /// Told once this member has published itself.
     published: Notify,
@@ -171,6 +173,7 @@ impl Node {
         let (views, machines) = (replica.views(), replica.machines.clone());
         let (wiring, mut queues) = Wiring::new(&options, &views)?;
         let reader = machines.reader();
+        let upgrade = Upgrade::start(&options, &wiring, &views, &log.1);
         let (log, recovered) = wiring.recover(&options, log, &views)?;
         let (log_store, log_handle) = wiring.start_log(log, recovered)?;
         let (apply, apply_handle) =
@@ -194,6 +197,7 @@ impl Node {
             defragmenting: tokio::sync::Mutex::new(()),
             feed: wiring.feed.clone(),
             shadows: wiring.shadows.clone(),
+            upgrade,
             shards: wiring.shards.clone(),
             published: Notify::new(),
             threads: Mutex::new(vec![log_handle, apply_handle]),
@@ -267,6 +271,7 @@ impl Node {
         let shard = self.own_shard();
         while shard.read_index().await.is_err() {}
         self.published.notified().await;
+        self.upgrade.started().await;
     }
 
     /// A way to the apply thread, unless the member is stopping.

@@ -42,6 +42,7 @@ use super::progress::Progress;
 use super::proposer::Proposal;
 use super::state_machine::snapshot_of;
 use super::types::{self, DecodeError, Raft, TypeConfig};
+use super::upgrade::Upgrade;
 use super::{integrity, snapshot_stream};
 use crate::config::versions;
 use crate::limits;
@@ -68,6 +69,7 @@ pub struct PeerService {
     pub first_machine: Bytes,
     /// Who this member is to its peers.
     pub peers: Arc<Peers>,
+    pub upgrade: Arc<Upgrade>,
 }
 
 /// Where peers connect.
@@ -548,6 +550,14 @@ impl Peer for PeerService {
         Ok(Response::new(change_messages::attempt_to_pb(attempt)))
     }
 
+    async fn describe(
+        &self,
+        request: Request<pb::DescribeRequest>,
+    ) -> Result<Response<pb::DescribeResponse>, Status> {
+        self.admit(request.into_inner().identity.as_ref())?;
+        Ok(Response::new(self.upgrade.describe()))
+    }
+
     async fn members(
         &self,
         _request: Request<pb::MembersRequest>,
@@ -561,6 +571,7 @@ impl Peer for PeerService {
             members: nodes.map(|(id, member)| types::member_to_pb(*id, member)).collect(),
             first_machine: self.first_machine.clone(),
             environment: slots.environment,
+            architecture: slots.architecture,
         }))
     }
 }

@@ -102,9 +102,11 @@ pub fn compile<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     compiled.map_err(|_| cannot(&"the compiler gave up"))?.map_err(|error| cannot(&error))
 }
 
-/// A machine with those of its tables locked that are.
+/// A machine in a state's environment, with those of its tables locked that are.
 pub fn under(slots: &Slots, machine: &Machine) -> Machine {
-    machine.with_locked(schema::locked(slots, machine.description()))
+    machine
+        .with_locked(schema::locked(slots, machine.description()))
+        .in_environment(environment::of(slots))
 }
 
 /// A machine as it would run on this state if it were activated.

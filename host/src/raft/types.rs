@@ -93,7 +93,7 @@ pub struct MemberAttributes {
     pub client_urls: Vec<String>,
     /// Of the data directory that the member published itself from; empty until then.
     pub data_incarnation: Bytes,
-    /// The execution environments that it has; empty until the member has published itself.
+    /// The execution environments that it has; of an added member, empty until it has published itself.
     pub environments: Vec<String>,
 }
 
@@ -102,9 +102,11 @@ impl Member {
         Self(Arc::new(attributes))
     }
 
-    /// As a new cluster begins with it.
+    /// As a new cluster begins with it. Until it publishes itself it is presumed to run this binary, so that the cluster can
+    /// settle its execution environment with a majority. An older binary that starts later stalls at that entry.
     pub fn initial(name: String, peer_urls: Vec<String>) -> Self {
-        Self::new(MemberAttributes { name, peer_urls, ..MemberAttributes::default() })
+        let environments = super::environment::published();
+        Self::new(MemberAttributes { name, peer_urls, environments, ..MemberAttributes::default() })
     }
 
     pub fn attributes(&self) -> &MemberAttributes {

@@ -10,7 +10,7 @@ use proto::instar::log::host_command::Kind;
 
 use super::progress::Progress;
 use super::shard::Shard;
-use super::{environment, module_removal, schema, superseded};
+use super::{module_removal, schema, superseded};
 use crate::logging;
 use crate::runtime::{ActiveReader, CallError, LocalFailure, QueryError};
 use crate::storage::{StorageError, Views};
@@ -64,8 +64,7 @@ impl Upkeep {
         loop {
             // By turns, so that none waits for another's end.
             if self.progress.leads()
-                && (self.settle().await
-                    | self.migrate().await
+                && (self.migrate().await
                     | self.remove_modules().await
                     | self.remove_superseded().await
                     | self.step(&mut ahead).await)
@@ -77,21 +76,6 @@ impl Upkeep {
                 () = tokio::time::sleep(IDLE_INTERVAL) => {}
             }
         }
-    }
-
-    /// Proposes another execution environment, if one is due.
-    async fn settle(&self) -> bool {
-        let membership = self.progress.applied_membership();
-        let due = |slots| {
-            let settle = environment::due(&slots, &membership.stored)?;
-            tracing::info!(
-                settle.environment,
-                "all members have an execution environment: it is settled"
-            );
-            Some(Kind::Settle(settle))
-        };
-        let slots = super::slots(&*self.views.latest());
-        self.propose(slots.map(due)).await
     }
 
     /// Proposes the next step of the rows' way to another schema.

@@ -235,6 +235,7 @@ impl Wiring {
             reader: Mutex::new(machines.reader()),
             first_machine: machines.first().unwrap_or_default(),
             peers: self.peers.clone(),
+            upgrade: node.upgrade.clone(),
         };
         peer_service::serve(service, listeners)
     }

@@ -227,10 +227,10 @@ impl<'a> Batch<'a> {
 
     /// Answers an entry that the machine has failed on, of which nothing is left.
     fn give_up(&mut self, fault: &Fault) -> Result<(), LocalFailure> {
-        let revision = self.work.revision;
+        let (revision, environment) = (self.work.revision, self.machine.environment());
         let overlay = self.overlay()?;
         overlay.discard_entry();
-        let outcome = outcome::failed(fault, overlay, revision);
+        let outcome = outcome::failed(fault, overlay, revision, environment);
         self.work.end(outcome);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Compiled components on disk. Only a cache: whatever is missing, damaged or of another version is compiled anew.
 //!
-//! A file is named by the component's hash and by the execution environment, and holds the XXH3-128 of the artefact,
-//! then the artefact. The engine adds its version, its settings and the processor's features, and checks them.
+//! A file is named by the component's hash and by the engine's exact version, and holds the XXH3-128 of the artefact,
+//! then the artefact. The engine adds its settings and the processor's features, and checks them.
 
 use std::{
     fs, io,
@@ -11,7 +11,7 @@ use std::{
 use wasmtime::{Engine, component::Component};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::ENVIRONMENT;
+use super::engine::ENGINE_VERSION;
 
 const DIGEST_BYTES: usize = 16;
 
@@ -38,7 +38,7 @@ pub(super) fn compiled(
     Ok(component)
 }
 
-/// Deletes the files of all components that the test refuses, and those of other environments.
+/// Deletes the files of all components that the test refuses, and those of other versions of the engine.
 pub(super) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Result<()> {
     for file in fs::read_dir(folder)? {
         let path = file?.path();
@@ -61,7 +61,7 @@ fn digest_of(hash: &str) -> Option<[u8; 32]> {
 
 fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
     let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    folder.join(format!("{hash}-{}.cwasm", ENVIRONMENT.replace('/', "-")))
+    folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}.cwasm"))
 }
 
 fn read(engine: &Engine, path: &Path) -> Result<Option<Component>, String> {

@@ -1,4 +1,5 @@
-//! How WebAssembly is executed: the engine's settings. Those that can show in a result are pinned by [`ENVIRONMENT`].
+//! How WebAssembly is executed: the engine's settings. Those that can show in a result are pinned by the
+//! [`super::Environment`].
 
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
@@ -10,19 +11,14 @@ use crate::limits::{
     MACHINE_INSTANCES, MACHINE_MEMORY_BYTES, MODULE_INSTANCES, MODULE_MEMORY_BYTES,
 };
 
-/// The version of the execution environment: whatever may make two hosts disagree about what a machine does. Replicas
-/// of a cluster run the same one. It names the engine and its settings below, the fuel tables, the budgets, the limits
-/// that decide outcomes, and what the host's own commands do; raise the number at the end whenever any of them changes.
-/// A test below has all but the code.
-pub const ENVIRONMENT: &str = "wasmtime-48/3";
-
-/// All that this program has, the newest last. A member with none of its cluster's stays out of service, so a release that
-/// raises the number has to have the one before as well, or tells its operators to begin a new cluster with a backup.
-pub const ENVIRONMENTS: &[&str] = &[ENVIRONMENT];
+/// The exact version of wasmtime. wasmtime itself accepts compiled code of any release with its major version, although a
+/// patch release may generate other code, so the cache is keyed on this.
+pub(super) const ENGINE_VERSION: &str = "48.0.11";
 
 /// The stack that guest code may use, in bytes. Whoever calls a machine does so on a thread with at least twice as
 /// much left. How deep a recursion gets in it depends on the compiled code, and so on the engine's version and the
-/// processor's architecture, but not on its model: code is generated for the architecture's baseline.
+/// processor's architecture, but not on its model: code is generated for the architecture's baseline. All members
+/// therefore have one architecture ([`super::Environment::pins_architecture`]).
 const GUEST_STACK_BYTES: usize = 512 << 10;
 
 /// Function tables of a guest hold its indirectly called functions.
@@ -138,17 +134,26 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
-    use crate::{limits::*, runtime::Budget};
+    use crate::{
+        limits::*,
+        runtime::{Budget, Environment},
+    };
 
     macro_rules! pinned {
         ($($value:expr => $pinned:expr,)*) => {
-            $(assert_eq!($value, $pinned, "{} needs a new ENVIRONMENT", stringify!($value));)*
+            $(assert_eq!($value, $pinned, "{} needs a new Environment", stringify!($value));)*
         };
     }
 
+    #[test]
+    fn the_engine_version_is_the_locked_one() {
+        let locked = format!("name = \"wasmtime\"\nversion = \"{ENGINE_VERSION}\"\n");
+        assert!(include_str!("../../../Cargo.lock").contains(&locked), "update ENGINE_VERSION");
+    }
+
     /// All values that replicated results depend on. What is not here is code: the engine's own, and that of the host's
-    /// commands (`raft/machine_commands` and its kin), which decide answers, too. Whoever changes any of it raises the
-    /// number of [`ENVIRONMENT`], unless no release has had that one yet.
+    /// commands (`raft/machine_commands` and its kin), which decide answers, too. A change to any of it needs a
+    /// new `Environment`, and keeps the old value for the environments that were released.
     #[test]
     fn results_depend_on_what_the_environment_names() {
         let enabled = features().into_iter().filter(|(_, is_enabled)| *is_enabled);
@@ -157,7 +162,7 @@ mod tests {
         let digest =
             |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         pinned! {
-            ENVIRONMENT => "wasmtime-48/3",
+            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4"],
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
                 | WasmFeatures::SIMD | WasmFeatures::COMPONENT_MODEL,

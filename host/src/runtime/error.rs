@@ -5,30 +5,102 @@
 
 use std::fmt;
 
+use super::Environment;
 use crate::storage::StorageError;
 
-/// The machine trapped, exceeded a limit, or broke a rule of the contract. Its text is the same on every replica.
+/// The machine trapped, exceeded a limit, or broke a rule of the contract. Its kind is the same on every replica. So is its
+/// text, which must not be reworded while an environment without [`Environment::has_stable_codes`] is supported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
+    kind: FaultKind,
     reason: String,
-    is_out_of_fuel: bool,
 }
 
 /// Why a fault is one that more fuel might have spared.
 pub const OUT_OF_FUEL: &str = "it did not end within its limit on computing";
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    OutOfFuel,
+    StackOverflow,
+    Panic,
+    MemoryLimit,
+    /// Any other trap.
+    Trap,
+    /// Any other limit or rule.
+    Contract,
+}
+
+impl FaultKind {
+    const ALL: [Self; 6] = [
+        Self::OutOfFuel,
+        Self::StackOverflow,
+        Self::Panic,
+        Self::MemoryLimit,
+        Self::Trap,
+        Self::Contract,
+    ];
+
+    /// Part of the replicated state: never to be changed.
+    fn code(self) -> &'static str {
+        match self {
+            Self::OutOfFuel => "fault:out-of-fuel",
+            Self::StackOverflow => "fault:stack-overflow",
+            Self::Panic => "fault:panic",
+            Self::MemoryLimit => "fault:memory-limit",
+            Self::Trap => "fault:trap",
+            Self::Contract => "fault:contract",
+        }
+    }
+
+    fn text(self) -> &'static str {
+        match self {
+            Self::OutOfFuel => OUT_OF_FUEL,
+            Self::StackOverflow => "it called itself too deeply",
+            Self::Panic => "it panicked",
+            Self::MemoryLimit => "it asked for more memory than it may have",
+            Self::Trap => "it trapped; the server log names the trap",
+            Self::Contract => {
+                "it broke a limit or rule of its interface; the server log says which"
+            }
+        }
+    }
+}
+
+impl From<FaultKind> for Fault {
+    fn from(kind: FaultKind) -> Self {
+        Fault { kind, reason: kind.text().to_owned() }
+    }
+}
+
 impl Fault {
+    /// The guest broke a limit or a rule of the contract.
     pub fn new(reason: impl Into<String>) -> Self {
-        Fault { reason: reason.into(), is_out_of_fuel: false }
+        Fault { kind: FaultKind::Contract, reason: reason.into() }
+    }
+
+    pub(super) fn trap(reason: String) -> Self {
+        Fault { kind: FaultKind::Trap, reason }
     }
 
     pub(super) fn out_of_fuel() -> Self {
-        Fault { reason: OUT_OF_FUEL.to_owned(), is_out_of_fuel: true }
+        FaultKind::OutOfFuel.into()
     }
 
     /// Whether it might have come to an end with more fuel.
     pub fn is_out_of_fuel(&self) -> bool {
-        self.is_out_of_fuel
+        self.kind == FaultKind::OutOfFuel
+    }
+
+    /// What a row of the replicated state holds of it.
+    pub fn stored(&self, environment: Environment) -> &str {
+        if environment.has_stable_codes() { self.kind.code() } else { &self.reason }
+    }
+
+    /// The text for what [`Self::stored`] gave. Anything that is not a code is its own text.
+    pub fn explain(stored: &str) -> &str {
+        let kind = FaultKind::ALL.into_iter().find(|kind| kind.code() == stored);
+        kind.map_or(stored, |kind| kind.text())
     }
 }
 

@@ -1,7 +1,7 @@
 //! What computation may cost, in units of fuel. Pinned: every replica must find the same entries too expensive.
 //!
 //! Fuel is a circuit breaker against machines that would never end. It is in no response and in no digest. Nothing here
-//! may change without a new [`super::ENVIRONMENT`].
+//! may change without a new [`super::Environment`].
 //!
 //! One unit is about one WebAssembly instruction; the engine executes 5 to 30 thousand million a second. What the
 //! host does for a machine is charged at what it takes in the same measure, so that no machine can buy hours of the

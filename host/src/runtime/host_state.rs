@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use wasmtime::ResourceLimiter;
 
-use super::{Budget, Description, Fault, LocalFailure, applying::Exchange, work::Work};
+use super::{
+    Budget, Description, Environment, Fault, LocalFailure, applying::Exchange, error::FaultKind,
+    work::Work,
+};
 use crate::{
     limits::{ENTRY_WRITE_BYTES, ENTRY_WRITES, ROW_KEY_BYTES, ROW_VALUE_BYTES},
     storage::{Derivation, Overlay, StorageError, TableId, TableKind, Tables, View},
@@ -90,6 +93,8 @@ pub(super) struct HostState {
     pub log_lines: u32,
     /// Tables that nobody writes yet: see [`super::Machine::with_locked`].
     pub locked: Arc<[TableId]>,
+    /// Decides how outcomes are digested.
+    pub environment: Environment,
     /// What this call has written so far.
     pub written: Written,
     /// None until the machine has described itself; it has no tables before.
@@ -109,6 +114,7 @@ impl HostState {
             ended: None,
             log_lines: 0,
             locked: Arc::default(),
+            environment: Environment::OLDEST,
             written: Written::default(),
             description,
         }
@@ -218,7 +224,7 @@ impl ResourceLimiter for HostState {
         if desired <= limit {
             return Ok(true);
         }
-        self.ended = Some(Fault::new("it asked for more memory than it may have").into());
+        self.ended = Some(Fault::from(FaultKind::MemoryLimit).into());
         Err(wasmtime::Error::msg("the memory limit is reached"))
     }
 

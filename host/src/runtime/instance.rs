@@ -7,6 +7,7 @@ use wasmtime::{
 
 use super::{
     CallError, Fault, LocalFailure,
+    error::FaultKind,
     host_state::{Ended, HostState},
 };
 use crate::limits::MACHINE_CALL_BYTES;
@@ -167,9 +168,9 @@ fn divide(ended: Option<Ended>, error: &wasmtime::Error) -> Option<CallError> {
     }
     let fault = match error.downcast_ref::<Trap>()? {
         Trap::OutOfFuel => Fault::out_of_fuel(),
-        Trap::StackOverflow => Fault::new("it called itself too deeply"),
-        Trap::UnreachableCodeReached => Fault::new("it panicked"),
-        trap => Fault::new(trap.to_string()),
+        Trap::StackOverflow => FaultKind::StackOverflow.into(),
+        Trap::UnreachableCodeReached => FaultKind::Panic.into(),
+        trap => Fault::trap(trap.to_string()),
     };
     Some(fault.into())
 }

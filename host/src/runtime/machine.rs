@@ -11,7 +11,7 @@ use wasmtime::{
 };
 
 use super::{
-    Budget, Budgets, CallError, Description, LocalFailure, RuntimeError, abi,
+    Budget, Budgets, CallError, Description, Environment, LocalFailure, RuntimeError, abi,
     applying::Applying,
     cache,
     component::{Exports, check_preamble},
@@ -141,7 +141,11 @@ impl Runtime {
         let budgets = self.budgets;
         let standing_by = Mutex::default();
         let inner = Inner { pre, applying_pre, exports, description, digest, budgets, standing_by };
-        Ok(Machine { inner: Arc::new(inner), locked: Arc::default() })
+        Ok(Machine {
+            inner: Arc::new(inner),
+            locked: Arc::default(),
+            environment: Environment::OLDEST,
+        })
     }
 }
 
@@ -192,6 +196,7 @@ fn describe(
 pub struct Machine {
     inner: Arc<Inner>,
     locked: Arc<[TableId]>,
+    environment: Environment,
 }
 
 struct Inner {
@@ -219,7 +224,16 @@ impl Machine {
     /// The same machine, which fails where it writes to one of these tables: they are of a schema that the rows are not
     /// brought to yet.
     pub fn with_locked(&self, tables: Vec<TableId>) -> Self {
-        Machine { inner: self.inner.clone(), locked: tables.into() }
+        Machine { locked: tables.into(), ..self.clone() }
+    }
+
+    /// The same machine in another execution environment. One that was just loaded is in the oldest.
+    pub fn in_environment(self, environment: Environment) -> Self {
+        Machine { environment, ..self }
+    }
+
+    pub fn environment(&self) -> Environment {
+        self.environment
     }
 
     /// Makes a reader; it takes an instance with its first call.
@@ -243,6 +257,7 @@ impl Machine {
     pub(super) fn state(&self, source: Source, budget: Budget) -> HostState {
         let mut state = HostState::new(Some(self.inner.description.clone()), source, budget);
         state.locked = self.locked.clone();
+        state.environment = self.environment;
         state
     }
 

@@ -20,6 +20,7 @@ mod component;
 mod contract;
 mod digest;
 mod engine;
+mod environment;
 mod error;
 mod fuel;
 mod host_state;
@@ -42,7 +43,7 @@ mod work;
 
 pub use apply::Spent;
 pub use digest::component_digest;
-pub use engine::{ENVIRONMENT, ENVIRONMENTS};
+pub use environment::{ARCHITECTURE, Environment};
 pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, RuntimeError, UpkeepError,
 };

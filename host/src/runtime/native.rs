@@ -15,7 +15,7 @@ use bytes::Bytes;
 use guest_kv::tables::Table;
 
 use super::{
-    Admission, Answer, Applied, ApplyError, Commit, Cost, Description, Entry, Journal,
+    Admission, Answer, Applied, ApplyError, Commit, Cost, Description, Entry, Environment, Journal,
     LocalFailure, Migrated, Module, Outcome, QueryError, Rehearsal, Rejection, Route, RuntimeError,
     Spent, UpkeepError, component_digest, fuel::Budgets, imports::put_varint, outcome,
 };
@@ -73,7 +73,7 @@ impl Runtime {
             tables: tables.collect(),
         };
         let digest = component_digest(component);
-        Ok(Machine { description: Arc::new(description), digest })
+        Ok(Machine { description: Arc::new(description), digest, environment: Environment::OLDEST })
     }
 }
 
@@ -82,6 +82,7 @@ impl Runtime {
 pub struct Machine {
     description: Arc<Description>,
     digest: [u8; 32],
+    environment: Environment,
 }
 
 impl Machine {
@@ -96,6 +97,15 @@ impl Machine {
     /// What the linked machine writes is its own affair.
     pub fn with_locked(&self, _tables: Vec<TableId>) -> Self {
         self.clone()
+    }
+
+    /// The same machine in another execution environment. One that was just loaded is in the oldest.
+    pub fn in_environment(self, environment: Environment) -> Self {
+        Machine { environment, ..self }
+    }
+
+    pub fn environment(&self) -> Environment {
+        self.environment
     }
 
     pub fn reader(&self) -> Reader {
@@ -171,10 +181,12 @@ impl Machine {
             task_pending: returned.task_pending,
         };
         let kind = |table| self.description.kind(table);
-        Ok(outcome::accept(claim, overlay, before, kind).unwrap_or_else(|fault| {
-            overlay.discard_entry();
-            outcome::failed(&fault, overlay, before)
-        }))
+        Ok(outcome::accept(claim, overlay, before, self.environment, kind).unwrap_or_else(
+            |fault| {
+                overlay.discard_entry();
+                outcome::failed(&fault, overlay, before, self.environment)
+            },
+        ))
     }
 
     pub fn rebuild(&self, mut tables: Derivation) -> Result<Derivation, UpkeepError> {

@@ -1,9 +1,12 @@
 //! Checks what a machine returns for an entry against what the entry did, and digests it.
+//!
+//! Of a rejection the digest covers the gRPC code. Environments without stable codes cover its text too, so no text that can be
+//! produced in one of them may be reworded.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{Fault, Outcome, Rejection, RowRef};
+use super::{Environment, Fault, Outcome, Rejection, RowRef};
 use crate::{
     limits::{ENTRY_EVENTS, REJECTION_MESSAGE_BYTES, RESPONSE_BYTES},
     storage::{Overlay, TableId, TableKind},
@@ -29,6 +32,7 @@ pub(super) fn accept(
     claim: Claim,
     overlay: &mut Overlay,
     before: u64,
+    environment: Environment,
     kind: impl Fn(TableId) -> Result<TableKind, Fault>,
 ) -> Result<Outcome, Fault> {
     if claim.revision < before {
@@ -63,12 +67,17 @@ pub(super) fn accept(
         digest: 0,
         fault: None,
     };
-    Ok(finish(outcome, overlay))
+    Ok(finish(outcome, overlay, environment))
 }
 
 /// The answer to an entry that the machine failed on: nothing written, nothing told, the revision as it was. The
 /// entry's writes must have been discarded.
-pub(super) fn failed(fault: &Fault, overlay: &mut Overlay, before: u64) -> Outcome {
+pub(super) fn failed(
+    fault: &Fault,
+    overlay: &mut Overlay,
+    before: u64,
+    environment: Environment,
+) -> Outcome {
     let message = format!("instar: the state machine failed on this request: {fault}");
     let outcome = Outcome {
         response: Err(Rejection { code: INTERNAL, message }),
@@ -78,7 +87,7 @@ pub(super) fn failed(fault: &Fault, overlay: &mut Overlay, before: u64) -> Outco
         digest: 0,
         fault: Some(fault.clone()),
     };
-    finish(outcome, overlay)
+    finish(outcome, overlay, environment)
 }
 
 impl Outcome {
@@ -87,6 +96,7 @@ impl Outcome {
         response: Result<Bytes, Rejection>,
         overlay: &mut Overlay,
         revision: u64,
+        environment: Environment,
     ) -> Self {
         let outcome = Outcome {
             response,
@@ -96,7 +106,7 @@ impl Outcome {
             digest: 0,
             fault: None,
         };
-        finish(outcome, overlay)
+        finish(outcome, overlay, environment)
     }
 }
 
@@ -113,7 +123,7 @@ pub(super) fn check_rejection(rejection: &Rejection) -> Result<(), Fault> {
     Ok(())
 }
 
-fn finish(mut outcome: Outcome, overlay: &mut Overlay) -> Outcome {
+fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment) -> Outcome {
     let writes = overlay.finish_entry();
     let mut hasher = Xxh3::new();
     hasher.update(&writes.to_le_bytes());
@@ -128,7 +138,9 @@ fn finish(mut outcome: Outcome, overlay: &mut Overlay) -> Outcome {
         }
         Err(rejection) => {
             field(&rejection.code.to_le_bytes());
-            field(rejection.message.as_bytes());
+            if !environment.has_stable_codes() {
+                field(rejection.message.as_bytes());
+            }
         }
     }
     field(&outcome.revision.to_le_bytes());

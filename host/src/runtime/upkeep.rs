@@ -81,7 +81,9 @@ impl Machine {
             Ok((overlay, migrated)) => Ok((overlay, Ok(migrated))),
             Err(UpkeepError::Failed(CallError::Local(failure))) => Err(failure),
             Err(UpkeepError::Failed(CallError::Fault(fault))) => {
-                Ok((Overlay::new(view.clone()), Err(fault.to_string())))
+                tracing::error!("the machine failed on a step of its migration: {fault}");
+                let stored = fault.stored(self.environment()).to_owned();
+                Ok((Overlay::new(view.clone()), Err(stored)))
             }
             Err(UpkeepError::Refused(reason) | UpkeepError::Unfit(reason)) => {
                 Ok((Overlay::new(view.clone()), Err(reason)))

@@ -89,7 +89,7 @@ impl HostState {
             return Err(Fault::new("it ended an entry where there is none"));
         };
         let kind = |table| description.kind(table);
-        let outcome = outcome::accept(claim, overlay, self.work.revision, kind)?;
+        let outcome = outcome::accept(claim, overlay, self.work.revision, self.environment, kind)?;
         self.work.end(outcome);
         self.begin_call();
         Ok(())

@@ -12,9 +12,11 @@ use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::{
     CallModuleRequest, CallModuleResponse, Machines, Modules, ShadowReport, ShadowRequest,
+    UpgradeStatus,
 };
 use tokio::sync::{Semaphore, mpsc};
 
+use super::machine_service::{standby, upgrade};
 use super::query_pool::QueryPool;
 use super::{database_snapshot, machine_requests, machine_service, module_service, shadow_service};
 use crate::api::SnapshotFile;
@@ -27,7 +29,7 @@ use crate::metrics::{MachineFigure, metrics};
 use crate::panics;
 use crate::raft::{
     self, ChangeError, MachineDigest, MembershipChange, MoveLeaderError, Node, OutOfService, Shard,
-    TokenKey, WatchEvent,
+    Standby, TokenKey, WatchEvent,
 };
 use crate::runtime::{
     self, ActiveReader, Admission, Answer, CallError, Journal, LocalFailure, QueryError,
@@ -403,6 +405,24 @@ impl Coordinator for ClientCoordinator {
     async fn machine(&self, request: MachineRequest) -> Result<Machines, RequestError> {
         self.check_service()?;
         machine_service::serve(&self.shared, &self.shard, request).await
+    }
+
+    async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
+        standby::previous(&self.shared).await
+    }
+
+    async fn candidate_machine(&self, digest: &[u8]) -> Result<Option<Standby>, RequestError> {
+        standby::candidate(&self.shared, digest).await
+    }
+
+    async fn upgrade_status(&self) -> Result<UpgradeStatus, RequestError> {
+        self.read_index().await?;
+        upgrade::status(&self.shared).await
+    }
+
+    async fn finalise_upgrade(&self) -> Result<UpgradeStatus, RequestError> {
+        self.read_index().await?;
+        upgrade::finalise(&self.shared, &self.shard).await
     }
 
     async fn shadow(

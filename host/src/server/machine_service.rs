@@ -1,5 +1,8 @@
 //! What operators ask of machines: bringing one into the state, waiting until everyone has it, and switching.
 
+pub(super) mod standby;
+pub(super) mod upgrade;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use super::machine_requests;
 use crate::api::{AlarmKind, MachineRequest, RequestError};
 use crate::limits;
 use crate::raft::{self, MachineDigest, Shard};
-use crate::runtime::{Machines, Rejection, component_digest};
+use crate::runtime::{Fault, Machines, Rejection, component_digest};
 use crate::storage::View;
 
 /// How often it is looked whether the voters are ready.
@@ -44,6 +47,9 @@ pub async fn serve(
     shard: &Shard,
     request: MachineRequest,
 ) -> Result<pb::Machines, RequestError> {
+    if matches!(request, MachineRequest::Put(_) | MachineRequest::Activate { .. }) {
+        upgrade::check_upload(shared).await?;
+    }
     match request {
         MachineRequest::List => shard.read_index().await?,
         MachineRequest::Put(component) => put(shared, shard, component).await?,
@@ -234,7 +240,7 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
             from_schema: migration.from_schema,
             steps: migration.steps,
             cursor: migration.cursor,
-            failure: migration.failure,
+            failure: Fault::explain(&migration.failure).to_owned(),
         }),
     })
 }

@@ -9,11 +9,11 @@ use proto::instar::v1 as pb;
 use super::coordinator::Shared;
 use super::machine_service::{
     DEADLINE_EXCEEDED, FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, LOOK_INTERVAL, NOT_FOUND,
-    PREPARE_TIMEOUT, broken, digest_of, propose, refuse, send,
+    PREPARE_TIMEOUT, broken, digest_of, propose, refuse, send, upgrade,
 };
 use crate::api::{ModuleRequest, RequestError};
 use crate::raft::{self, MemberRecord, Shard};
-use crate::runtime::{OUT_OF_FUEL, Rejection, component_digest};
+use crate::runtime::{Fault, OUT_OF_FUEL, Rejection, component_digest};
 
 /// Serves one request. All are answered with how it stands afterwards.
 pub async fn serve(
@@ -22,6 +22,9 @@ pub async fn serve(
     request: ModuleRequest,
 ) -> Result<pb::Modules, RequestError> {
     shard.read_index().await?;
+    if matches!(request, ModuleRequest::Put { .. } | ModuleRequest::Activate { .. }) {
+        upgrade::check_upload(shared).await?;
+    }
     match request {
         ModuleRequest::List => {}
         ModuleRequest::Put { component, grants } => {
@@ -31,7 +34,8 @@ pub async fn serve(
                 propose(shard, Kind::GrantModule(grant)).await?;
             }
         }
-        ModuleRequest::Activate { name, digest, grants } => {
+        ModuleRequest::Activate { name, digest, grants, policy } => {
+            check_policy(shared, policy)?;
             let digest = match digest.is_empty() {
                 true => newest(shared, &name).await?,
                 false => digest,
@@ -41,7 +45,8 @@ pub async fn serve(
                 true => on_record(shared, &name, &digest)?,
                 false => grants,
             };
-            let activate = log_pb::ActivateModule { name, digest, prefixes };
+            let activate =
+                log_pb::ActivateModule { name, digest, prefixes, failure_policy: policy.into() };
             propose(shard, Kind::ActivateModule(activate)).await?;
         }
         ModuleRequest::Disable { name } => {
@@ -55,6 +60,16 @@ pub async fn serve(
         }
     }
     list(shared)
+}
+
+/// Refuses a failure policy that the cluster's environment would not apply.
+fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), RequestError> {
+    let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
+    if is_new && !upgrade::environment(shared)?.has_failure_policies() {
+        let message = "the failure policies `reject` and `ignore` need a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(refuse(FAILED_PRECONDITION, message));
+    }
+    Ok(())
 }
 
 /// Runs a procedure.
@@ -214,12 +229,14 @@ fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestErr
 fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
     let view = shared.views.latest();
     let status = |slot: log_pb::ModuleSlot| pb::ModuleStatus {
+        disabled_by_failures: raft::is_disabled_by_failures(&slot),
+        failure_policy: slot.failure_policy,
         name: slot.name,
         digest: slot.digest,
         grants: slot.prefixes,
         enabled: slot.enabled,
         failures: slot.failures,
-        last_failure: slot.last_failure,
+        last_failure: Fault::explain(&slot.last_failure).to_owned(),
         removing: slot.removing,
     };
     let slots = raft::module_slots(&*view).map_err(broken)?;

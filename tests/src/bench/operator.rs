@@ -73,6 +73,7 @@ impl Operator {
             name: name.to_owned(),
             digest: put.digest,
             grants: vec![Bytes::from_static(prefix)],
+            ..Default::default()
         };
         self.call::<pb::Modules>(ACTIVATE_MODULE, framed(&activate)).await.map(|_| ())
     }

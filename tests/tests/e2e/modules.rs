@@ -59,6 +59,8 @@ impl Modules {
             name: name.to_owned(),
             digest: Bytes::new(),
             grants: grants.iter().map(|grant| Bytes::copy_from_slice(grant.as_bytes())).collect(),
+            // The other policies have their cases in `safeguards`.
+            failure_policy: module_pb::FailurePolicy::Disable.into(),
         };
         Ok(self.0.activate(request).await?.into_inner())
     }

@@ -13,12 +13,13 @@ use proto::etcdserverpb::{
 use proto::instar::kv;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
+use proto::instar::v1::FailurePolicy;
 
 use crate::raft::machine_commands::MachineDigest;
 use crate::raft::types::{Command, Entry, LeaderId, LogId, Member, MemberAttributes, Membership};
 use crate::raft::{environment, schema};
-use crate::runtime::Description;
 pub use crate::runtime::component_digest as digest_of;
+use crate::runtime::{Description, Environment};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
@@ -225,6 +226,16 @@ impl Log {
         self.host(Kind::Finalise(pb::Finalise { expected_active }))
     }
 
+    /// Moves from an environment, or from none, to another.
+    pub fn settle(&mut self, from: Option<Environment>, to: Environment) -> u64 {
+        self.host(Kind::Settle(settle(from, to)))
+    }
+
+    /// As `settle`, proposed by a member with a CPU that no test runs on.
+    pub fn settle_elsewhere(&mut self, to: Environment) -> u64 {
+        self.host(Kind::Settle(pb::Settle { architecture: "vax".to_owned(), ..settle(None, to) }))
+    }
+
     pub fn migrate(&mut self, step: pb::MigrateStep) -> u64 {
         self.host(Kind::MigrateStep(step))
     }
@@ -249,10 +260,21 @@ impl Log {
     }
 
     pub fn activate_module(&mut self, name: &str, digest: MachineDigest, prefix: &str) -> u64 {
+        self.activate_with(name, digest, prefix, FailurePolicy::Unspecified)
+    }
+
+    pub fn activate_with(
+        &mut self,
+        name: &str,
+        digest: MachineDigest,
+        prefix: &str,
+        policy: FailurePolicy,
+    ) -> u64 {
         self.host(Kind::ActivateModule(pb::ActivateModule {
             name: name.to_owned(),
             digest: Bytes::copy_from_slice(&digest),
             prefixes: vec![prefix.to_owned().into()],
+            failure_policy: policy.into(),
         }))
     }
 
@@ -280,4 +302,9 @@ impl Log {
             argument: argument.to_owned().into(),
         }))
     }
+}
+
+fn settle(from: Option<Environment>, to: Environment) -> pb::Settle {
+    let environment = from.map(|from| from.to_string()).unwrap_or_default();
+    environment::command(&pb::Slots { environment, ..pb::Slots::default() }, to)
 }

@@ -4,6 +4,8 @@
 mod alarms;
 mod campaign;
 mod disks;
+mod environments;
+mod failure_policies;
 mod history;
 mod hostile;
 mod log;

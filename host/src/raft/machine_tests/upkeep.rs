@@ -14,7 +14,7 @@ use crate::raft::machine_commands::{FAILED_PRECONDITION, refuse};
 use crate::raft::proposer::Proposal;
 use crate::raft::shard::{ShardLinks, Shards};
 use crate::raft::upkeep::Upkeep;
-use crate::runtime::Outcome;
+use crate::runtime::{Environment, Outcome};
 use crate::storage::scratch;
 
 /// Shorter than a leader rests behind a step that came to nothing.
@@ -49,7 +49,12 @@ async fn a_step_that_the_machine_refuses_is_not_proposed_again_at_once() {
             steps.set(steps.get() + batch.iter().filter(is_step).count());
             let refused = |_: &_| {
                 let refusal = refuse(FAILED_PRECONDITION, "a test refuses it");
-                Ok(Outcome::of_host(Err(refusal), &mut replica.applier().state.overlay(), 3))
+                Ok(Outcome::of_host(
+                    Err(refusal),
+                    &mut replica.applier().state.overlay(),
+                    3,
+                    Environment::NEWEST,
+                ))
             };
             let outcomes: Vec<_> = batch.iter().map(refused).collect();
             shards.complete(batch.iter().map(|proposal| proposal.command.origin).zip(outcomes));

@@ -11,7 +11,7 @@ use crate::raft::apply::advance;
 use crate::raft::machine_commands::{Circumstances, TABLE, carry_out};
 use crate::raft::module_commands::write_rows;
 use crate::raft::types::{Entry, LeaderId, LogId};
-use crate::runtime::{self, Description, Outcome, Rejection};
+use crate::runtime::{self, Description, Environment, Outcome, Rejection};
 use crate::storage::Mark;
 
 /// A state with the host's own table, and no others.
@@ -32,8 +32,8 @@ fn commands_of_a_module(component: [u8; 32]) -> Vec<Kind> {
         piece(0, "ab"),
         piece(2, "c"),
         Kind::Ready(ready),
-        Kind::ActivateModule(pb::ActivateModule { name, digest, prefixes }),
-        Kind::Settle(pb::Settle { environment: "e".to_owned(), expected: String::new() }),
+        Kind::ActivateModule(pb::ActivateModule { name, digest, prefixes, failure_policy: 0 }),
+        Kind::Settle(pb::Settle { environment: "e".to_owned(), ..pb::Settle::default() }),
     ]
 }
 
@@ -84,14 +84,20 @@ fn the_hosts_own_rows_are_as_written_down() {
 
 #[test]
 fn the_digest_is_chained_as_written_down() {
+    check_chain(Environment::V3, &[&9_u32.to_le_bytes(), b"no"]);
+    check_chain(Environment::V4, &[&9_u32.to_le_bytes()]);
+}
+
+/// `hashed` are the fields that the digest covers of a rejection with the code 9 and the text "no".
+fn check_chain(environment: Environment, hashed: &[&[u8]]) {
     let directory = tempfile::tempdir().expect("a directory");
     let state = state(directory.path());
     let mut overlay = state.overlay();
     overlay.put(TABLE, b"k", b"value").expect("a table");
     overlay.delete(TABLE, b"gone").expect("a table");
-    let answered = Outcome::of_host(Ok(Bytes::from_static(b"body")), &mut overlay, 5);
+    let answered = Outcome::of_host(Ok(Bytes::from_static(b"body")), &mut overlay, 5, environment);
     let rejection = Rejection { code: 9, message: "no".to_owned() };
-    let rejected = Outcome::of_host(Err(rejection), &mut overlay, 5);
+    let rejected = Outcome::of_host(Err(rejection), &mut overlay, 5, environment);
     // The second is no command.
     let entries = [6, 7, 8].map(|index| Entry {
         log_id: LogId { leader_id: LeaderId { term: 1, node_id: 2 }, index },
@@ -109,7 +115,8 @@ fn the_digest_is_chained_as_written_down() {
     ]);
     let revision = field(&5_u64.to_le_bytes());
     let answered = sum(&[&writes, &field(b""), &field(b"body"), &revision]);
-    let rejected = sum(&[&sum(&[]), &field(&9_u32.to_le_bytes()), &field(b"no"), &revision]);
+    let hashed: Vec<u8> = hashed.iter().flat_map(|bytes| field(bytes)).collect();
+    let rejected = sum(&[&sum(&[]), &hashed, &revision]);
     let after_6 = sum(&[&[0; 16], &6_u64.to_le_bytes(), &answered]);
     let after_8 = sum(&[&after_6, &8_u64.to_le_bytes(), &rejected]);
     assert_eq!(mark.encode()[42..58], after_8);

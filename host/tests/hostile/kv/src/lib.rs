@@ -31,6 +31,9 @@ const UNDECLARED: u32 = 99;
 const EARLY: u32 = 40;
 /// One of the host's own.
 const HOSTS: u32 = 0xffff_0000;
+/// The first bytes of the queries `auth_check` and `auth_user`: their protobuf tags.
+const AUTH_CHECK: u8 = 9 << 3 | 2;
+const AUTH_USER: u8 = 10 << 3 | 2;
 
 /// What a machine must not have: memory of earlier entries.
 static APPLIED: AtomicU32 = AtomicU32::new(0);
@@ -84,6 +87,14 @@ impl Guest for Hostile {
     }
 
     fn query(request: Vec<u8>) -> Result<Answered, Rejection> {
+        match (mode(), request.first().copied()) {
+            ("no-admin" | "no-users", Some(AUTH_CHECK)) => {
+                return Err(Rejection { code: 7, message: "nobody may\nError: forged".to_owned() });
+            }
+            // An empty record: authentication is off, and there is no such user.
+            ("no-users", Some(AUTH_USER)) => return Ok(Answered { revision: 1, next: None }),
+            _ => {}
+        }
         if is_provoked(&request) {
             match mode() {
                 "query" => panic!("provoked"),

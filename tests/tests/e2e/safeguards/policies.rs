@@ -1,0 +1,75 @@
+//! A module that fails, as clients and the operator see it.
+
+use anyhow::{Result, ensure};
+use host::limits::MODULE_FAILURES;
+use tests::case::{Scene, Verdict};
+use tests::cluster::{Cluster, Plan};
+
+use super::{Ctl, component_file, only_instar, wait_for_log};
+use crate::metrics::metric;
+
+const KEY: &str = "/hostile/key";
+
+async fn with_hostile_module(plan: Plan) -> Result<(Cluster, Ctl)> {
+    let module = component_file(&plan.directory, "hostile", ::modules::HOSTILE)?;
+    let cluster = plan.start().await?;
+    let ctl = Ctl::of(&cluster.members[0]);
+    ctl.succeeds(&["module", "put", &module, "--grant", "/hostile/"]).await?;
+    ctl.succeeds(&["module", "activate", "hostile"]).await?;
+    Ok((cluster, ctl))
+}
+
+/// Whether the module is enabled, and its failures in a row.
+async fn gauges(cluster: &Cluster) -> Result<(f64, f64)> {
+    let address = &cluster.members[0].address;
+    let enabled = metric(address, "instar_module_enabled{module=\"hostile\"}").await?;
+    Ok((enabled, metric(address, "instar_module_consecutive_failures").await?))
+}
+
+pub async fn a_failing_module_stays_active_and_is_reported(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return only_instar();
+    }
+    let (mut cluster, ctl) =
+        with_hostile_module(Plan::new(scene.subject, 1, &scene.directory)).await?;
+    let client = cluster.client(0);
+    for _ in 0..=MODULE_FAILURES {
+        ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was passed by");
+    }
+    ensure!(gauges(&cluster).await? == (1.0, f64::from(MODULE_FAILURES + 1)));
+    ctl.doctor_says("MEND  module hostile has failed 11 times in a row: it panicked").await?;
+
+    let activate = |policy| ["module", "activate", "hostile", "--on-failure", policy];
+    ctl.fails(&activate("never"), "--on-failure is reject, ignore or disable").await?;
+    let listed = ctl.succeeds(&activate("ignore")).await?;
+    ensure!(listed.contains("on failure: ignore"), "{listed}");
+    client.put(KEY, "admit:panic").await?;
+    ensure!(gauges(&cluster).await? == (1.0, 1.0));
+
+    ctl.succeeds(&activate("disable")).await?;
+    for _ in 0..MODULE_FAILURES {
+        ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was passed by");
+    }
+    client.put(KEY, "admit:panic").await?;
+    ctl.doctor_says("MEND  module hostile is disabled since it failed 10 times").await?;
+    cluster.members[0].terminate().await?;
+    cluster.members[0].start().await?;
+    wait_for_log(&cluster.members[0], "is disabled because it kept failing: it panicked").await?;
+    ensure!(gauges(&cluster).await? == (0.0, f64::from(MODULE_FAILURES)));
+    Ok(Verdict::Passed)
+}
+
+pub async fn a_module_cannot_forge_a_line(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return only_instar();
+    }
+    let plan = Plan::new(scene.subject, 1, &scene.directory);
+    let plan = plan.flag("log-format", "console").flag("log-level", "debug");
+    let (cluster, ctl) = with_hostile_module(plan).await?;
+    ctl.succeeds(&["module", "call", "hostile", "log", "a\nERROR forged\r\u{1b}[2J"]).await?;
+    let escaped = r"a\nERROR forged\r\u{1b}[2J";
+    let logs = ctl.succeeds(&["module", "logs", "hostile"]).await?;
+    ensure!(logs == format!("INFO  {escaped}\n"), "{logs:?}");
+    wait_for_log(&cluster.members[0], escaped).await?;
+    Ok(Verdict::Passed)
+}
