@@ -163,7 +163,7 @@ where
 }
 
 fn write_chunks(path: &Path, mut queue: mpsc::Receiver<Bytes>, size_bytes: u64) -> io::Result<()> {
-    let mut file = std::fs::File::create(path)?;
+    let mut file = crate::storage::create_private(path)?;
     let mut written = 0;
     while let Some(chunk) = queue.blocking_recv() {
         written += chunk.len() as u64;

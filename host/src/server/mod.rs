@@ -7,7 +7,7 @@
 mod auth_buckets;
 mod auto_compaction;
 mod coordinator;
-mod database_snapshot;
+pub mod database_snapshot;
 mod integrity;
 mod machine_requests;
 mod machine_service;

@@ -11,6 +11,8 @@ use redb::StorageBackend;
 use redb::backends::{FileBackend, InMemoryBackend};
 use rustix::fs::{Advice, OFlags};
 
+use super::private::FILE_MODE;
+
 /// Opens a file, new or there already, as what redb reads and writes. Tests put their own in its place.
 pub type Backends = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
 
@@ -26,7 +28,7 @@ pub fn files() -> Backends {
 /// then it waits until the disk is done with a sync.
 fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
+    options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
     let without_time = OFlags::NOATIME.bits() as i32;
     match options.clone().custom_flags(without_time).open(path) {
         // It is for the file's owner only.

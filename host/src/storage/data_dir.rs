@@ -20,13 +20,14 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::log::{self, Log};
+use super::private::{create_private, create_private_directory, tighten, tighten_all};
 use super::restoration::{self, RESTORED};
 use super::state_file::{create_database, sync_directory};
 use super::tables::TableSpec;
@@ -93,6 +94,8 @@ const VERSION: u32 = 1;
 const IDENTITY_BYTES: usize = 8 + 4 + 8 + 8 + 16 + 8;
 const MEMBER: &str = "member";
 const UNFINISHED: &str = "member.new";
+/// What a data directory holds that serves no other purpose. Self-signed certificates are in `fixtures`.
+const IN_DATA_DIR: [&str; 4] = [MEMBER, UNFINISHED, "fixtures", "lost+found"];
 const IDENTITY: &str = "identity";
 const LOG: &str = log::FILE;
 const STATE: &str = "state.redb";
@@ -167,6 +170,9 @@ impl DataDir {
             fs::hard_link(&from, &to)
                 .or_else(|_| copy_file(&from, &to))
                 .map_err(|error| DataDirError::Io { path: from, error })?;
+            if let Some(component) = first_machine(&other.join(MEMBER))? {
+                keep_first_machine(member, &component)?;
+            }
             Ok(Log::open(member, &files())?.0.write(log)?)
         })
     }
@@ -239,8 +245,26 @@ impl DataDir {
         unless_missing(fs::remove_dir_all(self.snapshots()))?;
         unless_missing(fs::remove_file(self.member.join(STATE_UNFINISHED)))?;
         unless_missing(fs::remove_file(self.member.join(STATE_DEFRAGMENTED)))?;
-        fs::create_dir_all(self.snapshots())?;
-        fs::create_dir_all(self.machines())
+        create_private_directory(&self.snapshots())?;
+        create_private_directory(&self.machines())?;
+        self.keep_private()
+    }
+
+    /// Earlier versions made files that everybody could read.
+    fn keep_private(&self) -> io::Result<()> {
+        tighten_all(&self.member)?;
+        // It may be behind a link.
+        tighten(&self.member.join(LOG));
+        // A directory that holds other things too, such as /tmp, is not ours to change; `member` keeps others out there.
+        let Some(root) = self.member.parent() else { return Ok(()) };
+        for entry in fs::read_dir(root)? {
+            let name = entry?.file_name();
+            if !IN_DATA_DIR.iter().any(|own| name == *own) {
+                return Ok(());
+            }
+        }
+        tighten(root);
+        Ok(())
     }
 }
 
@@ -268,7 +292,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(is_missing).count();
     if missing > 0 {
         fs::create_dir_all(path)?;
-        keep_private(path)?;
+        tighten(path);
         for directory in fs::canonicalize(path)?.ancestors().take(missing) {
             sync_directory(directory)?;
         }
@@ -377,7 +401,7 @@ fn move_behind_link(file: &Path, to: &Path) -> io::Result<()> {
 /// Copies a file, and brings it to disk. The copy is for its owner alone.
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let mut from = File::open(from)?;
-    let mut to = File::options().write(true).create(true).truncate(true).mode(0o600).open(to)?;
+    let mut to = create_private(to)?;
     io::copy(&mut from, &mut to)?;
     to.sync_all()
 }
@@ -399,11 +423,11 @@ fn first_machine(member: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
 }
 
 /// Puts the file in place as a whole, or not at all.
-fn keep_first_machine(member: &Path, component: &[u8]) -> Result<(), DataDirError> {
+pub(super) fn keep_first_machine(member: &Path, component: &[u8]) -> Result<(), DataDirError> {
     let path = member.join(FIRST_MACHINE);
     let unfinished = path.with_extension("new");
     let write = || {
-        let mut file = File::create(&unfinished)?;
+        let mut file = create_private(&unfinished)?;
         file.write_all(component)?;
         file.write_all(&xxh3_64(component).to_le_bytes())?;
         file.sync_all()?;
@@ -437,7 +461,7 @@ fn make_and_rename(
     let (unfinished, member) = (path.join(UNFINISHED), path.join(MEMBER));
     // Nothing else makes a directory of this name; what is in it, a crash has left.
     unless_missing(fs::remove_dir_all(&unfinished)).map_err(failed)?;
-    fs::create_dir(&unfinished).and_then(|()| keep_private(&unfinished)).map_err(failed)?;
+    create_private_directory(&unfinished).map_err(failed)?;
     fill(&unfinished)?;
     write_identity(&unfinished, identity).map_err(failed)?;
     fs::rename(&unfinished, &member).map_err(failed)?;
@@ -458,20 +482,9 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-#[cfg(unix)]
-fn keep_private(path: &Path) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o700))
-}
-
-#[cfg(not(unix))]
-fn keep_private(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 fn write_identity(member: &Path, identity: &Identity) -> io::Result<()> {
     let path = member.join(IDENTITY);
-    let mut file = File::create(&path)?;
+    let mut file = create_private(&path)?;
     file.write_all(&encode(identity))?;
     file.sync_all()?;
     sync_directory(&path)

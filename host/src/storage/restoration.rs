@@ -6,8 +6,9 @@
 //! The directory gets its name when the file and the log are on disk (`DataDir::create`).
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use super::data_dir::{self, DataDirError};
 use super::declared;
 use super::portion::Portion;
 use super::restored_file::{RestoredFile, RowWriter};
@@ -22,6 +23,7 @@ pub(super) const RESTORED: &str = "state.restored";
 
 /// The rows and the log of a new directory while they are written.
 pub struct Restoration {
+    directory: PathBuf,
     log: Log,
     /// Its revision and its digest are known at the end only.
     mark: Mark,
@@ -44,7 +46,13 @@ impl Restoration {
         let head_bytes = snapshot::head(&mark, &tables).len() as u64;
         let writer = Some(RowWriter::start(&directory.join(RESTORED), head_bytes)?);
         let portion = Portion::default();
-        Ok(Self { log, mark, tables, rows: 0, last_table: 0, portion, writer })
+        let directory = directory.to_owned();
+        Ok(Self { directory, log, mark, tables, rows: 0, last_table: 0, portion, writer })
+    }
+
+    /// Makes this component the machine that the new cluster's log begins with.
+    pub fn keep_first_machine(&self, component: &[u8]) -> Result<(), DataDirError> {
+        data_dir::keep_first_machine(&self.directory, component)
     }
 
     /// Adds a row. It comes after those that are there: tables and keys ascend.
@@ -116,7 +124,9 @@ fn fill_from(restored: &Path, fresh: &Path) -> Result<(), StorageError> {
     remove_if_there(fresh)?;
     let database = open_database(fresh, &unsynced_files(), limits::DEFRAGMENT_CACHE_BYTES)?;
     let file = File::open(fresh).map_err(|error| StorageError::path(fresh, error))?;
-    fill(&database, &mut reader, (&tables, false))?;
+    // A backup may hold tables that the first machine lacks: unless the file records them, a snapshot or a defragmentation
+    // could leave them out.
+    fill(&database, &mut reader, (&tables, true))?;
     drop(database);
     file.sync_all().map_err(|error| StorageError::path(fresh, error))
 }

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::StorageError;
 use super::portion::Portion;
+use super::private::FILE_MODE;
 use super::restoration::RESTORED;
 use crate::limits;
 
@@ -76,7 +77,8 @@ pub struct RestoredFile {
 
 impl RestoredFile {
     fn create(path: &Path, head_bytes: u64) -> Result<Self, StorageError> {
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
+        let file =
+            File::options().read(true).write(true).create_new(true).mode(FILE_MODE).open(path);
         let file = file.map_err(failed)?;
         let write_back = WriteBack::start(file.try_clone().map_err(failed)?)?;
         Ok(Self { file, end: head_bytes, sum: Xxh3::new(), write_back })

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::portion::{Portion, ROW_HEAD_BYTES, fields, row_head};
+use super::private::create_private;
 use super::state_file::sync_directory;
-use super::tables::{TableId, TableKind, TableSpec, Tables};
+use super::tables::{TableId, TableSpec, Tables};
 use super::view::View;
 use super::{Mark, StorageError};
 use crate::limits;
@@ -27,9 +28,9 @@ const END_BYTES: usize = size_of::<TableId>();
 /// Writes a view to a new file and brings it to disk: the file, and its name.
 pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
     let failed = |error| StorageError::path(path, error);
-    let file = File::create(path).map_err(failed)?;
+    let file = create_private(path).map_err(failed)?;
     let mut inner = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
-    let tables = durable(view);
+    let tables = view.durable_tables();
     let head = head(view.mark(), &tables);
     inner.write_all(&head).map_err(failed)?;
     let mut writer = Summing { inner, sum: Xxh3::new() };
@@ -46,14 +47,6 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
     inner.flush().map_err(failed)?;
     inner.get_ref().sync_all().map_err(failed)?;
     sync_directory(path).map_err(failed)
-}
-
-/// The durable tables in the order of their ids, which is that of the rows.
-fn durable(view: &View) -> Vec<TableSpec> {
-    let tables = view.specs.iter().filter(|spec| spec.kind == TableKind::Durable);
-    let mut tables: Vec<TableSpec> = tables.cloned().collect();
-    tables.sort_by_key(|spec| spec.id);
-    tables
 }
 
 /// What stands before the rows. Marks of the same membership take the same room in it.

@@ -110,6 +110,14 @@ impl View {
         self.specs.iter().find(is_named).map(|spec| spec.id)
     }
 
+    /// The durable tables, in the order of their ids.
+    pub fn durable_tables(&self) -> Vec<TableSpec> {
+        let tables = self.specs.iter().filter(|spec| spec.kind == TableKind::Durable);
+        let mut tables: Vec<TableSpec> = tables.cloned().collect();
+        tables.sort_by_key(|spec| spec.id);
+        tables
+    }
+
     /// The derived tables; they cost nothing to have.
     pub(super) fn derived(&self) -> Vec<(TableId, RowSet)> {
         let derived = self.tables.iter().filter_map(|(id, table)| match table {

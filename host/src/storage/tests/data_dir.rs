@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::specs;
 use crate::storage::{
     DataDir, DataDirError, Identity, Log, LogBatch, Mark, State, TableKind, TableSpec, Tables,
-    files,
+    files, snapshot,
 };
 
 const OURS: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1, incarnation: [9; 16] };
@@ -274,4 +275,39 @@ fn a_directory_without_permission_is_refused() {
         assert!(open(&locked.join("data")).is_err());
     }
     fs::set_permissions(&locked, fs::Permissions::from_mode(0o700)).unwrap();
+}
+
+#[test]
+fn files_are_for_their_owner_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("data");
+    let open_to_others = || {
+        let mut modes: Vec<_> =
+            everything(&root).into_iter().map(|(path, (mode, _))| (path, mode)).collect();
+        modes.push((root.clone(), fs::metadata(&root).unwrap().permissions().mode()));
+        modes.retain(|(_, mode)| mode & 0o077 != 0);
+        modes.into_iter().map(|(path, _)| path).collect::<Vec<_>>()
+    };
+    let loosen = || {
+        for path in everything(&root).into_keys().chain([root.clone()]) {
+            let mode = if path.is_dir() { 0o755 } else { 0o644 };
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+    };
+    let data = open(&root).unwrap();
+    data.keep_first_machine(b"a component").unwrap();
+    let state = State::open(data.files(), &files(), &specs()).unwrap();
+    snapshot::write(&state.view(), &data.snapshots().join("one")).unwrap();
+    assert_eq!(open_to_others(), Vec::<PathBuf>::new());
+    drop((state, data));
+
+    loosen();
+    drop(open(&root).unwrap());
+    assert_eq!(open_to_others(), Vec::<PathBuf>::new());
+
+    // A directory that is shared with other things stays as it is.
+    fs::write(root.join("letter"), "dear reader").unwrap();
+    loosen();
+    drop(open(&root).unwrap());
+    assert_eq!(open_to_others(), [root.join("letter"), root.clone()]);
 }
