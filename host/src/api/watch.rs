@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -88,7 +89,12 @@ pub(super) async fn serve<C: Coordinator>(
         {
             let previous = match &message {
                 WatchMessage::Events { events, prev_kv: true, .. } => {
-                    past.of(events, |event| service.coordinator.previous(event)).await
+                    let found = past.of(events, |event| service.coordinator.previous(event)).await;
+                    // A value on a damaged page must not look like one that never existed.
+                    if let Some(error) = service.coordinator.out_of_service().now_or_never() {
+                        return Ok(Err(error.into()));
+                    }
+                    found
                 }
                 _ => Vec::new(),
             };

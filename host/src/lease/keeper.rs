@@ -122,7 +122,7 @@ impl Keeper {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         if let Err(error) = self.make_timers(tables, term, &links.views).await {
-            links.progress.fail(error.to_string());
+            links.progress.storage_failed(&error);
             std::future::pending().await
         }
     }

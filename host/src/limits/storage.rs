@@ -1,5 +1,7 @@
 //! Limits of the log, the state and snapshots.
 
+use std::time::Duration;
+
 /// Pages of the state that redb keeps in memory; half of it at most are waiting to be written.
 pub const STATE_CACHE_BYTES: usize = 128 << 20;
 /// What of the state waits to be written; who writes more waits, too.
@@ -40,3 +42,18 @@ pub const DEFRAGMENT_WRITTEN_BYTES: usize = 128 << 20;
 pub const DEFRAGMENT_LAST_ROWS: usize = 2_000;
 /// A key or a value of a snapshot.
 pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
+/// Rows that one step of the scrub verifies.
+pub const SCRUB_STEP_BYTES: u64 = 256 << 10;
+/// Between two steps: the scrub reads 2 MiB per second at most.
+pub const SCRUB_STEP_PAUSE: Duration = Duration::from_millis(125);
+/// After a pass the scrub rests so many times as long as the pass took, and at least `SCRUB_MIN_REST`.
+pub const SCRUB_REST_FACTOR: u32 = 10;
+pub const SCRUB_MIN_REST: Duration = Duration::from_secs(10);
+/// How long a member that starts with a damaged state looks for a peer that can send one, before it exits.
+pub const REPAIR_AT_START: Duration = Duration::from_secs(60);
+/// How long a repairing member waits for its log to reach the snapshot that it has fetched, before it fetches another.
+pub const REPAIR_LOG_WAIT: Duration = Duration::from_secs(60);
+/// The longest frame of the log in which a flipped bit is searched for. The search is quadratic: about a second at most.
+pub const LOG_CORRECTED_FRAME_BYTES: usize = 32 << 10;
+/// The same for a last frame without a seal, which is most likely torn.
+pub const LOG_CORRECTED_LAST_FRAME_BYTES: usize = 4 << 10;

@@ -120,6 +120,48 @@ pub struct Works {
     pub snapshot_seconds: Histogram,
     pub installing: IntGauge,
     pub wal_write_seconds: Histogram,
+    pub damage: Damage,
+}
+
+/// Damage on disk: the search for it, and its repair.
+pub struct Damage {
+    pub detected: IntCounter,
+    pub is_damaged: IntGauge,
+    pub repairs: IntCounter,
+    pub log_bits_corrected: IntCounter,
+    pub scrub_bytes: IntCounter,
+    pub scrub_passes: IntCounter,
+}
+
+impl Damage {
+    fn new(to: &mut Registrar) -> Damage {
+        Damage {
+            detected: to.counter(
+                "instar_state_damage_detected_total",
+                "Times that this member found its state file damaged.",
+            ),
+            is_damaged: to.gauge(
+                "instar_state_damaged",
+                "1 while this member serves nothing because its state file is damaged.",
+            ),
+            repairs: to.counter(
+                "instar_state_repairs_total",
+                "Times that this member replaced a damaged state with a peer's.",
+            ),
+            log_bits_corrected: to.counter(
+                "instar_log_bits_corrected_total",
+                "Flipped bits in the log that this member corrected when it started.",
+            ),
+            scrub_bytes: to.counter(
+                "instar_scrub_bytes_total",
+                "Bytes of the state file that the background scrub has verified.",
+            ),
+            scrub_passes: to.counter(
+                "instar_scrub_passes_total",
+                "Complete passes of the background scrub that found no damage.",
+            ),
+        }
+    }
 }
 
 impl Works {
@@ -158,6 +200,7 @@ impl Works {
                 "The latency distributions of write called by WAL.",
                 DOUBLING_FROM_1_MS,
             ),
+            damage: Damage::new(to),
         }
     }
 }

@@ -8,7 +8,8 @@
 //! - Rows, applied id, membership, machine and digest of a batch are one transaction.
 //! - Whoever is told of an applied index, or of an outcome, finds it in the latest view.
 //! - What fails here without being an answer of the machine stops the applying: for good where the storage fails, for the
-//!   process ends then; until it is possible again where this member only cannot run what it should (`stalled`).
+//!   process ends then; until it is possible again where this member only cannot run what it should (`stalled`);
+//!   until a peer's state is installed where its own is damaged (`repair`).
 
 use std::io;
 use std::path::Path;
@@ -62,9 +63,9 @@ pub enum ApplyTask {
         entries: Vec<Entry>,
         done: oneshot::Sender<io::Result<()>>,
     },
-    /// Brings everything applied to disk, and gives the view that is there now.
+    /// Brings everything applied to disk, and gives the view that is there now; none while the state is damaged.
     MakeDurable {
-        done: oneshot::Sender<io::Result<Arc<View>>>,
+        done: oneshot::Sender<io::Result<Option<Arc<View>>>>,
     },
     /// Replaces the state by that of a snapshot file.
     Install {
@@ -109,7 +110,7 @@ impl ApplyThread {
         Ok(applied)
     }
 
-    pub async fn make_durable(&self) -> io::Result<Arc<View>> {
+    pub async fn make_durable(&self) -> io::Result<Option<Arc<View>>> {
         self.ask(|done| ApplyTask::MakeDurable { done }).await
     }
 
@@ -189,7 +190,13 @@ impl Volatile {
 impl Applier {
     fn run(mut self, tasks: &Receiver<ApplyTask>) {
         let mut volatile = Volatile::default();
+        let progress = self.progress.clone();
+        self.state.on_damage(move |damage| progress.set_damaged(damage));
         loop {
+            if self.damage().is_some() {
+                // Nothing more is written to that file. The log still has these entries.
+                volatile = Volatile::default();
+            }
             let wait = volatile
                 .since
                 .map_or(Duration::MAX, |since| DURABLE_INTERVAL.saturating_sub(since.elapsed()))
@@ -203,7 +210,7 @@ impl Applier {
             }
             // Whoever asked for the task may have been told, and only try it again.
             if let Some(failure) = self.state.failure() {
-                self.progress.fail(failure.to_string());
+                self.progress.storage_failed(failure);
             }
             if self.until_resumption() == Some(Duration::ZERO) {
                 let before = self.applied_index();
@@ -217,12 +224,16 @@ impl Applier {
                 && !self.state.is_busy()
                 && let Err(error) = self.begin_to_make_durable(&mut volatile)
             {
-                self.progress.fail(error.to_string());
+                if self.damage().is_none() {
+                    self.progress.fail(error.to_string());
+                }
                 // Every later task fails with the same error.
                 volatile = Volatile::default();
             }
         }
-        if let Err(error) = self.make_durable(&mut volatile) {
+        if self.damage().is_none()
+            && let Err(error) = self.make_durable(&mut volatile)
+        {
             tracing::error!(error = %error, "cannot write the state at the end; it will be applied again from the log");
         }
     }
@@ -239,8 +250,9 @@ impl Applier {
                 drop(done.send(applied));
             }
             ApplyTask::MakeDurable { done } => match self.begin_to_make_durable(volatile) {
+                _ if self.damage().is_some() => drop(done.send(Ok(None))),
                 Ok(()) => {
-                    let view = self.state.view();
+                    let view = Some(self.state.view());
                     self.state.when_on_disk(move |on_disk| {
                         drop(done.send(on_disk.map(|()| view).map_err(io::Error::other)));
                     });
@@ -281,15 +293,23 @@ impl Applier {
                 return Ok(());
             }
         }
-        match self.apply_all(&mut entries) {
-            Ok(()) => Ok(()),
-            Err(Hindrance::Fatal(error)) => Err(error),
-            Err(Hindrance::CannotRun(reason)) => {
+        let Err(hindrance) = self.apply_all(&mut entries) else { return Ok(()) };
+        let why = match (self.damage(), hindrance) {
+            (Some(damaged), _) => damaged,
+            (None, Hindrance::Fatal(error)) => return Err(error),
+            (None, Hindrance::CannotRun(reason)) => {
                 self.stall(&reason, false);
-                self.pass_over(&entries, OutOfService::Stalled(reason.into()));
-                Ok(())
+                OutOfService::Stalled(reason.into())
             }
-        }
+        };
+        self.pass_over(&entries, why);
+        Ok(())
+    }
+
+    /// If the state is damaged, makes sure that this member is out of service, and says why it is.
+    pub(super) fn damage(&self) -> Option<OutOfService> {
+        self.progress.set_damaged(self.state.damage()?);
+        self.progress.out_of_service()
     }
 
     /// Applies entries, and takes away those that are.
@@ -302,7 +322,10 @@ impl Applier {
             timer.observe_duration();
             let behind = entries.split_off(execution.entries);
             let done = std::mem::replace(entries, behind);
-            self.commit(&done, execution)?;
+            if let Err(error) = self.commit(&done, execution) {
+                entries.splice(..0, done);
+                return Err(error.into());
+            }
             let took = began.elapsed();
             if took > self.slow_apply {
                 let last = done.last().map_or(0, |entry| entry.log_id.index);
@@ -504,6 +527,9 @@ impl Applier {
         if self.progress.out_of_service() == Some(OutOfService::Corrupt) {
             tracing::info!(index = applied_index, "this member has a state of its peers again");
             self.progress.set_corrupt(false);
+        }
+        if self.progress.set_repaired() {
+            tracing::info!(index = applied_index, "repaired the damaged state from a peer");
         }
         Ok(())
     }

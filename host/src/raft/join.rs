@@ -146,7 +146,7 @@ async fn ask_others(
     Err(JoinError::Unreachable { asked, reason })
 }
 
-async fn ask(url: &Url, dialler: &Arc<Dialler>) -> Result<pb::MembersResponse, String> {
+pub(super) async fn ask(url: &Url, dialler: &Arc<Dialler>) -> Result<pb::MembersResponse, String> {
     let endpoint = dialler.endpoint(url.as_str()).map_err(|error| error.to_string())?;
     let channel = match url.is_secure() {
         true => dialler.secured(&endpoint),

@@ -406,8 +406,9 @@ impl Peer for PeerService {
         request: Request<pb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let from = self.admit(request.into_inner().identity.as_ref())?;
-        if !self.serves_as_leader() {
-            return Err(Status::failed_precondition("this member does not lead"));
+        // A follower's state will do for a repair: the leader may be the damaged member, or there may be none.
+        if let Some(why) = self.progress.out_of_service() {
+            return Err(Status::failed_precondition(why.to_string()));
         }
         tracing::info!(
             to = format!("{from:x}"),

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::membership::AppliedMembership;
 use super::types::StoredMembership;
 use crate::metrics::metrics;
+use crate::storage::StorageError;
 
 /// Whether this member leads, and since which term it does or does not. Out of service it leads for raft only, and does
 /// none of a leader's errands.
@@ -36,24 +37,42 @@ pub enum Expelled {
 pub enum OutOfService {
     #[error("this member's state differs from that of its peers")]
     Corrupt,
+    /// Its state file is damaged; where. It serves again once it has a peer's state.
+    #[error("{0}; this member is fetching a peer's state")]
+    Damaged(Arc<str>),
     /// It cannot run what the cluster runs; in words for the operator. It serves again as soon as it can.
     #[error("{0}")]
     Stalled(Arc<str>),
+}
+
+/// The reason for a stall that follows a repair.
+pub(super) const CATCHING_UP: &str = "this member applies what it has missed";
+
+impl OutOfService {
+    /// Whether the member is being repaired, and will serve again without an operator's help.
+    pub fn is_repairing(&self) -> bool {
+        match self {
+            Self::Stalled(reason) => &**reason == CATCHING_UP,
+            other => matches!(other, Self::Damaged(_)),
+        }
+    }
 }
 
 /// What keeps a member from serving. Each comes and goes by itself.
 #[derive(Debug, Clone, Default)]
 struct Impediments {
     is_corrupt: bool,
+    damage: Option<Arc<str>>,
     stall: Option<Arc<str>>,
 }
 
 impl Impediments {
     fn worst(&self) -> Option<OutOfService> {
-        match &self.stall {
+        match (&self.damage, &self.stall) {
             _ if self.is_corrupt => Some(OutOfService::Corrupt),
-            Some(reason) => Some(OutOfService::Stalled(reason.clone())),
-            None => None,
+            (Some(reason), _) => Some(OutOfService::Damaged(reason.clone())),
+            (None, Some(reason)) => Some(OutOfService::Stalled(reason.clone())),
+            (None, None) => None,
         }
     }
 }
@@ -172,6 +191,26 @@ impl Progress {
         }
     }
 
+    /// Whether this member's state file is damaged, and not replaced yet.
+    pub fn is_damaged(&self) -> bool {
+        self.impediments.borrow().damage.is_some()
+    }
+
+    /// Waits until it is, and says where.
+    pub async fn wait_damaged(&self) -> Arc<str> {
+        let mut impediments = self.impediments.subscribe();
+        let damaged = impediments.wait_for(|impediments| impediments.damage.is_some()).await;
+        // The sender lives as long as `self`.
+        damaged.ok().and_then(|impediments| impediments.damage.clone()).unwrap_or_default()
+    }
+
+    /// Waits until it is not.
+    pub async fn wait_repaired(&self) {
+        let mut impediments = self.impediments.subscribe();
+        // The sender lives as long as `self`.
+        drop(impediments.wait_for(|impediments| impediments.damage.is_none()).await);
+    }
+
     /// Waits until nothing keeps this member from serving.
     pub async fn wait_in_service(&self) {
         let mut impediments = self.impediments.subscribe();
@@ -226,6 +265,13 @@ impl Progress {
             failure.get_or_insert(reason);
             is_first
         });
+    }
+
+    /// As `fail`, unless the error is damage: that has taken this member out of service already, and is being repaired.
+    pub fn storage_failed(&self, error: &StorageError) {
+        if !error.is_damage() {
+            self.fail(error.to_string());
+        }
     }
 
     /// Waits until this member cannot go on, and says why.
@@ -308,6 +354,31 @@ impl Progress {
     pub(super) fn set_corrupt(&self, is_corrupt: bool) {
         self.impediments.send_modify(|current| current.is_corrupt = is_corrupt);
         self.tell_leadership();
+    }
+
+    pub(super) fn set_damaged(&self, damage: &StorageError) {
+        let is_new = self.impediments.send_if_modified(|current| {
+            let is_new = current.damage.is_none();
+            current.damage.get_or_insert_with(|| damage.to_string().into());
+            is_new
+        });
+        if is_new {
+            metrics().works.damage.detected.inc();
+            metrics().works.damage.is_damaged.set(1);
+            self.tell_leadership();
+        }
+    }
+
+    /// False if the state was not damaged.
+    pub(super) fn set_repaired(&self) -> bool {
+        let was_damaged = self.is_damaged();
+        if was_damaged {
+            metrics().works.damage.repairs.inc();
+            metrics().works.damage.is_damaged.set(0);
+            self.impediments.send_modify(|current| current.damage = None);
+            self.tell_leadership();
+        }
+        was_damaged
     }
 
     /// None: it can run what the cluster runs.

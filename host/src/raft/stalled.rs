@@ -10,7 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::apply::Applier;
-use super::progress::OutOfService;
+use super::progress::{CATCHING_UP, OutOfService};
 use super::types::Entry;
 use crate::runtime::{ApplyError, CallError, LocalFailure, UpkeepError};
 use crate::storage::StorageError;
@@ -121,7 +121,7 @@ impl Applier {
     pub(super) fn catch_up(&mut self) {
         let retry = Retry::after(None);
         self.stall = Some(Stall { must_rebuild: false, retry, catches_up: true });
-        self.progress.set_stalled(Some("this member applies what it has missed".into()));
+        self.progress.set_stalled(Some(CATCHING_UP.into()));
     }
 
     pub(super) fn end_stall(&mut self) {
@@ -136,7 +136,7 @@ impl Applier {
     pub(super) fn until_resumption(&self) -> Option<Duration> {
         let stall = self.stall.as_ref()?;
         match self.progress.out_of_service() {
-            Some(OutOfService::Corrupt) => None,
+            Some(OutOfService::Corrupt | OutOfService::Damaged(_)) => None,
             _ if stall.catches_up => Some(Duration::ZERO),
             _ => Some(stall.retry.remaining()),
         }
@@ -147,6 +147,7 @@ impl Applier {
     pub(super) fn resume(&mut self) {
         match self.try_to_resume() {
             Ok(()) => {}
+            Err(_) if self.damage().is_some() => {}
             Err(Hindrance::CannotRun(reason)) => self.stall(&reason, false),
             Err(Hindrance::Fatal(error)) => self.progress.fail(error.to_string()),
         }

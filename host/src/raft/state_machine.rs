@@ -125,7 +125,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { apply: self.apply.clone() }
+        SnapshotBuilder { apply: self.apply.clone(), views: self.views.clone() }
     }
 
     async fn install_snapshot(
@@ -153,14 +153,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 /// Makes the state durable; see the module's description.
 pub struct SnapshotBuilder {
     apply: ApplyThread,
+    views: Views,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     /// Where nothing was applied yet, as on a member that cannot run what it should from the beginning (`stalled`), it is one
-    /// without a last entry, which openraft passes over. An error would end the member.
+    /// without a last entry, which openraft passes over. An error would end the member. The same while the state is damaged:
+    /// it cannot be made durable, so the log must not be purged.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        any_snapshot_of(self.apply.make_durable().await?)
+        match self.apply.make_durable().await? {
+            Some(view) => any_snapshot_of(view),
+            None => Ok(Snapshot {
+                meta: SnapshotMeta::default(),
+                snapshot: SnapshotData::View(self.views.latest()),
+            }),
+        }
     }
 }

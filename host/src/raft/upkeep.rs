@@ -102,7 +102,7 @@ impl Upkeep {
             Ok(Some(command)) => command,
             Ok(None) => return false,
             Err(error) => {
-                self.progress.fail(error.to_string());
+                self.progress.storage_failed(&error);
                 return false;
             }
         };
@@ -121,7 +121,7 @@ impl Upkeep {
             Ok(Some(command)) => command,
             Ok(None) => return false,
             Err(QueryError::Failed(CallError::Local(LocalFailure::Storage(error)))) => {
-                self.progress.fail(error.to_string());
+                self.progress.storage_failed(&error);
                 return false;
             }
             Err(error) => {

@@ -72,7 +72,7 @@ impl ClientCoordinator {
         work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A member whose files cannot be read stops: what it would answer next might be wrong.
+    /// A member whose files cannot be read stops, or is out of service until it has repaired them.
     fn refused(&self, error: QueryError) -> RequestError {
         match error {
             QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
@@ -84,8 +84,11 @@ impl ClientCoordinator {
     }
 
     fn unreadable(&self, error: &StorageError) -> RequestError {
-        self.shared.node.progress.fail(error.to_string());
-        RequestError::Stopped
+        self.shared.node.progress.storage_failed(error);
+        match error.is_damage() {
+            true => RequestError::Unavailable(error.to_string()),
+            false => RequestError::Stopped,
+        }
     }
 
     /// Refuses everything while this member is out of service.
@@ -109,7 +112,7 @@ impl ClientCoordinator {
             member_id: self.shared.node.member_id(),
             kind: match why {
                 OutOfService::Corrupt => AlarmKind::Corrupt,
-                OutOfService::Stalled(_) => AlarmKind::Stalled,
+                OutOfService::Damaged(_) | OutOfService::Stalled(_) => AlarmKind::Stalled,
             },
         });
         alarms.extend(own.filter(|own| !alarms.contains(own)));
@@ -147,7 +150,9 @@ impl From<OutOfService> for RequestError {
     fn from(why: OutOfService) -> Self {
         match why {
             OutOfService::Corrupt => Self::Corrupt,
-            OutOfService::Stalled(reason) => Self::Unavailable(reason.to_string()),
+            OutOfService::Damaged(_) | OutOfService::Stalled(_) => {
+                Self::Unavailable(why.to_string())
+            }
         }
     }
 }
@@ -295,8 +300,8 @@ impl Coordinator for ClientCoordinator {
             db_size_in_use_bytes: view.size_in_use_bytes(),
             alarms: self.alarms(),
             errors: match self.shared.node.progress.out_of_service() {
-                Some(OutOfService::Stalled(reason)) => vec![reason.to_string()],
-                _ => Vec::new(),
+                None | Some(OutOfService::Corrupt) => Vec::new(),
+                Some(why) => vec![why.to_string()],
             },
         }
     }

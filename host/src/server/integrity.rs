@@ -91,6 +91,8 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveReader) {
         }
         match why {
             None => stall_alarm::take_back(&node, &views, &mut reader),
+            // No alarm: it would make every member look unhealthy.
+            Some(why) if why.is_repairing() => node.hand_over().await,
             Some(_) => stall_alarm::raise(&node).await,
         }
         look(&node).await;

@@ -16,7 +16,9 @@ mod module_trial;
 mod offline;
 mod own_replica;
 mod query_pool;
+mod repair;
 mod restore;
+mod scrub;
 mod shadow_service;
 mod stall_alarm;
 mod stop_signals;
@@ -37,6 +39,7 @@ use self::coordinator::{ClientCoordinator, Shared};
 pub use self::module_trial::{TrialError, test_module};
 pub use self::offline::{OfflineError, OfflineState};
 use self::query_pool::QueryPool;
+use self::repair::Repair;
 pub use self::restore::{NewMember, RestoreError, restore};
 use self::stop_signals::StopSignals;
 use crate::api::{self, BindError, Listeners, Purpose, ServeError, TokenError};
@@ -46,13 +49,13 @@ use crate::lease::{Keeper, KeeperLinks, Leases};
 use crate::limits;
 use crate::panics;
 use crate::raft::{
-    self, ChangePolicy, Dialler, Ended, JoinError, Node, NodeOptions, OwnIdentity, Replica,
-    StartError,
+    self, ChangePolicy, Dialler, Ended, JoinError, Node, NodeOptions, OwnIdentity, RepairError,
+    Replica, StartError,
 };
 use crate::runtime::{BUILT_IN, Machine, RuntimeError};
 use crate::storage::{
-    DataDir, DataDirError, Identity, Log, LogState, State, StorageError, Views, files,
-    unsynced_files,
+    DataDir, DataDirError, Identity, Log, LogState, REPLACE_MEMBER, Scrub, State, StorageError,
+    Views, files, unsynced_files,
 };
 use crate::tls::CertificateError;
 use crate::watch::{Hub, Past};
@@ -83,10 +86,12 @@ pub enum ServerError {
     Discovery(#[from] DiscoveryError),
     #[error(transparent)]
     Join(#[from] JoinError),
-    #[error(
-        "{0}; if the disk is sound, move the data directory away and restore this member from its peers"
-    )]
+    #[error("{0}; check the disk; if it is sound, {REPLACE_MEMBER}")]
     Storage(#[from] StorageError),
+    #[error("the state cannot be loaded: {0}; check the disk; if it is sound, {REPLACE_MEMBER}")]
+    State(std::io::Error),
+    #[error("{damage}; {failure}")]
+    Unrepaired { damage: StorageError, failure: RepairError },
     #[error(
         "the state machine cannot be run: {0}; see the system's limits on memory and address space"
     )]
@@ -117,7 +122,10 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let dialler = Arc::new(Dialler::new(&config.security.peers, config.local_address)?);
     let mut signals = StopSignals::default();
     let opened = open_files(&mut config, &dialler, &mut signals)?;
-    let Some((data, log)) = opened else { return Ok(()) };
+    let Some((data, mut log)) = opened else { return Ok(()) };
+    let mut repair =
+        Repair { config: &config, data: &data, dialler: &dialler, signals: &mut signals };
+    let Some(()) = repair.check(&mut log)? else { return Ok(()) };
     let identity = *data.identity();
     // Not before: what is wrong with the files is one sentence, and stands alone.
     tracing::info!(
@@ -126,7 +134,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         data_dir = %config.data_dir.display(),
         "starting"
     );
-    let replica = own_replica::open(&data, config.machine_cache_dir.clone())?;
+    let Some(replica) = repair.open_replica(&mut log)? else { return Ok(()) };
     if config.locks_memory {
         // Not before the engine has reserved what it needs: it would fail over the limit, and not know why.
         lock_memory().map_err(ServerError::LockMemory)?;
@@ -144,6 +152,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         replica,
         keeper: keeper.clone(),
         peers,
+        scrub: Scrub::new(data.files(), views.clone()),
         auto_compaction: config.auto_compaction,
         defragment_from_bytes: config.upkeep.defragment_from_bytes,
     };
@@ -236,7 +245,6 @@ fn open_files(
         return Ok(None);
     }
     let data = open_data(config, dialler)?;
-    State::check(data.files(), &files())?;
     let log = open_log(config, &data)?;
     check_cluster(config, &data, &log.1)?;
     if !data.is_new() && discover(config, Some(&log.1), signals)?.is_break() {
@@ -295,7 +303,7 @@ fn open_data(config: &Config, dialler: &Arc<Dialler>) -> Result<DataDir, ServerE
     };
     let joins = config.initial_cluster_state == ClusterState::Existing;
     if DataDir::exists(&config.data_dir) {
-        return Ok(DataDir::open(&config.data_dir, fresh)?);
+        return Ok(DataDir::open_for_repair(&config.data_dir, fresh)?);
     }
     let (cluster, name) = (&config.initial_cluster, &config.name);
     if joins {
@@ -382,6 +390,11 @@ fn urls(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
+fn own_identity(data: &DataDir) -> OwnIdentity {
+    let Identity { cluster_id, member_id, incarnation } = *data.identity();
+    OwnIdentity { cluster_id, member_id, data_incarnation: incarnation }
+}
+
 fn node_options(
     config: &Config,
     data: &DataDir,
@@ -402,11 +415,7 @@ fn node_options(
         .collect();
     let election_timeout_ms = u64::from(config.election_timeout_ms);
     NodeOptions {
-        own: OwnIdentity {
-            cluster_id: identity.cluster_id,
-            member_id: identity.member_id,
-            data_incarnation: identity.incarnation,
-        },
+        own: own_identity(data),
         name: config.name.clone(),
         client_urls: urls(&config.advertise_client_urls),
         initial_members,
@@ -556,6 +565,7 @@ struct RaftStart {
     replica: Replica,
     keeper: Arc<Keeper>,
     peers: Listeners,
+    scrub: Scrub,
     auto_compaction: Option<AutoCompaction>,
     defragment_from_bytes: Option<u64>,
 }
@@ -600,6 +610,8 @@ impl RaftThread {
                 drop(started.send(node));
                 if let Some(node) = running {
                     tokio::spawn(integrity::watch(node.clone(), views.clone(), reader));
+                    tokio::spawn(repair::run(node.clone()));
+                    tokio::spawn(scrub::run(start.scrub, node.progress.clone()));
                     if let Some(bytes) = start.defragment_from_bytes {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
                     }

@@ -41,7 +41,13 @@ pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<Replica, Se
         }
         None => None,
     };
-    Ok(Replica::new(state, Machines::new(runtime, machine, first))?)
+    let views = state.views();
+    let replica = Replica::new(state, Machines::new(runtime, machine, first));
+    // Whatever else was made of it on the way, such as a machine that cannot run.
+    if let Some(damage) = views.latest().damage() {
+        return Err(damage.clone().into());
+    }
+    replica.map_err(ServerError::State)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use super::private::{create_private, create_private_directory, tighten, tighten_
 use super::restoration::{self, RESTORED};
 use super::state_file::{create_database, sync_directory};
 use super::tables::TableSpec;
-use super::{LogBatch, Mark, Restoration, StorageError, files};
+use super::{LogBatch, Mark, Restoration, State, StorageError, files};
 
 /// Whose data it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,9 +62,7 @@ pub enum DataDirError {
     OtherMember { path: PathBuf, found: u64, expected: u64 },
     #[error("{path} is not Instar's ({reason}); choose another --data-dir")]
     Foreign { path: PathBuf, reason: String },
-    #[error(
-        "{path} is damaged ({reason}); move the data directory away, and restore this member from its peers or a backup"
-    )]
+    #[error("{path} is damaged ({reason}); {}", remedy(path))]
     Damaged { path: PathBuf, reason: String },
     #[error("the data directory {0} has a member already; choose another --data-dir")]
     Taken(PathBuf),
@@ -78,6 +76,22 @@ pub enum DataDirError {
     Files(#[from] StorageError),
 }
 
+/// What to do about a member that has lost its log or its identity. It must not start afresh under its old id: it would
+/// have forgotten its vote.
+pub const REPLACE_MEMBER: &str = "replace this member (`member remove`, move its data directory away, `member add`), \
+                                  or restore a backup if the cluster has no healthy majority";
+
+fn remedy(damaged: &Path) -> &'static str {
+    match damaged.file_name().and_then(|name| name.to_str()) {
+        Some(STATE) => {
+            "start the server to fetch the state from another member, or restore a backup"
+        }
+        Some(FIRST_MACHINE) => "copy this file from another member, or restore a backup",
+        Some(RESTORED) => "move the data directory away, and restore the backup again",
+        _ => REPLACE_MEMBER,
+    }
+}
+
 /// A data directory that this process holds.
 #[derive(Debug)]
 pub struct DataDir {
@@ -87,6 +101,12 @@ pub struct DataDir {
     is_new: bool,
     /// Keeps others out as long as it is open.
     _lock: File,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StateFile {
+    Required,
+    Optional,
 }
 
 const MAGIC: &[u8; 8] = b"INSTARID";
@@ -110,12 +130,34 @@ const FIRST_MACHINE: &str = "first-machine";
 impl DataDir {
     /// Takes a data directory, making it if it is new: then `fresh` becomes its identity.
     pub fn open(path: &Path, fresh: Identity) -> Result<Self, DataDirError> {
-        Self::open_or_make(path, fresh, make_empty)
+        Self::open_or_make(path, fresh, StateFile::Required, make_empty)
+    }
+
+    /// As `open`, but the state's file may be missing or damaged: unlike the log, it can be fetched from a peer.
+    pub fn open_for_repair(path: &Path, fresh: Identity) -> Result<Self, DataDirError> {
+        Self::open_or_make(path, fresh, StateFile::Optional, make_empty)
+    }
+
+    /// Finds out whether the state can be opened, and changes nothing.
+    ///
+    /// # Errors
+    /// `Damaged` if it has to be replaced.
+    pub fn check_state(&self) -> Result<(), StorageError> {
+        let damaged = |reason| StorageError::Damaged { file: STATE.to_owned(), reason };
+        match look_at_file(&self.member, STATE, REDB) {
+            Ok(()) => {}
+            Err(DataDirError::Damaged { reason, .. }) => return Err(damaged(reason)),
+            Err(error) => return Err(StorageError::io(STATE, error)),
+        }
+        State::check(&self.member, &files()).map_err(|error| match error {
+            StorageError::Corrupt { reason, .. } => damaged(reason),
+            error => error,
+        })
     }
 
     /// Makes a new data directory, for a member of a cluster whose log begins with this machine.
     pub fn begin(path: &Path, identity: Identity, machine: &[u8]) -> Result<Self, DataDirError> {
-        Self::open_or_make(path, identity, |member| {
+        Self::open_or_make(path, identity, StateFile::Required, |member| {
             make_empty(member)?;
             keep_first_machine(member, machine)
         })
@@ -124,6 +166,7 @@ impl DataDir {
     fn open_or_make(
         path: &Path,
         fresh: Identity,
+        state: StateFile,
         fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
     ) -> Result<Self, DataDirError> {
         let failed = |error| DataDirError::Io { path: path.to_owned(), error };
@@ -135,8 +178,11 @@ impl DataDir {
             look_at_file(&member, LOG, log::MAGIC)?;
             first_machine(&member)?;
             restoration::make_state(&member).map_err(|error| not_made(&member, error))?;
-            look_at_file(&member, STATE, REDB)?;
-            restoration::forget(&member).map_err(|error| not_made(&member, error))?;
+            match look_at_file(&member, STATE, REDB) {
+                Ok(()) => restoration::forget(&member).map_err(|error| not_made(&member, error))?,
+                Err(DataDirError::Damaged { .. }) if state == StateFile::Optional => {}
+                Err(error) => return Err(error),
+            }
         } else {
             make_member(path, &fresh, fill)?;
         }

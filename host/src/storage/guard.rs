@@ -1,7 +1,7 @@
 //! The wall around redb.
 //!
-//! redb is tested against damaged files, but what it takes for granted about them it asserts, when it opens them and
-//! when it first reads a page. Behind this wall an assertion is an error, and the operator gets one sentence.
+//! Damaged pages never reach redb (`pages`). But a file can contradict itself although all its checksums are right, and what
+//! redb takes for granted it asserts. Behind this wall an assertion is an error, and the operator gets one sentence.
 //!
 //! One thing cannot be caught: where redb's own clean-up fails as well, the language ends the process. The sentence is
 //! said before that.
@@ -15,6 +15,7 @@ use redb::Database;
 
 use super::StorageError;
 use super::ordered_file::OrderedFile;
+use super::pages::VerifiedFile;
 
 /// Does something with a file. What redb panics over is a damaged file.
 pub(super) fn guarded<T>(
@@ -45,8 +46,8 @@ pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result
                 report(info);
             } else if UNWINDING.replace(true) {
                 eprintln!(
-                    "error: a database file is damaged: its content contradicts itself; move the data directory away \
-                     and restore this member from its peers"
+                    "error: a database file is damaged: its content contradicts itself; delete member/state.redb and start \
+                     again to fetch the state from another member, or restore a backup"
                 );
                 std::process::exit(EXIT_CODE);
             }
@@ -62,16 +63,21 @@ pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result
 /// A database that can be closed whatever state it is in.
 pub(super) struct Guarded {
     database: Option<Database>,
-    file: OrderedFile,
+    file: VerifiedFile,
 }
 
 impl Guarded {
-    pub(super) fn new(database: Database, file: OrderedFile) -> Self {
+    pub(super) fn new(database: Database, file: VerifiedFile) -> Self {
         Self { database: Some(database), file }
     }
 
     /// What it is in.
     pub(super) fn file(&self) -> &OrderedFile {
+        self.file.ordered()
+    }
+
+    /// The same, as redb reads it.
+    pub(super) fn pages(&self) -> &VerifiedFile {
         &self.file
     }
 }

@@ -110,10 +110,14 @@ pub(super) fn make_state(member: &Path) -> Result<(), StorageError> {
     if !restored.exists() || state.exists() {
         return Ok(());
     }
+    replace_from(&restored, &state)
+}
+
+/// Fills a new file from a snapshot, and renames it to `state`. The caller syncs the directory.
+pub(super) fn replace_from(snapshot: &Path, state: &Path) -> Result<(), StorageError> {
     let fresh = state.with_extension("new");
-    let made = fill_from(&restored, &fresh).and_then(|()| {
-        fs::rename(&fresh, &state).map_err(|error| StorageError::path(&state, error))
-    });
+    let made = fill_from(snapshot, &fresh)
+        .and_then(|()| fs::rename(&fresh, state).map_err(|error| StorageError::path(state, error)));
     made.inspect_err(|_| drop(remove_if_there(&fresh)))
 }
 

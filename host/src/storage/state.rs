@@ -10,6 +10,7 @@
 //! Invariants:
 //! - Readers (`Views`) never see derived tables that are being rebuilt.
 //! - After the first failure of a write every further one fails with the same error. Views may fail then, too.
+//! - Once damage is found in the file, by a reader too, every write fails with it, until a snapshot is installed.
 //! - Views of the state's file live as long as the `State`, and no longer; those of a file that was replaced as long as
 //!   somebody has them.
 
@@ -28,7 +29,9 @@ use super::defragment::{Defragmentation, Written};
 use super::derivation::Derivation;
 use super::guard::{Guarded, guarded};
 use super::overlay::Writes;
+use super::pages::DamageListener;
 use super::recent::Recent;
+use super::restoration::replace_from;
 use super::row_set::RowSet;
 use super::snapshot::SnapshotReader;
 use super::state_file::{
@@ -65,6 +68,7 @@ pub struct State {
     /// What everybody else sees: the same, but while derived tables are rebuilt.
     views: Views,
     failure: Option<StorageError>,
+    listener: Option<DamageListener>,
 }
 
 /// Who uses a file.
@@ -97,7 +101,9 @@ impl State {
     ) -> Result<Self, StorageError> {
         let path = directory.join(FILE);
         let database = open_state(&path, backends)?;
+        let file = database.pages().clone();
         guarded(FILE, || Self::with_database(path, backends.clone(), database, specs.into()))
+            .map_err(|error| file.explain(error))
     }
 
     fn with_database(
@@ -134,6 +140,7 @@ impl State {
             views: Views(Arc::new(ArcSwap::new(latest.clone()))),
             latest,
             failure: None,
+            listener: None,
         })
     }
 
@@ -144,7 +151,23 @@ impl State {
 
     /// Why nothing is written any more, once that is so.
     pub fn failure(&self) -> Option<&StorageError> {
-        self.failure.as_ref()
+        self.failure.as_ref().or(self.database.pages().damage())
+    }
+
+    /// The same if the reason is damage, which `install_snapshot` repairs.
+    pub fn damage(&self) -> Option<&StorageError> {
+        self.failure().filter(|failure| failure.is_damage())
+    }
+
+    /// Calls when damage is found in the state's file, or in one that replaces it: once for each file, on the thread that
+    /// finds it, before that thread gets its error. It must be short, and must not use the state.
+    pub fn on_damage(&mut self, listener: impl Fn(&StorageError) + Send + Sync + 'static) {
+        self.listener = Some(Arc::new(listener));
+        self.database.pages().set_listener(self.listener.clone());
+    }
+
+    fn check_writable(&self) -> Result<(), StorageError> {
+        self.failure().cloned().map_or(Ok(()), Err)
     }
 
     /// Where anyone finds the latest view that is whole.
@@ -275,9 +298,10 @@ impl State {
     ///
     /// The new state is a file of its own until it is whole and on disk; a crash leaves the old one or the new one. A
     /// snapshot that is damaged changes nothing, and the state remains usable. Views of the old state remain valid.
+    /// Nothing of the old file is read, so it may be damaged.
     pub fn install_snapshot(&mut self, snapshot: &Path) -> Result<Arc<View>, StorageError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
+        if self.damage().is_none() {
+            self.check_writable()?;
         }
         let fresh = self.path.with_extension("new");
         if let Err(error) = self.fill_beside(&fresh, snapshot) {
@@ -285,18 +309,25 @@ impl State {
             drop(remove_if_there(&fresh));
             return Err(error);
         }
-        self.unless_failed(|state| {
-            state.put_in_place(&fresh)?;
-            Ok(state.view())
-        })
+        if let Err(error) = guarded(FILE, || self.put_in_place(&fresh)) {
+            // Not `Damaged`, whatever it was: the old file has lost its name, and the new one is not open.
+            return Err(self.failure.insert(failed(error)).clone());
+        }
+        Ok(self.view())
+    }
+
+    /// Makes a snapshot the state of a directory whose own state is missing or cannot be opened. A crash or a failure leaves
+    /// what was there, or the new state.
+    pub fn replace(directory: &Path, snapshot: &Path) -> Result<(), StorageError> {
+        let path = directory.join(FILE);
+        replace_from(snapshot, &path)?;
+        sync_directory(&path).map_err(|error| StorageError::path(&path, error))
     }
 
     /// Begins to move the rows to a new file. One that has begun before cannot be finished any more, and neither can
     /// this one once the state is replaced by a snapshot's.
     pub fn begin_defragment(&mut self) -> Result<Defragmentation, StorageError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
+        self.check_writable()?;
         // The file of an earlier one has the same name.
         if self.written.take().is_some() {
             tracing::warn!("a defragmentation was never finished");
@@ -312,9 +343,7 @@ impl State {
         &mut self,
         mut work: Defragmentation,
     ) -> Result<Arc<View>, StorageError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
+        self.check_writable()?;
         if !self.written.take().is_some_and(|written| Arc::ptr_eq(&written, &work.written)) {
             let reason = "the state was replaced while it was defragmented; defragment again";
             return Err(StorageError::io(FILE, reason));
@@ -347,7 +376,7 @@ impl State {
         let (path, backends) = (self.path.clone(), self.backends.clone());
         let renewed = Self::with_database(path, backends, database, self.specs.clone())?;
         let old = std::mem::replace(self, renewed);
-        self.views = old.views;
+        (self.views, self.listener) = (old.views, old.listener);
         retire(old.database, old.usage)
     }
 
@@ -356,20 +385,23 @@ impl State {
         fs::rename(fresh, &self.path)
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
-        open_state(&self.path, &self.backends)
+        let database = open_state(&self.path, &self.backends).map_err(failed)?;
+        // Damage that old views still find in the old file is no longer this state's.
+        self.database.pages().set_listener(None);
+        database.pages().set_listener(self.listener.clone());
+        Ok(database)
     }
 
     fn unless_failed<T>(
         &mut self,
         write: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
+        self.check_writable()?;
         let result = guarded(FILE, || {
             self.database.file().wait_for_room().map_err(failed)?;
             write(self)
         });
+        let result = result.map_err(|error| self.database.pages().explain(error));
         if let Err(error) = &result {
             self.failure = Some(error.clone());
         }

@@ -15,6 +15,7 @@ use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinitio
 use super::declared;
 use super::guard::{Guarded, guarded, without_report};
 use super::ordered_file::OrderedFile;
+use super::pages::VerifiedFile;
 use super::portion::Portion;
 use super::snapshot::SnapshotReader;
 use super::tables::{TableId, TableKind, TableSpec};
@@ -71,9 +72,13 @@ fn open_shielded(
     cache_bytes: usize,
 ) -> Result<Guarded, StorageError> {
     let file = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let backend = VerifiedFile::open(&file, backend)?;
     let opened = without_report(|| {
         redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend.clone())
     });
+    if let Some(damage) = backend.damage() {
+        return Err(damage.clone());
+    }
     match opened {
         Ok(Ok(database)) => Ok(Guarded::new(database, backend)),
         Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(error))))
@@ -157,14 +162,15 @@ pub(super) fn write_mark(
 
 /// What the file has now.
 pub(super) fn read(
-    database: &Database,
+    database: &Guarded,
     specs: &[TableSpec],
     in_use: &Sender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
     let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
     let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
-    Ok(Arc::new(Stored { transaction, tables, _in_use: in_use.clone() }))
+    let file = database.pages().clone();
+    Ok(Arc::new(Stored { transaction, tables, file, _in_use: in_use.clone() }))
 }
 
 /// What the state takes, as etcd's `dbSize` and `dbSizeInUse` mean it: the file with what it could give back, and

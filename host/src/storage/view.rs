@@ -10,6 +10,7 @@ use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata,
 
 use super::guard::guarded;
 use super::layers;
+use super::pages::VerifiedFile;
 use super::recent::{Recent, RecentRows};
 use super::row_set::{RowSet, bounds};
 use super::state_file::{FILE, Size, table_name};
@@ -24,18 +25,23 @@ pub(super) struct Stored {
     pub(super) transaction: ReadTransaction,
     /// The durable tables, opened when they are first asked for: most batches touch few.
     pub(super) tables: Vec<(TableId, OnceLock<Rows>)>,
+    pub(super) file: VerifiedFile,
     /// Tells the state's writer that its file is still needed.
     pub(super) _in_use: Sender<Infallible>,
 }
 
 impl Stored {
+    fn read<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        guarded(FILE, work).map_err(|error| self.file.explain(error))
+    }
+
     fn table(&self, table: TableId) -> Result<&Rows, StorageError> {
         let found = self.tables.iter().find(|(id, _)| *id == table);
         let (_, rows) = found.ok_or(StorageError::NoTable(table))?;
         if let Some(rows) = rows.get() {
             return Ok(rows);
         }
-        let opened = guarded(FILE, || {
+        let opened = self.read(|| {
             let name = table_name(table);
             let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
             self.transaction.open_table(definition).map_err(failed)
@@ -92,6 +98,11 @@ impl View {
 
     pub fn mark(&self) -> &Mark {
         &self.mark
+    }
+
+    /// The first damage that was found in this view's file, by anyone.
+    pub fn damage(&self) -> Option<&StorageError> {
+        self.stored.file.damage()
     }
 
     /// What the state takes on the disk, with what a defragmentation would give back.
@@ -153,7 +164,7 @@ impl Tables for View {
                     written.into_iter().for_each(visit);
                     return Ok(written.is_some());
                 }
-                return guarded(FILE, || match rows.get(key).map_err(failed)? {
+                return self.stored.read(|| match rows.get(key).map_err(failed)? {
                     Some(value) => {
                         visit(value.value());
                         Ok(true)
@@ -184,10 +195,12 @@ impl Tables for View {
                 Ok(())
             }
             Open::Durable(rows, recent) if recent.is_empty() => {
-                scan_stored(rows, bounds, reverse, visit)
+                self.stored.read(|| scan_stored(rows, bounds, reverse, visit))
             }
             Open::Durable(rows, recent) => {
-                let below = |visit: Visit<'_>| scan_stored(rows, bounds, reverse, visit);
+                let below = |visit: Visit<'_>| {
+                    self.stored.read(|| scan_stored(rows, bounds, reverse, visit))
+                };
                 layers::scan(recent.range(bounds), reverse, below, visit)
             }
         }
@@ -197,7 +210,7 @@ impl Tables for View {
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
         if start.is_empty() && end.is_empty() {
             return match self.table(table)? {
-                Open::Durable(rows, recent) => guarded(FILE, || count_stored(rows, recent)),
+                Open::Durable(rows, recent) => self.stored.read(|| count_stored(rows, recent)),
                 Open::Derived(rows) => Ok(rows.len() as u64),
             };
         }
@@ -221,7 +234,7 @@ impl Tables for View {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
             Open::Durable(rows, recent) => {
-                guarded(FILE, || get_stepping(rows, recent, keys, visit).map_err(failed))
+                self.stored.read(|| get_stepping(rows, recent, keys, visit).map_err(failed))
             }
             Open::Derived(rows) => {
                 for key in keys {
@@ -247,18 +260,16 @@ fn scan_stored(
     reverse: bool,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
-    guarded(FILE, || {
-        let mut range = ReadableTable::range::<&[u8]>(rows, bounds).map_err(failed)?;
-        loop {
-            let Some(row) = (if reverse { range.next_back() } else { range.next() }) else {
-                return Ok(());
-            };
-            let (key, value) = row.map_err(failed)?;
-            if let ControlFlow::Break(()) = visit(key.value(), value.value()) {
-                return Ok(());
-            }
+    let mut range = ReadableTable::range::<&[u8]>(rows, bounds).map_err(failed)?;
+    loop {
+        let Some(row) = (if reverse { range.next_back() } else { range.next() }) else {
+            return Ok(());
+        };
+        let (key, value) = row.map_err(failed)?;
+        if let ControlFlow::Break(()) = visit(key.value(), value.value()) {
+            return Ok(());
         }
-    })
+    }
 }
 
 fn count_stored(rows: &Rows, recent: &RecentRows) -> Result<u64, StorageError> {

@@ -82,10 +82,19 @@ impl FileHeader {
     }
 
     pub fn encode_frame(&self, sequence: u64, payload: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
+        self.encode_head(payload.len(), sequence, xxh3_64_with_seed(payload, self.salt))
+    }
+
+    /// What follows a frame once it is on disk: the head of an empty next frame, with a wrong checksum. A version that knows no
+    /// seals takes it for a torn frame, which is just as much proof that the frame before was whole.
+    pub fn encode_seal(&self, next_sequence: u64) -> [u8; FRAME_HEAD_BYTES] {
+        self.encode_head(0, next_sequence, !xxh3_64_with_seed(&[], self.salt))
+    }
+
+    fn encode_head(&self, bytes: usize, sequence: u64, of_payload: u64) -> [u8; FRAME_HEAD_BYTES] {
         let mut head = [0; FRAME_HEAD_BYTES];
-        head[..8].copy_from_slice(&(payload.len() as u64).to_le_bytes());
+        head[..8].copy_from_slice(&(bytes as u64).to_le_bytes());
         head[8..16].copy_from_slice(&sequence.to_le_bytes());
-        let of_payload = xxh3_64_with_seed(payload, self.salt);
         head[16..24].copy_from_slice(&of_payload.to_le_bytes());
         let of_head = xxh3_64_with_seed(&head[..24], self.salt);
         head[24..].copy_from_slice(&of_head.to_le_bytes());

@@ -2,17 +2,20 @@
 //!
 //! ```text
 //! file:     header | segment | segment | …            a segment begins with a head of one sector
-//! segment:  head | frame | frame | … | zeros, or older frames
+//! segment:  head | frame | frame | … | seal | zeros, or older frames
 //! frame:    head | records, one batch                 numbered through, over all segments
 //! ```
 //!
 //! One batch is one frame, one write and one fsync: when `write` returns, everything in it is on disk, and before that
 //! none of it counts. Segments whose entries are all purged are written over again.
 //!
+//! - A seal follows the last frame once that is on disk, so that damage to the frame is not mistaken for a torn write. The seal
+//!   itself is not synced, and the next frame overwrites it.
 //! - Sectors that hold what is acknowledged are not written again before it is purged.
 //! - Whoever purges must know that the state on disk (`State::persist`) covers what is purged: nothing here can tell.
 
 mod batch;
+mod correction;
 mod index;
 mod layout;
 mod record;
@@ -29,7 +32,7 @@ use redb::StorageBackend;
 pub use self::batch::LogBatch;
 use self::batch::Meta;
 use self::index::{Gap, Index, Row};
-use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, frame_bytes};
+use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_bytes};
 use self::record::Record;
 use self::segments::Segments;
 use super::backend::forget_cached;
@@ -103,7 +106,7 @@ impl std::fmt::Display for Gap {
 }
 
 impl Log {
-    /// Opens the log in a directory, or makes a new one. Opening writes nothing.
+    /// Opens the log in a directory, or makes a new one. Opening writes nothing but corrections of flipped bits.
     pub fn open(directory: &Path, backends: &Backends) -> Result<(Self, LogState), StorageError> {
         Self::open_with_segments(directory, backends, limits::LOG_SEGMENT_BYTES)
     }
@@ -123,12 +126,6 @@ impl Log {
         let recovered = recovery::recover(&*file)?;
         // What a process that was killed had written, and not yet synced, counts from now on.
         file.sync_data().map_err(failed)?;
-        let state = LogState {
-            vote: recovered.meta.vote.clone(),
-            committed: recovered.meta.committed.clone(),
-            purged: recovered.meta.purged.clone(),
-            last_index: recovered.index.last_index(),
-        };
         let log = Self {
             path,
             shared: Arc::new(Shared { file, index: Mutex::new(recovered.index) }),
@@ -139,7 +136,14 @@ impl Log {
             buffer: Vec::new(),
             failure: None,
         };
+        let state = log.state();
         Ok((log, state))
+    }
+
+    /// What it holds now.
+    pub fn state(&self) -> LogState {
+        let Meta { vote, committed, purged } = self.meta.clone();
+        LogState { vote, committed, purged, last_index: self.shared.index().last_index() }
     }
 
     pub fn reader(&self) -> LogReader {
@@ -165,10 +169,11 @@ impl Log {
         frame.clear();
         frame.resize(FRAME_HEAD_BYTES, 0);
         let mut payload_bytes = batch.records().map(|record| record.bytes()).sum::<usize>();
-        if !self.segments.has_room(frame_bytes(payload_bytes)) {
+        let with_seal = |payload_bytes| frame_bytes(payload_bytes) + SECTOR_BYTES;
+        if !self.segments.has_room(with_seal(payload_bytes)) {
             self.encode_start(&mut frame);
             payload_bytes += frame.len() - FRAME_HEAD_BYTES;
-            self.begin_segment(frame_bytes(payload_bytes))?;
+            self.begin_segment(with_seal(payload_bytes))?;
         }
         let rows = encode(batch, &mut frame, self.segments.position());
         let head = self.header.encode_frame(self.sequence + 1, &frame[FRAME_HEAD_BYTES..]);
@@ -181,6 +186,8 @@ impl Log {
         self.shared.file.sync_data().map_err(failed)?;
         self.sequence += 1;
         self.segments.wrote(frame.len() as u64, batch.entries.last().map(|(index, _)| *index));
+        let seal = self.header.encode_seal(self.sequence + 1);
+        self.shared.file.write(self.segments.position(), &seal).map_err(failed)?;
         if frame.capacity() <= limits::LOG_BUFFER_BYTES {
             self.buffer = frame;
         }
@@ -282,7 +289,9 @@ impl LogReader {
             if row.is(&bytes) {
                 rows.push((index, bytes));
             } else if self.shared.index().has(index) {
-                return Err(corrupt(format!("entry {index} is not what was written")));
+                return Err(corrupt(format!(
+                    "entry {index} is not what was written; start the member again, which corrects the log or says what to do"
+                )));
             } else {
                 // It was purged meanwhile, and its segment is being written over. So were those before it.
                 rows.clear();

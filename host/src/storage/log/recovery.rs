@@ -1,18 +1,20 @@
 //! Reading the file of the log when it is opened.
 //!
-//! A power cut can leave the last frame torn: it was never acknowledged, and is dropped. Anything else that is not
-//! whole is damage, and refused: a frame that is followed by a newer one, an entry that is missing and was not purged.
+//! A power cut can leave the last frame torn: it was never acknowledged, and is dropped with a warning. Anything else that is
+//! not whole is damage: a frame that is followed by a newer one or by a seal, a frame of one sector, which cannot tear, an entry
+//! that is missing and was not purged. One flipped bit is corrected (`correction`); other damage is refused.
 
 use std::collections::VecDeque;
 
 use redb::StorageBackend;
 
 use super::batch::Meta;
+use super::correction::Corrected;
 use super::index::{Index, Row};
 use super::layout::{Extent, FILE_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES};
 use super::record::{Record, Records};
 use super::segments::{Segment, Segments};
-use super::{corrupt, failed};
+use super::{FILE, corrupt, failed};
 use crate::storage::StorageError;
 
 /// What the file held.
@@ -37,7 +39,10 @@ struct Found {
 
 pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     let length = file.len().map_err(failed)?;
-    let header = read(file, 0, FILE_HEADER_BYTES.min(length))?;
+    let mut corrected = Corrected::new(file);
+    let file = &mut corrected;
+    let mut header = file.read(0, FILE_HEADER_BYTES.min(length))?;
+    file.head(0, &mut header, |bytes| FileHeader::decode(bytes).is_ok());
     let header = FileHeader::decode(&header).map_err(corrupt)?;
     let (extents, end) = segments_of(file, &header, length)?;
     let mut found = Vec::new();
@@ -54,7 +59,15 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     if let Some(index) = replay.index.missing() {
         return Err(corrupt(format!("entry {index} is missing")));
     }
-    refuse_newer_frames(file, &header, &extents, &chain, (end, length))?;
+    if let Some(offset) = find_torn_frame(file, &header, &extents, &chain, (end, length))? {
+        tracing::warn!(
+            offset,
+            last_index = replay.index.last_index(),
+            "{FILE} ends with a torn frame, which is dropped; after a power cut or a crash this is normal, and loses nothing \
+             that was acknowledged; otherwise check the disk"
+        );
+    }
+    corrected.write()?;
     let is_live = |extent: &Extent| chain.iter().any(|found| found.extent == *extent);
     let free = extents.into_iter().filter(|extent| !is_live(extent)).collect();
     let position = chain.last().map_or(0, |last| last.end);
@@ -63,22 +76,17 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     Ok(Recovered { header, segments, index: replay.index, meta: replay.meta, sequence })
 }
 
-fn read(file: &dyn StorageBackend, offset: u64, bytes: u64) -> Result<Vec<u8>, StorageError> {
-    let mut buffer = vec![0; bytes as usize];
-    file.read(offset, &mut buffer).map_err(failed)?;
-    Ok(buffer)
-}
-
 /// The segments that the file is made of, and where the last one ends. What is behind it was never used.
 fn segments_of(
-    file: &dyn StorageBackend,
+    file: &mut Corrected<'_>,
     header: &FileHeader,
     length: u64,
 ) -> Result<(Vec<Extent>, u64), StorageError> {
     let mut extents = Vec::new();
     let mut offset = FILE_HEADER_BYTES;
     while offset + SECTOR_BYTES <= length {
-        let sector = read(file, offset, SECTOR_BYTES)?;
+        let mut sector = file.read(offset, SECTOR_BYTES)?;
+        file.head(offset, &mut sector, |bytes| header.decode_segment(bytes, offset).is_some());
         let Some(extent) = header.decode_segment(&sector, offset) else { break };
         if extent.bytes > length - offset {
             return Err(corrupt(format!("its segment at byte {offset} is cut short")));
@@ -91,15 +99,22 @@ fn segments_of(
 
 /// Follows a segment's frames as far as they are whole and in sequence; none if not even the first one is.
 fn look_into(
-    file: &dyn StorageBackend,
+    file: &mut Corrected<'_>,
     header: &FileHeader,
     extent: Extent,
 ) -> Result<Option<Found>, StorageError> {
-    let bytes = read(file, extent.offset, extent.bytes)?;
+    let mut bytes = file.read(extent.offset, extent.bytes)?;
     let mut at = SECTOR_BYTES;
     let mut found: Option<Found> = None;
-    while let Some((head, _)) = bytes.get(at as usize..).and_then(|rest| header.whole_frame(rest)) {
-        if found.is_some_and(|found| head.sequence != found.last_sequence + 1) {
+    while let Some(rest) = bytes.get_mut(at as usize..) {
+        let sequence = found.map(|found| found.last_sequence + 1);
+        let Some((head, _)) = header.whole_frame(rest) else {
+            match file.frame(header, (extent.offset + at, rest), sequence) {
+                true => continue,
+                false => break,
+            }
+        };
+        if sequence.is_some_and(|sequence| head.sequence != sequence) {
             break;
         }
         at += head.frame_bytes();
@@ -130,11 +145,11 @@ struct Replay {
 impl Replay {
     fn segment(
         &mut self,
-        file: &dyn StorageBackend,
+        file: &Corrected<'_>,
         header: &FileHeader,
         found: &Found,
     ) -> Result<(), StorageError> {
-        let bytes = read(file, found.extent.offset, found.end - found.extent.offset)?;
+        let bytes = file.read(found.extent.offset, found.end - found.extent.offset)?;
         let is_first = self.live.is_empty();
         self.live.push_back(Segment { extent: found.extent, last_index: None });
         let mut at = SECTOR_BYTES as usize;
@@ -178,15 +193,19 @@ impl Replay {
     }
 }
 
-/// A frame is written when those before it are on disk: one that is newer than what follows the chain shows that a
-/// whole one has been lost.
-fn refuse_newer_frames(
-    file: &dyn StorageBackend,
+/// Where the frame that would follow the chain is, if there is a part of it.
+///
+/// # Errors
+/// That frame is damaged, not torn. A frame or a seal is written when the frames before it are on disk: one that is newer
+/// shows that a whole frame has been lost.
+fn find_torn_frame(
+    file: &Corrected<'_>,
     header: &FileHeader,
     extents: &[Extent],
     chain: &[Found],
     (end, length): (u64, u64),
-) -> Result<(), StorageError> {
+) -> Result<Option<u64>, StorageError> {
+    let mut found = None;
     let last = chain.last();
     let torn = last.map_or(0, |last| last.last_sequence) + 1;
     let rest_of_last = last.map(|last| (last.end, last.extent.end()));
@@ -194,12 +213,19 @@ fn refuse_newer_frames(
         extents.iter().filter(|extent| !chain.iter().any(|found| found.extent == **extent));
     let unused = unused.map(|extent| (extent.offset, extent.end()));
     for (from, to) in rest_of_last.into_iter().chain(unused).chain([(end, length)]) {
-        let bytes = read(file, from, to - from)?;
+        let bytes = file.read(from, to - from)?;
         for (number, sector) in bytes.chunks(SECTOR_BYTES as usize).enumerate() {
-            if let Some(head) = header.decode_frame(sector)
-                && head.sequence > torn
-            {
-                let at = from + number as u64 * SECTOR_BYTES;
+            let Some(head) = header.decode_frame(sector) else { continue };
+            let at = from + number as u64 * SECTOR_BYTES;
+            if head.sequence == torn && !sector.starts_with(&header.encode_seal(torn)) {
+                // A whole one is in a new segment whose head did not reach the disk.
+                if head.frame_bytes() == SECTOR_BYTES && header.whole_frame(sector).is_none() {
+                    return Err(corrupt(format!(
+                        "frame {torn}, at byte {at}, has the wrong checksum"
+                    )));
+                }
+                found = Some(at);
+            } else if head.sequence > torn {
                 let newer = head.sequence;
                 return Err(corrupt(format!(
                     "frame {torn} is damaged or lost, but frame {newer} is there, at byte {at}"
@@ -207,5 +233,5 @@ fn refuse_newer_frames(
             }
         }
     }
-    Ok(())
+    Ok(found)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::disk::Disk;
-use crate::limits::LOG_FREE_SEGMENTS;
+use crate::limits::{LOG_CORRECTED_FRAME_BYTES, LOG_FREE_SEGMENTS};
 use crate::storage::{Log, LogBatch};
 
 fn entries(indices: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {
@@ -75,9 +75,9 @@ fn the_file_does_not_grow_with_what_was_purged() {
     assert!(cut <= (LOG_FREE_SEGMENTS as u64 + 6) * SEGMENT_BYTES, "{cut} bytes");
 }
 
-/// Not a torn end but damage: what follows a damaged frame was acknowledged, and must not be dropped in silence.
+/// Not a torn end but damage: the last frame was acknowledged too, and must not be dropped in silence.
 #[test]
-fn damage_before_the_end_is_refused() {
+fn a_damaged_sector_is_refused() {
     const SEGMENT_BYTES: u64 = 8 << 10;
     let disk = Disk::default();
     let open =
@@ -91,9 +91,9 @@ fn damage_before_the_end_is_refused() {
     drop(log);
     let whole = disk.current();
     let used = whole.len() - whole.iter().rev().take_while(|byte| **byte == 0).count();
-    let last_frame = used.next_multiple_of(512) - 1024;
+    let seal = used.next_multiple_of(512) - 512;
     let mut refused = 0;
-    for sector in (0..last_frame).step_by(512) {
+    for sector in (0..seal).step_by(512) {
         let mut damaged = whole.clone();
         damaged[sector..sector + 512].fill(0x55);
         match open(&Disk::holding(damaged)) {
@@ -107,9 +107,58 @@ fn damage_before_the_end_is_refused() {
     }
     assert!(refused > 100, "{refused} sectors were found damaged");
     let mut torn = whole.clone();
-    torn[last_frame + 512] ^= 1;
+    torn[seal - 512..].fill(0);
     let (_, state) = open(&Disk::holding(torn)).expect("the last frame may be torn");
     assert_eq!(state.last_index, Some(58));
+}
+
+/// Three frames, the last with an entry of so many bytes; and where the seal is.
+fn three_frames(last_bytes: usize) -> (Vec<u8>, usize) {
+    let disk = Disk::default();
+    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.backends(), 8 << 10).unwrap();
+    for (index, bytes) in [(0, 10), (1, 10), (2, last_bytes)] {
+        let entries = vec![(index, Bytes::from(vec![7; bytes]))];
+        log.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();
+    }
+    let file = disk.current();
+    let seal = file.iter().rposition(|byte| *byte != 0).unwrap() / 512 * 512;
+    (file, seal)
+}
+
+/// An earlier version writes no seals, and a power cut may take the last one.
+#[test]
+fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
+    let (mut whole, seal) = three_frames(600);
+    for has_seal in [true, false] {
+        if !has_seal {
+            whole[seal..].fill(0);
+        }
+        for at in (0..seal).filter(|at| whole[*at] != 0 || at % 512 < 32).step_by(3) {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1 << (at % 8);
+            let disk = Disk::holding(damaged);
+            let (_, state) = Log::open(Path::new(""), &disk.backends()).expect("it is corrected");
+            assert_eq!(state.last_index, Some(2), "byte {at}");
+            assert!(whole[at] == 0 || disk.with_content(|it| it.durable() == whole), "byte {at}");
+        }
+    }
+}
+
+#[test]
+fn a_last_frame_that_cannot_be_torn_or_corrected_is_refused() {
+    let is_refused = |file: Vec<u8>| {
+        let disk = Disk::holding(file.clone());
+        let error = Log::open(Path::new(""), &disk.backends()).err().expect("it is refused");
+        assert!(error.to_string().contains("log.wal is damaged"), "{error}");
+        assert!(disk.current() == file, "it has been changed");
+    };
+    let (mut large, seal) = three_frames(LOG_CORRECTED_FRAME_BYTES);
+    large[seal - 1_000] ^= 1;
+    is_refused(large);
+    let (mut one_sector, seal) = three_frames(100);
+    one_sector[seal..].fill(0);
+    one_sector[seal - 512 + 60] ^= 3;
+    is_refused(one_sector);
 }
 
 /// What clients store may look like the log itself.

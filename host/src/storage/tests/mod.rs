@@ -1,5 +1,6 @@
 //! Tests of the storage as a whole; what a file of it does alone is tested beside it.
 
+mod bit_flips;
 mod data_dir;
 mod declared;
 mod defragment;
@@ -8,6 +9,7 @@ mod faults;
 mod files;
 mod log;
 mod overlay;
+mod pages;
 mod power_loss;
 mod power_loss_log;
 mod power_loss_state;

@@ -1,0 +1,156 @@
+//! Decides when a damaged state is replaced with a peer's, and when the member gives up. `raft::repair` does the work.
+//!
+//! No alarm is raised: the rest of the cluster is not affected. A running member retries for as long as it has peers, and
+//! goes on voting meanwhile. A starting one is of no use to them, and exits after `limits::REPAIR_AT_START`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::stop_signals::StopSignals;
+use super::{ServerError, own_identity, own_replica};
+use crate::config::Config;
+use crate::limits;
+use crate::metrics::metrics;
+use crate::raft::{self, Dialler, Node, RepairError, Replica, StartRepair};
+use crate::storage::{DataDir, Log, LogState, Mark, State, StorageError, files};
+
+const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";
+const FAILED: &str = "the damaged state is not repaired yet; retrying";
+
+/// Exponential backoff between attempts.
+struct Backoff(Duration);
+
+impl Backoff {
+    const FIRST: Duration = Duration::from_millis(250);
+    const LONGEST: Duration = Duration::from_secs(10);
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(self.0).await;
+        self.0 = (self.0 * 2).min(Self::LONGEST);
+    }
+}
+
+/// Runs on raft's runtime as long as that lives.
+pub async fn run(node: Arc<Node>) {
+    loop {
+        let damage = node.progress.wait_damaged().await;
+        tracing::error!(error = %damage, "{DETECTED}");
+        node.hand_over().await;
+        let mut backoff = Backoff(Backoff::FIRST);
+        while node.progress.is_damaged() {
+            let repaired = tokio::select! {
+                repaired = node.repair() => repaired,
+                // The leader may send a snapshot by itself.
+                () = node.progress.wait_repaired() => Ok(()),
+            };
+            match repaired {
+                Ok(()) => break,
+                Err(alone @ RepairError::Alone) => {
+                    return node.progress.fail(format!("{damage}; {alone}"));
+                }
+                Err(error) => tracing::warn!(%error, "{FAILED}"),
+            }
+            backoff.wait().await;
+        }
+    }
+}
+
+/// What a starting member needs to repair its state.
+pub struct Repair<'a> {
+    pub config: &'a Config,
+    pub data: &'a DataDir,
+    pub dialler: &'a Arc<Dialler>,
+    pub signals: &'a mut StopSignals,
+}
+
+impl Repair<'_> {
+    /// Makes sure that the state's file can be opened. `None` if the process was told to stop meanwhile.
+    pub fn check(&mut self, log: &mut (Log, LogState)) -> Result<Option<()>, ServerError> {
+        match self.data.check_state() {
+            Err(damage) if damage.is_damage() => self.replace(damage, log, None),
+            checked => Ok(Some(checked?)),
+        }
+    }
+
+    /// Loads the state, which reads much of it. `None` if the process was told to stop meanwhile.
+    pub fn open_replica(
+        &mut self,
+        log: &mut (Log, LogState),
+    ) -> Result<Option<Replica>, ServerError> {
+        let damage = match self.load(&log.1) {
+            Err(ServerError::Storage(damage)) if damage.is_damage() => damage,
+            loaded => return loaded.map(Some),
+        };
+        // Only for the peers' addresses, which the log or the flags may have too.
+        let state = State::open(self.data.files(), &files(), &raft::with_host_tables(&[]));
+        let mark = state.ok().map(|state| state.view().mark().clone());
+        self.replace(damage, log, mark.as_ref())?.map(|()| self.load(&log.1)).transpose()
+    }
+
+    fn load(&self, log: &LogState) -> Result<Replica, ServerError> {
+        let replica = own_replica::open(self.data, self.config.machine_cache_dir.clone())?;
+        let applied = replica.state.view().mark().applied.map(|applied| applied.index);
+        // One bit of redb's header says which of two commits counts, and no checksum covers it.
+        match log.purged {
+            Some((purged, _)) if applied < Some(purged) => {
+                let reason =
+                    format!("it lacks entries up to {purged}, which the log no longer has");
+                Err(StorageError::Damaged { file: "state.redb".to_owned(), reason }.into())
+            }
+            _ => Ok(replica),
+        }
+    }
+
+    fn replace(
+        &mut self,
+        damage: StorageError,
+        log: &mut (Log, LogState),
+        mark: Option<&Mark>,
+    ) -> Result<Option<()>, ServerError> {
+        let unrepaired = |failure| ServerError::Unrepaired { damage: damage.clone(), failure };
+        let config = self.config;
+        if config.force_new_cluster {
+            return Err(unrepaired(RepairError::Alone));
+        }
+        let others = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
+        let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
+        let repair = StartRepair::new(
+            own_identity(self.data),
+            (&log.0, mark, urls),
+            Duration::from_millis(config.election_timeout_ms.into()),
+            self.data.snapshots(),
+            self.dialler.clone(),
+        );
+        let repair = repair.map_err(unrepaired)?;
+        tracing::error!(error = %damage, "{DETECTED}");
+        metrics().works.damage.detected.inc();
+        let attempts = async {
+            let (began, mut backoff) = (Instant::now(), Backoff(Backoff::FIRST));
+            loop {
+                match repair.attempt(self.data.files(), log).await {
+                    Err(error @ RepairError::NoPeer(_))
+                        if began.elapsed() < limits::REPAIR_AT_START =>
+                    {
+                        tracing::warn!(%error, "{FAILED}");
+                    }
+                    ended => return ended,
+                }
+                backoff.wait().await;
+            }
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let repaired = runtime.block_on(async {
+            let told_to_stop = self.signals.listen()?;
+            tokio::select! {
+                repaired = attempts => repaired.map(Some).map_err(unrepaired),
+                () = told_to_stop => Ok(None),
+            }
+        });
+        // A name lookup may still be running.
+        runtime.shutdown_background();
+        Ok(repaired?.map(|index| {
+            metrics().works.damage.repairs.inc();
+            tracing::info!(index, "repaired the damaged state from a peer");
+        }))
+    }
+}

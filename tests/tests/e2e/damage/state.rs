@@ -1,0 +1,129 @@
+//! A flipped bit in `state.redb`.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use tests::case::{Scene, Verdict};
+use tests::cluster::{Cluster, Member, Plan};
+
+use super::{
+    KEY, REPAIRED, VALUE, exits_saying, file, flip, flip_value, is_healthy, places, wait_until,
+};
+use crate::raw;
+
+const STATE: &str = "state.redb";
+
+/// A cluster with a short log, whose state files all have the value, on a page that later writes leave alone.
+async fn filled(scene: &Scene, members: usize) -> Result<Cluster> {
+    let plan = Plan::new(scene.subject, members, &scene.directory);
+    let cluster = plan.flag("snapshot-count", 20).start().await?;
+    let client = cluster.client(0);
+    client.put(KEY, VALUE).await?;
+    for number in 0..60 {
+        let value = if number < 59 { "x".repeat(500) } else { "the last filler".to_owned() };
+        client.put(&format!("filler/{number}"), &value).await?;
+    }
+    for member in &cluster.members {
+        let path = file(member, STATE);
+        let has_all = async || {
+            let is_last = |found: &[u8]| found == b"the last filler";
+            Ok(fs::read(&path)?.windows(15).any(is_last) && !places(&path)?.is_empty())
+        };
+        wait_until("the state file has the keys", has_all).await?;
+    }
+    Ok(cluster)
+}
+
+async fn counts_repairs(member: &Member, repairs: u32) -> Result<()> {
+    let page = raw::http(&member.address, "GET", "/metrics").await?.body;
+    for line in [
+        format!("instar_state_damage_detected_total {repairs}"),
+        format!("instar_state_repairs_total {repairs}"),
+        "instar_state_damaged 0".to_owned(),
+    ] {
+        ensure!(page.lines().any(|found| found == line), "{} has no {line}", member.name);
+    }
+    Ok(())
+}
+
+/// Nobody reads the page from the file, and the other members take writes all the time.
+pub async fn the_scrub_finds_damage_and_the_leader_repairs_itself(scene: Scene) -> Result<Verdict> {
+    let mut cluster = filled(&scene, 3).await?;
+    let leader = cluster.leader().await?;
+    let (damaged, healthy) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
+    flip_value(&file(damaged, STATE))?;
+    let (client, mut written) = (healthy.client(), 0);
+    wait_until("the member is repaired", async || {
+        written += 1;
+        let key = format!("written/{written}");
+        healthy.wait_answer(async || client.put(&key, "v").await).await?;
+        Ok(damaged.log().contains(REPAIRED))
+    })
+    .await?;
+    ensure!(damaged.log().contains("state.redb is damaged: the page at byte"), "{}", damaged.log());
+    is_healthy(&cluster).await?;
+    counts_repairs(damaged, 1).await?;
+    counts_repairs(healthy, 0).await?;
+    cluster.members[leader].kill();
+    cluster.members[leader].start().await?;
+    is_healthy(&cluster).await?;
+    counts_repairs(&cluster.members[leader], 0).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The log is purged, so that only the state or the flags name the peers; and the cluster moves on while the member is down.
+pub async fn damage_at_the_start_is_repaired_from_a_peer(scene: Scene) -> Result<Verdict> {
+    let mut cluster = filled(&scene, 3).await?;
+    let flags = cluster.members[0].flags.clone();
+    for (number, damage) in ["a row", "the header", "no file"].into_iter().enumerate() {
+        let member = &mut cluster.members[0];
+        member.terminate().await?;
+        member.flags.clone_from(&flags);
+        let path = file(member, STATE);
+        match damage {
+            "a row" => {
+                member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
+                flip_value(&path)?;
+            }
+            "the header" => {
+                [64 + 20, 192 + 20].into_iter().try_for_each(|at| flip(&path, at, 1))?
+            }
+            _ => fs::remove_file(&path)?,
+        }
+        let (other, client) = (&cluster.members[1], cluster.client(1));
+        for _ in 0..number * 10 {
+            other.wait_answer(async || client.put("meanwhile", damage).await).await?;
+        }
+        cluster.members[0].start().await?;
+        is_healthy(&cluster).await?;
+        ensure!(cluster.members[0].log().contains(REPAIRED), "{damage} was not repaired");
+        counts_repairs(&cluster.members[0], 1).await?;
+    }
+    // It is a full member again.
+    cluster.members[1].kill();
+    let client = cluster.client(0);
+    cluster.members[0].wait_answer(async || client.put("afterwards", "v").await).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn two_damaged_members_repair_themselves_from_the_third(scene: Scene) -> Result<Verdict> {
+    let cluster = filled(&scene, 3).await?;
+    let leader = cluster.leader().await?;
+    let damaged = [&cluster.members[leader], &cluster.members[(leader + 1) % 3]];
+    damaged.iter().try_for_each(|member| flip_value(&file(member, STATE)))?;
+    let are_repaired = async || Ok(damaged.iter().all(|member| member.log().contains(REPAIRED)));
+    wait_until("both are repaired", are_repaired).await?;
+    is_healthy(&cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn a_lone_member_stops_with_the_remedy(scene: Scene) -> Result<Verdict> {
+    let mut cluster = filled(&scene, 1).await?;
+    let member = &mut cluster.members[0];
+    flip_value(&file(member, STATE))?;
+    let words = ["state.redb is damaged", "restore a backup"];
+    exits_saying(member, &words).await?;
+    member.spawn()?;
+    exits_saying(member, &words).await?;
+    Ok(Verdict::Passed)
+}
