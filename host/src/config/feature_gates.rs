@@ -1,12 +1,13 @@
-//! What `--feature-gates` may carry. Only one gate is a choice here: what the others switch is either always so, or part
+//! What `--feature-gates` may carry. Three gates are a choice here: what the others switch is either always so, or part
 //! of a storage that is not this one.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::error::ConfigError;
 use super::parse::{Given, Notice};
-use super::text;
 use super::url::Url;
+use super::{duration, text};
 
 const GATES: [&str; 11] = [
     "AllAlpha",
@@ -25,8 +26,31 @@ const GATES: [&str; 11] = [
 /// Has a member connect to the others from the address that they know it by.
 const SET_LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
 
-const NO_CHOICE: &str =
-    "what all gates but SetMemberLocalAddr switch is always so here, or does not apply";
+const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
+const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
+const CHOICES: [&str; 3] = [SET_LOCAL_ADDRESS, INITIAL_CORRUPT_CHECK, COMPACT_HASH_CHECK];
+
+const NO_CHOICE: &str = "what all gates but SetMemberLocalAddr, InitialCorruptCheck and CompactHashCheck switch is always \
+                         so here, or does not apply";
+
+/// Which of etcd's corruption checks are on, and at what intervals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HashChecksConfig {
+    pub at_start: bool,
+    pub periodic: Option<Duration>,
+    pub after_compaction: Option<Duration>,
+}
+
+pub(super) fn hash_checks(given: &Given) -> HashChecksConfig {
+    let gates = text(given, "feature-gates");
+    let interval = |flag| Some(duration(given, flag)).filter(|interval| !interval.is_zero());
+    HashChecksConfig {
+        at_start: is_on(&gates, INITIAL_CORRUPT_CHECK),
+        periodic: interval("corrupt-check-time"),
+        after_compaction: interval("compact-hash-check-time")
+            .filter(|_| is_on(&gates, COMPACT_HASH_CHECK)),
+    }
+}
 
 /// Where connections to peers are to come from; none: the system decides. It is the first of the `advertised` addresses
 /// that others could know this member by.
@@ -42,7 +66,7 @@ pub(super) fn local_address(
     if is_on(&text, "LeaseCheckpointPersist") && !is_on(&text, "LeaseCheckpoint") {
         return Err(ConfigError::LeaseCheckpointPersist);
     }
-    if pairs(&text).any(|(name, _)| name != SET_LOCAL_ADDRESS) {
+    if pairs(&text).any(|(name, _)| !CHOICES.contains(&name)) {
         notices.push(Notice::WithoutEffect { flag: "feature-gates", reason: NO_CHOICE });
     }
     if !is_on(&text, SET_LOCAL_ADDRESS) {
@@ -135,6 +159,21 @@ mod tests {
         }
         let refused = chosen("LeaseCheckpointPersist=true", "http://localhost:2380");
         assert_eq!(refused, Err(ConfigError::LeaseCheckpointPersist));
+    }
+
+    #[test]
+    fn hash_checks_are_off_until_they_are_asked_for() {
+        let checks = |flags: &[&str]| {
+            let (given, _) = parse::arguments(flags.iter().map(Into::into)).expect("good flags");
+            let HashChecksConfig { at_start, periodic, after_compaction } = hash_checks(&given);
+            (at_start, periodic.map(|it| it.as_secs()), after_compaction.map(|it| it.as_secs()))
+        };
+        assert_eq!(checks(&[]), (false, None, None));
+        assert_eq!(
+            checks(&["--corrupt-check-time=3s", "--compact-hash-check-time=5s"]),
+            (false, Some(3), None)
+        );
+        assert_eq!(checks(&["--feature-gates=AllAlpha=true"]), (true, None, Some(60)));
     }
 
     #[test]

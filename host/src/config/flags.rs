@@ -287,7 +287,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         FeatureGates,
         "",
-        "Of etcd's gates one is a choice here: with SetMemberLocalAddr=true the member connects to the others from the first address in --initial-advertise-peer-urls that is no name, and neither a loopback address nor 0.0.0.0. What the others switch is always so here, or does not apply; they are warned of.",
+        "Three of etcd's gates are a choice here. With InitialCorruptCheck=true the member compares HashKV with its peers before it serves, and exits if one differs. With CompactHashCheck=true the leader compares HashKV after compactions. With SetMemberLocalAddr=true the member connects to the others from the first address in --initial-advertise-peer-urls that is no name, and neither a loopback address nor 0.0.0.0. What the others switch is always so here, or does not apply; they are warned of.",
     ),
     flag(
         "initial-advertise-peer-urls",
@@ -502,6 +502,20 @@ pub(super) static FLAGS: &[Flag] = &[
         Duration,
         "10m",
         "How often watchers that ask for it are told that they have missed nothing.",
+    ),
+    flag(
+        "corrupt-check-time",
+        Features,
+        Duration,
+        "0s",
+        "How often the leader compares HashKV of all members, and raises the CORRUPT alarm if one differs; 0 is never. Page checksums and state digests are always checked.",
+    ),
+    flag(
+        "compact-hash-check-time",
+        Features,
+        Duration,
+        "1m",
+        "With the gate CompactHashCheck: how often the leader looks for a finished compaction, and then compares HashKV of all members.",
     ),
     flag(
         "warning-apply-duration",

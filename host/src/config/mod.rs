@@ -35,6 +35,7 @@ pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDis
 pub use distributed_tracing::DistributedTracing;
 pub use duration::{DurationError, parse_duration};
 pub use error::ConfigError;
+pub use feature_gates::HashChecksConfig;
 pub use log_rotation::LogRotation;
 pub use parse::Notice;
 pub use security::{
@@ -198,6 +199,7 @@ pub struct UpkeepConfig {
     pub slow_apply: Duration,
     /// It defragments at the start if that frees so much.
     pub defragment_from_bytes: Option<u64>,
+    pub hash_checks: HashChecksConfig,
 }
 
 /// The least important lines that are logged. Panic and fatal log only what ends the process.
@@ -400,6 +402,7 @@ fn upkeep_config(given: &Given) -> UpkeepConfig {
             0 => None,
             mebibytes => Some(mebibytes.saturating_mul(1 << 20)),
         },
+        hash_checks: feature_gates::hash_checks(given),
     }
 }
 

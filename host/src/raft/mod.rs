@@ -35,6 +35,7 @@ mod integrity;
 mod join;
 mod leader;
 mod lease_rounds;
+mod local_queries;
 mod log_pace;
 mod log_store;
 mod log_thread;
@@ -95,6 +96,7 @@ pub use environment::{command as settle_command, of as environment_of};
 pub use feed::{EventBatch, EventFeed};
 pub use join::{JoinError, Joined, join, was_started_before};
 pub use lease_rounds::{LeaseAnswer, LeaseAsk, LeaseRound, LeaseTime, LeaseTimes, PeerLeaseRound};
+pub use local_queries::LocalQueries;
 pub use machine_commands::{
     MachineDigest, SLOTS as SLOTS_ROW, TABLE as HOST_TABLE, blobs, component,
     name_of as machine_name, readiness, slots, with_host_tables,

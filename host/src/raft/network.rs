@@ -285,8 +285,23 @@ impl Peers {
 
     /// Asks the leader's machine; none if it could not confirm that it leads.
     pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
-        let request = pb::QueryRequest { identity: Some(self.identity(leader_id)), query };
+        let request =
+            pb::QueryRequest { identity: Some(self.identity(leader_id)), query, applied_index: 0 };
         let response = self.client(leader_id, Purpose::Request)?.query(request).await?.into_inner();
+        Ok(response.answered.then_some(response.answer))
+    }
+
+    /// Asks a peer's own machine; none if it has no answer (`LocalQueries`).
+    pub async fn local_query(
+        &self,
+        peer_id: u64,
+        query: Bytes,
+        applied_index: u64,
+    ) -> Result<Option<Bytes>, PeerError> {
+        let request =
+            pb::QueryRequest { identity: Some(self.identity(peer_id)), query, applied_index };
+        let response =
+            self.client(peer_id, Purpose::Request)?.local_query(request).await?.into_inner();
         Ok(response.answered.then_some(response.answer))
     }
 

@@ -34,6 +34,7 @@ use super::change_messages;
 use super::confirmer::{Confirmed, Confirmer};
 use super::digests::Digests;
 use super::lease_rounds::{LeaseAsk, LeaseTime, PeerLeaseRound};
+use super::local_queries::LocalQueries;
 use super::log_pace::LogPace;
 use super::machine_commands;
 use super::membership_keeper::{Attempt, MembershipKeeper};
@@ -65,6 +66,7 @@ pub struct PeerService {
     pub views: Views,
     /// For the few queries of peers; never waited for long.
     pub reader: Mutex<ActiveReader>,
+    pub local_queries: LocalQueries,
     /// The component with which the log begins, for those who join; empty if it is not known.
     pub first_machine: Bytes,
     /// Who this member is to its peers.
@@ -399,6 +401,17 @@ impl Peer for PeerService {
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
         let answer = reader.query(&view, &message.query).map_err(stopped)?;
         Ok(Response::new(pb::QueryResponse { answered: true, answer: answer.body }))
+    }
+
+    async fn local_query(
+        &self,
+        request: Request<pb::QueryRequest>,
+    ) -> Result<Response<pb::QueryResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let answer = self.local_queries.answer(message.query, message.applied_index).await;
+        let answered = answer.is_some();
+        Ok(Response::new(pb::QueryResponse { answered, answer: answer.unwrap_or_default() }))
     }
 
     async fn fetch_snapshot(

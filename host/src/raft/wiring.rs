@@ -21,6 +21,7 @@ use super::flushes::Flushes;
 use super::force_new_cluster::force_new_cluster;
 use super::leader::Leader;
 use super::lease_rounds::{self, LeaseRound, PeerLeaseRound};
+use super::local_queries::LocalQueries;
 use super::log_pace::LogPace;
 use super::log_store::{LogStore, Recovered};
 use super::log_thread::LogThread;
@@ -233,6 +234,11 @@ impl Wiring {
             digests: self.digests.clone(),
             views: views.clone(),
             reader: Mutex::new(machines.reader()),
+            local_queries: LocalQueries::new(
+                views.clone(),
+                machines.clone(),
+                self.progress.clone(),
+            ),
             first_machine: machines.first().unwrap_or_default(),
             peers: self.peers.clone(),
             upgrade: node.upgrade.clone(),

@@ -50,6 +50,11 @@ pub fn compact(revision: i64) -> Bytes {
     etcd(InternalRaftRequest { compaction, ..Default::default() })
 }
 
+/// A query for the hash of the keys up to a revision; 0 is the current one.
+pub fn hash_kv(revision: i64) -> Bytes {
+    by_host(kv::request::Kind::HashKv(pb::HashKvRequest { revision }))
+}
+
 /// A query for how far compactions are.
 pub fn compaction_progress() -> Bytes {
     by_host(kv::request::Kind::CompactionStep(kv::CompactionStep::default()))

@@ -8,6 +8,7 @@ mod auth_buckets;
 mod auto_compaction;
 mod coordinator;
 pub mod database_snapshot;
+mod hash_checks;
 mod integrity;
 mod machine_requests;
 mod machine_service;
@@ -36,6 +37,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 pub use self::auth_buckets::{AUTH_BUCKETS, meta_key, place_of};
 use self::coordinator::{ClientCoordinator, Shared};
+use self::hash_checks::HashChecks;
 pub use self::module_trial::{TrialError, test_module};
 pub use self::offline::{OfflineError, OfflineState};
 use self::query_pool::QueryPool;
@@ -43,16 +45,18 @@ use self::repair::Repair;
 pub use self::restore::{NewMember, RestoreError, restore};
 use self::stop_signals::StopSignals;
 use crate::api::{self, BindError, Listeners, Purpose, ServeError, TokenError};
-use crate::config::{AutoCompaction, ClusterState, Config, Discovery, InitialCluster, Url};
+use crate::config::{
+    AutoCompaction, ClusterState, Config, Discovery, HashChecksConfig, InitialCluster, Url,
+};
 use crate::discovery::{self, DiscoveryError};
 use crate::lease::{Keeper, KeeperLinks, Leases};
 use crate::limits;
 use crate::panics;
 use crate::raft::{
-    self, ChangePolicy, Dialler, Ended, JoinError, Node, NodeOptions, OwnIdentity, RepairError,
-    Replica, StartError,
+    self, ChangePolicy, Dialler, Ended, JoinError, LocalQueries, Node, NodeOptions, OwnIdentity,
+    RepairError, Replica, StartError,
 };
-use crate::runtime::{BUILT_IN, Machine, RuntimeError};
+use crate::runtime::{BUILT_IN, Machine, Machines, RuntimeError};
 use crate::storage::{
     DataDir, DataDirError, Identity, Log, LogState, REPLACE_MEMBER, Scrub, State, StorageError,
     Views, files, unsynced_files,
@@ -90,6 +94,12 @@ pub enum ServerError {
     Storage(#[from] StorageError),
     #[error("the state cannot be loaded: {0}; check the disk; if it is sound, {REPLACE_MEMBER}")]
     State(std::io::Error),
+    #[error(
+        "{member:x} found data inconsistency with peers: its keys differ from those of member {peer:x} at revision \
+         {revision}; compare the members with `endpoint hashkv`, and on the one that differs delete member/state.redb \
+         and start it again"
+    )]
+    Inconsistent { member: u64, peer: u64, revision: i64 },
     #[error("{damage}; {failure}")]
     Unrepaired { damage: StorageError, failure: RepairError },
     #[error(
@@ -156,7 +166,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         auto_compaction: config.auto_compaction,
         defragment_from_bytes: config.upkeep.defragment_from_bytes,
     };
-    let raft = RaftThread::start(start)?;
+    let raft = RaftThread::start(start)?.checked(config.upkeep.hash_checks, &views, &machines)?;
     let leases = keep_leases(keeper, &raft.node, &views)?;
     let lease_rounds = raft.node.lease_rounds();
     let leases = || {
@@ -588,6 +598,7 @@ struct RaftThread {
     node: Arc<Node>,
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
+    runtime: tokio::runtime::Handle,
 }
 
 impl RaftThread {
@@ -599,6 +610,7 @@ impl RaftThread {
             .enable_all()
             .on_thread_start(panics::contain)
             .build()?;
+        let handle = runtime.handle().clone();
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
             runtime.block_on(async {
                 let RaftStart { options, log, replica, keeper, peers, .. } = start;
@@ -628,7 +640,24 @@ impl RaftThread {
         })?;
         let stopped = || StartError::Raft("its thread ended early".to_owned());
         let node = result.recv().map_err(|_| stopped())??;
-        Ok(Self { node, stop, thread })
+        Ok(Self { node, stop, thread, runtime: handle })
+    }
+
+    /// Starts etcd's corruption checks, and stops raft if the one at the start fails.
+    fn checked(
+        self,
+        config: HashChecksConfig,
+        views: &Views,
+        machines: &Arc<Machines>,
+    ) -> Result<Self, ServerError> {
+        let own = LocalQueries::new(views.clone(), machines.clone(), self.node.progress.clone());
+        match self.runtime.block_on(HashChecks { node: self.node.clone(), own }.start(config)) {
+            Ok(()) => Ok(self),
+            Err(error) => {
+                self.stop();
+                Err(error)
+            }
+        }
     }
 
     /// Hands the leadership over, stops raft, and waits until the files are closed.

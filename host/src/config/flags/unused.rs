@@ -12,7 +12,6 @@ const V2: &str = "it is deprecated and scheduled for removal, and there never wa
 const OWN_CLIENT: &str =
     "etcd's gateway shows it to etcd, and this one needs no connection to reach its own server";
 const PROFILES: &str = "profiles are taken from outside, with perf";
-const CORRUPTION: &str = "members compare their states all the time";
 const COMPACTION: &str = "the steps of a compaction are entries of the log, and of one size";
 const DOWNGRADE: &str = "there is nothing to downgrade to";
 const V2_PHASES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
@@ -49,8 +48,6 @@ pub(super) static FLAGS: &[Flag] = &[
     without_effect("client-cert-file", Security, Text, "", OWN_CLIENT),
     without_effect("client-key-file", Security, Text, "", OWN_CLIENT),
     without_effect("enable-pprof", Monitoring, Boolean, "false", PROFILES),
-    without_effect("corrupt-check-time", Features, Duration, "0s", CORRUPTION),
-    without_effect("compact-hash-check-time", Features, Duration, "1m", CORRUPTION),
     without_effect("compaction-batch-limit", Features, Signed64, "1000", COMPACTION),
     without_effect("compaction-sleep-interval", Features, Duration, "10ms", COMPACTION),
     without_effect("downgrade-check-time", Features, Duration, "5s", DOWNGRADE),

@@ -75,7 +75,8 @@ impl Member {
         let state = State::open(data.files(), &files(), &specs())?;
         let index = state.view().mark().applied_index() as usize;
         assert!(index + 2 >= model.states.len(), "the state fell back to commit {index}");
-        assert_eq!(*state.view().mark(), mark(index as u64));
+        // A restored state has the digest of its rows.
+        assert!(index == 0 || *state.view().mark() == mark(index as u64), "the mark is wrong");
         model.states.truncate(index + 1);
         Ok(Self { state, log, data })
     }

@@ -284,12 +284,11 @@ fn files_are_for_their_owner_alone() {
     let open_to_others = || {
         let mut modes: Vec<_> =
             everything(&root).into_iter().map(|(path, (mode, _))| (path, mode)).collect();
-        modes.push((root.clone(), fs::metadata(&root).unwrap().permissions().mode()));
         modes.retain(|(_, mode)| mode & 0o077 != 0);
         modes.into_iter().map(|(path, _)| path).collect::<Vec<_>>()
     };
     let loosen = || {
-        for path in everything(&root).into_keys().chain([root.clone()]) {
+        for path in everything(&root).into_keys() {
             let mode = if path.is_dir() { 0o755 } else { 0o644 };
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
@@ -309,5 +308,5 @@ fn files_are_for_their_owner_alone() {
     fs::write(root.join("letter"), "dear reader").unwrap();
     loosen();
     drop(open(&root).unwrap());
-    assert_eq!(open_to_others(), [root.join("letter"), root.clone()]);
+    assert_eq!(open_to_others(), [root.clone(), root.join("letter")]);
 }

@@ -87,6 +87,7 @@ fn a_damaged_page_is_found_when_it_is_read_and_a_snapshot_replaces_it() {
     assert_eq!(state.begin_defragment().err().as_ref(), Some(&damage));
 
     state.install_snapshot(&healthy).unwrap();
+    state.rebuild(Ok::<_, StorageError>).unwrap();
     assert_eq!(state.damage(), None);
     assert!(durable_rows(&*state.view()) == rows);
     assert!(told.try_recv().is_err(), "it is reported once");

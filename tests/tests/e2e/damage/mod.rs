@@ -1,5 +1,7 @@
 //! Damage on disk: it is detected, never served, and repaired where peers can help.
 
+mod flips;
+mod hash_checks;
 mod log;
 mod state;
 
@@ -19,6 +21,10 @@ pub const CASES: &[Case] = &cases![
     state::damage_at_the_start_is_repaired_from_a_peer,
     state::two_damaged_members_repair_themselves_from_the_third: early,
     state::a_lone_member_stops_with_the_remedy: early,
+    hash_checks::the_initial_check_refuses_a_member_that_differs,
+    hash_checks::the_periodic_check_raises_the_alarm,
+    hash_checks::the_check_after_a_compaction_raises_the_alarm,
+    flips::random_bits_in_every_file: early,
     log::the_last_frame_is_corrected_or_refused,
 ];
 

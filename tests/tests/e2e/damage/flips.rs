@@ -1,0 +1,93 @@
+//! A random bit of each file of a real member flips, while the member runs and while it is down.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tests::case::{Scene, Verdict};
+use tests::client::everything;
+use tests::cluster::{Flip, Member, Plan};
+
+use super::{alarms, exits_saying};
+
+type Keys = BTreeMap<String, String>;
+
+async fn write(member: &Member, keys: &mut Keys, random: &mut StdRng) -> Result<()> {
+    let client = member.client();
+    for _ in 0..5 {
+        // Each key is written once, so a put that timed out and arrives late changes nothing.
+        let key = format!("key/{}", keys.len());
+        let value = format!("{:x}", random.random::<u64>()).repeat(random.random_range(1..40));
+        member.wait_answer(async || client.put(&key, &value).await).await?;
+        keys.insert(key, value);
+    }
+    Ok(())
+}
+
+/// The first answer that the member gives has exactly what was acknowledged.
+async fn serves(member: &Member, keys: &Keys) -> Result<()> {
+    let client = member.client();
+    let found = member.wait_answer(async || client.range(everything()).await).await?.kvs;
+    let found = found.iter().map(|kv| (&kv.key[..], &kv.value[..]));
+    ensure!(
+        found.eq(keys.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))),
+        "wrong keys"
+    );
+    Ok(())
+}
+
+/// Starts the damaged member, and says what became of the flip.
+async fn start(member: &mut Member, flip: &Flip) -> Result<&'static str> {
+    if member.start().await.is_ok() {
+        let is_noticed = member.log().contains("is damaged");
+        return Ok(if is_noticed { "repaired" } else { "harmless" });
+    }
+    let name = flip.path.file_name().context("a name")?.to_string_lossy();
+    ensure!(name != "state.redb", "the peers are there to repair it");
+    exits_saying(member, &[&format!("{name} is damaged"), "restore a backup"]).await?;
+    flip.apply()?;
+    member.start().await.context("with the bit restored")?;
+    Ok("refused")
+}
+
+pub async fn random_bits_in_every_file(scene: Scene) -> Result<Verdict> {
+    let mut random = StdRng::seed_from_u64(scene.seed);
+    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 30);
+    let mut cluster = plan.start().await?;
+    let [damaged, healthy, _] = &mut cluster.members[..] else { unreachable!("there are three") };
+    // The compiled machine is to be one of its files.
+    damaged.terminate().await?;
+    damaged.flags.push("--machine-cache-dir=".to_owned());
+    damaged.start().await?;
+    let (mut keys, mut counts) = (Keys::new(), BTreeMap::<String, u32>::new());
+    for round in 0..2 * scene.campaign {
+        for path in damaged.files()? {
+            let runs = round % 2 == 0;
+            write(healthy, &mut keys, &mut random).await?;
+            serves(damaged, &keys).await?;
+            if !runs {
+                damaged.kill();
+            }
+            let flip = Flip::choose(&path, &mut random)?.context("the file is empty")?;
+            flip.apply()?;
+            let outcome = async {
+                write(healthy, &mut keys, &mut random).await?;
+                if runs && damaged.ended()?.is_none() {
+                    serves(damaged, &keys).await?;
+                }
+                damaged.kill();
+                let outcome = start(damaged, &flip).await?;
+                serves(damaged, &keys).await?;
+                anyhow::Ok(outcome)
+            };
+            let outcome = outcome.await.with_context(|| format!("{flip:?}, running: {runs}"))?;
+            let kind = path.extension().or(path.file_name()).unwrap_or_default().display();
+            *counts.entry(format!("{kind} {outcome}")).or_default() += 1;
+        }
+    }
+    ensure!(alarms(healthy).await?.is_empty(), "there is an alarm");
+    cluster.wait_equal().await?;
+    scene.note(format!("{counts:?}"));
+    Ok(Verdict::Passed)
+}
