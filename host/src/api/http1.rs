@@ -5,13 +5,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{
-    ALLOW, CONTENT_TYPE, HOST, HeaderName, LOCATION, ORIGIN, X_CONTENT_TYPE_OPTIONS,
-};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::header::{ALLOW, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 
+use super::browsers::{add_cors, allowed_origin, check_host, check_origin, is_browser};
 use super::coordinator::Coordinator;
 use super::debug;
 use super::gateway::{self, Loopback};
@@ -20,7 +19,7 @@ use super::health::{self, Check};
 use super::listener::Purpose;
 use super::module;
 use super::request_body::RequestBody;
-use crate::config::{HttpConfig, versions};
+use crate::config::versions;
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -42,16 +41,18 @@ pub(super) async fn serve<C: Coordinator>(
     client: Arc<Client<C>>,
     request: Request<RequestBody>,
 ) -> Result<Answer, Infallible> {
-    if client.purpose == Purpose::MetricsOnly {
-        return Ok(route(&client, request).await);
-    }
-    let http = &client.service.settings.http;
-    // A forged DNS answer gets nobody a certificate.
-    let refusal = if client.is_secure { None } else { check_host(http, request.headers()) };
-    if let Some(refusal) = refusal {
+    let (http, headers) = (&client.service.settings.http, request.headers());
+    let is_for_metrics = client.purpose == Purpose::MetricsOnly;
+    // A forged DNS answer gets nobody a certificate. Probes and scrapers address a metrics port by any name, as in etcd.
+    let checks_host = !client.is_secure && (!is_for_metrics || is_browser(headers));
+    let refusal = if checks_host { check_host(http, headers) } else { None };
+    if let Some(refusal) = refusal.or_else(|| check_origin(http, request.method(), headers)) {
         return Ok(refusal);
     }
-    let origin = allowed_origin(http, request.headers());
+    if is_for_metrics {
+        return Ok(route(&client, request).await);
+    }
+    let origin = allowed_origin(http, headers);
     let mut answer = match request.method() == Method::OPTIONS {
         // A browser that asks whether it may ask.
         true => Answer::default(),
@@ -61,50 +62,6 @@ pub(super) async fn serve<C: Coordinator>(
         add_cors(answer.headers_mut(), origin);
     }
     Ok(answer)
-}
-
-/// Refuses a request to a name that the operator has not listed: a browser that was led here by a forged DNS answer.
-fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<Answer> {
-    let host = headers.get(HOST).map_or("", |host| host.to_str().unwrap_or_default());
-    // Without the port, and without the brackets of an IPv6 address.
-    let name = match host.strip_prefix('[') {
-        Some(rest) => rest.split(']').next().unwrap_or_default(),
-        None if host.matches(':').count() == 1 => host.split(':').next().unwrap_or_default(),
-        None => host,
-    };
-    if http.host_whitelist.is_empty() || http.host_whitelist.iter().any(|listed| listed == name) {
-        return None;
-    }
-    tracing::warn!(host = name, "rejecting HTTP request to prevent DNS rebinding attacks");
-    let body = format!(
-        "\netcd received your request, but the Host header was unrecognized.\n\n\
-         To fix this, choose one of the following options:\n\
-         - Enable TLS, then any HTTPS request will be allowed.\n\
-         - Add the hostname you want to use to the whitelist in settings.\n  \
-         - e.g. etcd --host-whitelist {name:?}\n\n\
-         This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
-    );
-    Some(error(StatusCode::MISDIRECTED_REQUEST, &body))
-}
-
-/// What CORS is answered with: any origin, or the one that asks if it is listed.
-fn allowed_origin(http: &HttpConfig, headers: &HeaderMap) -> Option<HeaderValue> {
-    if http.cors.is_empty() {
-        return Some(HeaderValue::from_static("*"));
-    }
-    let origin = headers.get(ORIGIN)?;
-    http.cors.iter().any(|listed| listed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
-}
-
-fn add_cors(headers: &mut HeaderMap, origin: HeaderValue) {
-    const FIXED: [(HeaderName, &str); 2] = [
-        (http::header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE"),
-        (http::header::ACCESS_CONTROL_ALLOW_HEADERS, "accept, content-type, authorization"),
-    ];
-    headers.insert(http::header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    for (name, value) in FIXED {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
 }
 
 async fn route<C: Coordinator>(client: &Arc<Client<C>>, request: Request<RequestBody>) -> Answer {
@@ -229,35 +186,6 @@ fn decode_percent(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn config(cors: &[&str], hosts: &[&str]) -> HttpConfig {
-        let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        HttpConfig {
-            listen_http_urls: Vec::new(),
-            listen_metrics_urls: Vec::new(),
-            gateway: true,
-            cors: owned(cors),
-            host_whitelist: owned(hosts),
-        }
-    }
-
-    #[test]
-    fn hosts_and_origins_are_checked() {
-        let headers = |name: HeaderName, value: &'static str| {
-            HeaderMap::from_iter([(name, HeaderValue::from_static(value))])
-        };
-        let listed = config(&["http://a:1"], &["a", "::1"]);
-        for (host, is_allowed) in
-            [("a", true), ("a:2379", true), ("[::1]:2379", true), ("b:1", false), ("", false)]
-        {
-            assert_eq!(check_host(&listed, &headers(HOST, host)).is_none(), is_allowed, "{host}");
-        }
-        assert!(check_host(&config(&[], &[]), &headers(HOST, "b")).is_none());
-        let origin = |config: &HttpConfig, origin| allowed_origin(config, &headers(ORIGIN, origin));
-        assert_eq!(origin(&listed, "http://a:1").unwrap(), "http://a:1");
-        assert_eq!(origin(&listed, "http://b:1"), None);
-        assert_eq!(origin(&config(&[], &[]), "http://b:1").unwrap(), "*");
-    }
 
     #[test]
     fn queries_are_decoded() {

@@ -3,6 +3,7 @@
 mod authentication;
 mod backups;
 mod bench;
+mod browsers;
 mod certificates;
 mod clients;
 mod containers;
@@ -96,6 +97,7 @@ const CASES: &[Case] = &tests::cases![
     gateway::a_websocket_watches,
     gateway::curl_is_served,
     gateway::hosts_and_origins_are_checked,
+    browsers::unlisted_origins_and_hosts_are_rejected,
     endpoints::a_file_and_its_listeners,
     endpoints::etcds_sample_file,
     endpoints::a_unix_socket,
