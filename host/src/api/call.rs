@@ -248,6 +248,8 @@ pub(super) struct Responder<'a> {
     /// There once the headers are sent, unless it is lent.
     stream: Option<SendStream<Bytes>>,
     lent: Option<Lent>,
+    /// Whether a message has been sent in part.
+    is_mid_message: bool,
     unread: &'a Unread,
     /// Counts what is sent.
     meter: Call<'a>,
@@ -259,7 +261,15 @@ impl<'a> Responder<'a> {
         unread: &'a Unread,
         meter: Call<'a>,
     ) -> Responder<'a> {
-        Responder { content_type: GRPC, response, stream: None, lent: None, unread, meter }
+        Responder {
+            content_type: GRPC,
+            response,
+            stream: None,
+            lent: None,
+            is_mid_message: false,
+            unread,
+            meter,
+        }
     }
 
     /// Answers with the client's subtype of `application/grpc`.
@@ -309,9 +319,8 @@ impl<'a> Responder<'a> {
     /// Sends one message of the response, as soon as the client has room for it.
     pub(super) async fn message(&mut self, frame: Frame) -> Result<(), Gone> {
         self.meter.sent(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
-        let unread = self.unread;
-        let stream = self.stream()?;
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
+            let stream = self.stream()?;
             let mut rest = frame.head;
             let piece_bytes = if rest.len() <= IN_PIECES_BYTES { PIECE_BYTES } else { rest.len() };
             while rest.len() > piece_bytes {
@@ -320,7 +329,9 @@ impl<'a> Responder<'a> {
             stream.send_data(rest, false)?;
             return Ok(());
         }
-        let _waiting = unread.add(frame.bytes());
+        let _waiting = self.unread.add(frame.bytes());
+        self.is_mid_message = true;
+        let stream = self.stream()?;
         for part in [frame.head, frame.body] {
             let sent = send_when_there_is_room(stream, part).await;
             if sent.is_err() {
@@ -328,6 +339,7 @@ impl<'a> Responder<'a> {
                 return sent;
             }
         }
+        self.is_mid_message = false;
         Ok(())
     }
 
@@ -337,9 +349,9 @@ impl<'a> Responder<'a> {
         cx: &mut Context<'_>,
         frame: &mut Frame,
     ) -> Poll<Result<(), Gone>> {
-        let stream = self.stream()?;
         for part in [&mut frame.head, &mut frame.body] {
             while !part.is_empty() {
+                let stream = self.stream()?;
                 stream.reserve_capacity(part.len().min(limits::SEND_BUFFER_BYTES));
                 let room = match stream.capacity() {
                     0 => ready!(stream.poll_capacity(cx)).ok_or(Gone)??,
@@ -347,9 +359,11 @@ impl<'a> Responder<'a> {
                 };
                 if room > 0 {
                     stream.send_data(part.split_to(room.min(part.len())), false)?;
+                    self.is_mid_message = true;
                 }
             }
         }
+        self.is_mid_message = false;
         Poll::Ready(Ok(()))
     }
 
@@ -359,7 +373,13 @@ impl<'a> Responder<'a> {
     }
 
     /// Ends the call.
+    ///
+    /// Only a deadline ends one in the middle of a message. Trailers there would make a client report a truncated message
+    /// instead of the status, so the stream is reset: grpc-go reports a reset after its deadline as `DeadlineExceeded`.
     pub(super) fn finish(mut self, result: Result<(), Status>) {
+        if self.is_mid_message {
+            return self.reset();
+        }
         self.take_back();
         let trailers = match &result {
             Ok(()) => ok_trailers(),

@@ -13,6 +13,7 @@ mod differential;
 mod discovering;
 mod endpoints;
 mod etcdctl;
+mod far_clients;
 mod faults;
 mod gateway;
 mod hostile;
@@ -98,6 +99,7 @@ const CASES: &[Case] = &tests::cases![
     gateway::curl_is_served,
     gateway::hosts_and_origins_are_checked,
     browsers::unlisted_origins_and_hosts_are_rejected,
+    far_clients::a_deadline_within_a_message_resets_the_stream,
     endpoints::a_file_and_its_listeners,
     endpoints::etcds_sample_file,
     endpoints::a_unix_socket,

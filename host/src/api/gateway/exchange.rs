@@ -1,6 +1,7 @@
 //! One call of the gateway: JSON values in, gRPC messages to and fro, JSON out.
 
 use std::future::poll_fn;
+use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::ResponseFuture;
@@ -11,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::super::call::parse_timeout;
 use super::super::coordinator::Coordinator;
 use super::super::request_body::RequestBody;
 use super::super::status::{Code, Status};
@@ -82,6 +84,28 @@ pub(super) struct Exchange {
     route: &'static Route,
     requests: SendStream<Bytes>,
     response: ResponseFuture,
+    deadline: Deadline,
+}
+
+/// When the call's `grpc-timeout` passes, if it has one.
+#[derive(Clone, Copy)]
+struct Deadline(Option<Instant>);
+
+impl Deadline {
+    fn of(metadata: &HeaderMap) -> Deadline {
+        let timeout = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value).ok());
+        Deadline(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
+    }
+
+    /// The status of a stream that broke. The server resets one whose deadline passes in the middle of a message.
+    fn explain(self, error: h2::Error) -> Status {
+        match self.0 {
+            Some(deadline) if error.is_reset() && deadline <= Instant::now() => {
+                Status::new(Code::DeadlineExceeded, "context deadline exceeded")
+            }
+            _ => broken(error),
+        }
+    }
 }
 
 fn broken(error: h2::Error) -> Status {
@@ -95,6 +119,7 @@ impl Exchange {
         metadata: HeaderMap,
     ) -> Result<Exchange, Status> {
         let mut sender = loopback.sender().await?;
+        let deadline = Deadline::of(&metadata);
         let mut head = Request::new(());
         *head.method_mut() = http::Method::POST;
         *head.uri_mut() = format!("http://localhost{}", route.grpc_path)
@@ -105,7 +130,7 @@ impl Exchange {
         headers.insert("content-type", HeaderValue::from_static("application/grpc"));
         headers.insert("te", HeaderValue::from_static("trailers"));
         let (response, requests) = sender.send_request(head, false).map_err(broken)?;
-        Ok(Exchange { route, requests, response })
+        Ok(Exchange { route, requests, response, deadline })
     }
 
     /// Sends the only request. What follows the first JSON value is not read.
@@ -119,7 +144,7 @@ impl Exchange {
     /// One message each way.
     pub(super) async fn unary(mut self, mut source: Source) -> Result<Vec<u8>, Status> {
         self.send_one(&mut source).await?;
-        let mut messages = Messages::of(self.response.await.map_err(broken)?);
+        let mut messages = Messages::of(self.response, self.deadline).await?;
         let first = messages.next().await?;
         // The status comes behind the message.
         while messages.next().await?.is_some() {}
@@ -141,12 +166,12 @@ impl Exchange {
         } else {
             self.send_one(&mut source).await?;
         }
-        let response = self.response;
+        let messages = Messages::of(self.response, self.deadline);
         tokio::spawn(async move {
             let _sending = sending;
             tokio::select! {
                 () = lines.closed() => {}
-                () = receive_all(route, response, &lines) => {}
+                () = receive_all(route, messages, &lines) => {}
             }
         });
         Ok(receiver)
@@ -198,9 +223,13 @@ async fn send(requests: &mut SendStream<Bytes>, message: Option<Bytes>, is_last:
     }
 }
 
-async fn receive_all(route: &Route, response: ResponseFuture, lines: &mpsc::Sender<Line>) {
+async fn receive_all(
+    route: &Route,
+    messages: impl Future<Output = Result<Messages, Status>>,
+    lines: &mpsc::Sender<Line>,
+) {
     let received = async {
-        let mut messages = Messages::of(response.await.map_err(broken)?);
+        let mut messages = messages.await?;
         while let Some(message) = messages.next().await? {
             let json = json::encode(route.method.output(), message)?;
             if lines.send(Line::Result(json::result_line(&json))).await.is_err() {
@@ -220,12 +249,13 @@ struct Messages {
     headers: HeaderMap,
     body: RecvStream,
     buffer: BytesMut,
+    deadline: Deadline,
 }
 
 impl Messages {
-    fn of(response: http::Response<RecvStream>) -> Messages {
-        let (head, body) = response.into_parts();
-        Messages { headers: head.headers, body, buffer: BytesMut::new() }
+    async fn of(response: ResponseFuture, deadline: Deadline) -> Result<Messages, Status> {
+        let (head, body) = response.await.map_err(|error| deadline.explain(error))?.into_parts();
+        Ok(Messages { headers: head.headers, body, buffer: BytesMut::new(), deadline })
     }
 
     /// The next message; none at the end of a call that succeeded.
@@ -243,7 +273,7 @@ impl Messages {
             }
             match self.body.data().await {
                 Some(chunk) => {
-                    let chunk = chunk.map_err(broken)?;
+                    let chunk = chunk.map_err(|error| self.deadline.explain(error))?;
                     self.body.flow_control().release_capacity(chunk.len()).map_err(broken)?;
                     self.buffer.extend_from_slice(&chunk);
                 }
@@ -271,6 +301,28 @@ fn status(trailers: &HeaderMap) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_reset_after_the_deadline_is_deadline_exceeded() {
+        let (near, far) = tokio::io::duplex(1 << 10);
+        tokio::spawn(async move {
+            let mut server = h2::server::handshake(far).await.unwrap();
+            while let Some(Ok((_, mut response))) = server.accept().await {
+                response.send_reset(h2::Reason::CANCEL);
+            }
+        });
+        let (client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        for (timeout, code) in [("0n", Code::DeadlineExceeded), ("1H", Code::Unavailable)] {
+            let request = Request::post("http://server/").header("grpc-timeout", timeout);
+            let request = request.body(()).unwrap();
+            let deadline = Deadline::of(request.headers());
+            let mut client = client.clone().ready().await.unwrap();
+            let (response, _requests) = client.send_request(request, false).unwrap();
+            let status = Messages::of(response, deadline).await.err().unwrap();
+            assert_eq!(status.code, code as u32);
+        }
+    }
 
     #[test]
     fn messages_of_statuses_survive() {

@@ -1,0 +1,62 @@
+//! Clients that are far away or read slowly, with large requests and responses.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use prost::Message;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use tests::case::{Scene, Verdict};
+use tests::cluster::{Plan, Program};
+
+use crate::raw;
+
+const VALUE_BYTES: usize = 1_000_000;
+
+/// The client grants no window beyond the first 64 KiB, so the deadline passes in the middle of the value. grpc-go reports
+/// `Internal: unexpected EOF` for trailers there, and `DeadlineExceeded` for a reset with CANCEL.
+pub async fn a_deadline_within_a_message_resets_the_stream(scene: Scene) -> Result<Verdict> {
+    let cluster = Plan::new(Program::Instar, 1, &scene.directory).start().await?;
+    let address = &cluster.members[0].address;
+    cluster.client(0).put("key", &"v".repeat(VALUE_BYTES)).await?;
+    let range = pb::RangeRequest { key: "key".into(), ..Default::default() }.encode_to_vec();
+    let create =
+        pb::WatchCreateRequest { key: "key".into(), start_revision: 1, ..Default::default() };
+    let watch = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    for (path, message) in [
+        ("/etcdserverpb.KV/Range", &range),
+        ("/etcdserverpb.KV/RangeStream", &range),
+        ("/etcdserverpb.Watch/Watch", &watch.encode_to_vec()),
+    ] {
+        // On a busy machine a short deadline can pass before the value is sent.
+        let mut timeout = Duration::from_millis(200);
+        while !is_reset_within_the_value(address, path, message, timeout).await.context(path)? {
+            timeout *= 2;
+        }
+    }
+    Ok(Verdict::Passed)
+}
+
+/// False if the call ended before the value began.
+async fn is_reset_within_the_value(
+    address: &str,
+    path: &str,
+    message: &[u8],
+    timeout: Duration,
+) -> Result<bool> {
+    let mut request = raw::grpc_request(address, path)?;
+    request.headers_mut().insert("grpc-timeout", format!("{}m", timeout.as_millis()).parse()?);
+    let mut sender = raw::h2_connect(address).await?.ready().await?;
+    let (response, mut stream) = sender.send_request(request, false)?;
+    stream.send_data(raw::framed(message), true)?;
+    let (mut body, mut received) = (response.await?.into_body(), 0);
+    while let Some(chunk) = body.data().await {
+        match chunk {
+            Ok(chunk) => received += chunk.len(),
+            Err(error) if error.reason() == Some(h2::Reason::CANCEL) => return Ok(true),
+            Err(error) => bail!("the stream broke: {error}"),
+        }
+    }
+    ensure!(received < 1_000, "trailers followed {received} bytes of an incomplete message");
+    Ok(false)
+}
