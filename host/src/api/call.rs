@@ -45,6 +45,23 @@ impl<'a> Message<'a> {
     }
 }
 
+/// What a call needs for a request message that does not fit the first window.
+#[derive(Clone, Copy)]
+pub(super) struct LargeMessages<'a> {
+    /// Of the whole server, in KiB.
+    pub(super) budget: &'a Semaphore,
+    /// Of the call's connection.
+    pub(super) unread: &'a Unread,
+}
+
+impl LargeMessages<'_> {
+    /// Lets the client send more of a message that has its budget, and asks the connection for wider windows.
+    pub(super) fn release(self, body: &mut RecvStream, bytes: usize) {
+        release(body, bytes);
+        self.unread.large_request.notify_one();
+    }
+}
+
 /// Reads the one message of a request.
 ///
 /// # Errors
@@ -52,7 +69,7 @@ impl<'a> Message<'a> {
 pub(super) async fn receive<'a>(
     body: &mut RecvStream,
     most_bytes: usize,
-    large_messages: &'a Semaphore,
+    large_messages: LargeMessages<'a>,
     encoding: Encoding,
 ) -> Result<Message<'a>, Status> {
     let (mut first, held) = first_chunk(body).await?;
@@ -60,7 +77,7 @@ pub(super) async fn receive<'a>(
     let length = first.get_u32() as usize;
     if check_prefix(format, length, most_bytes, encoding)? {
         let compressed = receive_rest(body, first, held, length, large_messages).await?.bytes;
-        return inflate(&compressed, most_bytes, large_messages).await;
+        return inflate(&compressed, most_bytes, large_messages.budget).await;
     }
     receive_rest(body, first, held, length, large_messages).await
 }
@@ -71,7 +88,7 @@ async fn receive_rest<'a>(
     mut first: Bytes,
     mut held: usize,
     length: usize,
-    large_messages: &'a Semaphore,
+    large_messages: LargeMessages<'a>,
 ) -> Result<Message<'a>, Status> {
     if first.len() >= length {
         first.truncate(length);
@@ -80,8 +97,8 @@ async fn receive_rest<'a>(
     }
     let mut budget = None;
     if length + FRAME_PREFIX_BYTES > limits::CALL_WINDOW_BYTES as usize {
-        budget = Some(large_message_budget(length, large_messages).await?);
-        release(body, held);
+        budget = Some(large_message_budget(length, large_messages.budget).await?);
+        large_messages.release(body, held);
         held = 0;
     }
     // Grows as the bytes arrive: what a client claims to send is not yet worth memory.
@@ -91,7 +108,7 @@ async fn receive_rest<'a>(
         message.extend_from_slice(&chunk);
         held += chunk.len();
         if budget.is_some() {
-            release(body, held);
+            large_messages.release(body, held);
             held = 0;
         }
     }

@@ -11,8 +11,10 @@ use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use h2::{Ping, PingPong};
+use h2::server::SendResponse;
+use h2::{Ping, PingPong, RecvStream};
 use http::Request;
+use http::header::CONTENT_LENGTH;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -34,6 +36,7 @@ use super::pages;
 use super::prefixed::Prefixed;
 use super::request_body::RequestBody;
 use super::unread::Unread;
+use super::window::Windows;
 use crate::limits;
 use crate::logging;
 use crate::tls::ServerStream;
@@ -96,7 +99,8 @@ pub(super) async fn serve<C: Coordinator>(
         (false, Purpose::GrpcOnly) => {}
         (true, _) => {
             let pages = is_secure.then(client);
-            serve_http2(service, io, (common_name, pages), stopping).await;
+            let windows = Windows::new(Some(service.wide_connections.clone()));
+            serve_http2(service, io, (common_name, pages), windows, stopping).await;
         }
         (false, _) => serve_http1(client(), io, stopping).await,
     }
@@ -197,9 +201,10 @@ async fn serve_http1<C: Coordinator>(
     }
 }
 
-/// What comes to an HTTP/2 connection from elsewhere than its client.
+/// What an HTTP/2 connection reacts to, other than a new call.
 enum Interruption {
     ClientDied,
+    LargeRequest,
     Stopping,
 }
 
@@ -209,6 +214,7 @@ pub(super) async fn serve_http2<C: Coordinator>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     (common_name, pages): (Option<CommonName>, Option<Arc<http1::Client<C>>>),
+    mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
     // Without the server's settings a client takes the connection for one that is not there yet, and calls another member.
@@ -230,10 +236,14 @@ pub(super) async fn serve_http2<C: Coordinator>(
     let mut is_stopping = false;
     let mut bell = Doorbell::default();
     let unread = Arc::new(Unread::new());
+    let mut large_request = pin!(unread.large_request.notified());
     loop {
         let interrupted = poll_fn(|cx| {
             bell.poll(cx, |cx| match client_died.as_mut().poll(cx) {
                 Poll::Ready(()) => Poll::Ready(Interruption::ClientDied),
+                Poll::Pending if large_request.as_mut().poll(cx).is_ready() => {
+                    Poll::Ready(Interruption::LargeRequest)
+                }
                 Poll::Pending if is_stopping => Poll::Pending,
                 Poll::Pending => stopped.as_mut().poll(cx).map(|()| Interruption::Stopping),
             })
@@ -241,24 +251,12 @@ pub(super) async fn serve_http2<C: Coordinator>(
         tokio::select! {
             biased;
             accepted = connection.accept() => match accepted {
-                Some(Ok((mut request, response))) => {
+                Some(Ok((request, response))) => {
                     let Some(open) = Open::new(&calls, &service) else {
                         grpc::refuse(&service, &unread, &request, response);
                         continue;
                     };
-                    if let Some(client) = &pages
-                        && pages::are_meant(client, &request)
-                    {
-                        let page = pages::serve(client.clone(), request, response);
-                        tokio::spawn(page.map(move |()| drop(open)));
-                        continue;
-                    }
-                    if let Some(name) = &common_name {
-                        request.extensions_mut().insert(name.clone());
-                    }
-                    let call = grpc::serve(service.clone(), unread.clone(), request, response);
-                    // An `async` block would have room for the call twice, and copy all of it.
-                    tokio::spawn(call.map(move |()| drop(open)));
+                    spawn_call(open, &unread, (&common_name, &pages), request, response);
                 }
                 Some(Err(error)) => return logging::debug!(%error, "an HTTP/2 connection broke"),
                 None => return,
@@ -267,6 +265,10 @@ pub(super) async fn serve_http2<C: Coordinator>(
                 Interruption::ClientDied => {
                     return logging::debug!("a client does not answer any more");
                 }
+                Interruption::LargeRequest => {
+                    large_request.set(unread.large_request.notified());
+                    windows.widen(&mut connection);
+                }
                 Interruption::Stopping => {
                     is_stopping = true;
                     connection.graceful_shutdown();
@@ -274,6 +276,34 @@ pub(super) async fn serve_http2<C: Coordinator>(
             },
         }
     }
+}
+
+/// Serves a request in a task of its own: as a page if it is one, else as gRPC.
+fn spawn_call<C: Coordinator>(
+    open: Open<C>,
+    unread: &Arc<Unread>,
+    (common_name, pages): (&Option<CommonName>, &Option<Arc<http1::Client<C>>>),
+    mut request: Request<RecvStream>,
+    response: SendResponse<Bytes>,
+) {
+    if let Some(client) = pages
+        && pages::are_meant(client, &request)
+    {
+        let length = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
+        let length = length.and_then(|length| length.parse::<u64>().ok());
+        if length.is_some_and(|length| length > limits::CALL_WINDOW_BYTES.into()) {
+            unread.large_request.notify_one();
+        }
+        let page = pages::serve(client.clone(), request, response);
+        tokio::spawn(page.map(move |()| drop(open)));
+        return;
+    }
+    if let Some(name) = common_name {
+        request.extensions_mut().insert(name.clone());
+    }
+    let call = grpc::serve(open.service.clone(), unread.clone(), request, response);
+    // An `async` block would have room for the call twice, and copy all of it.
+    tokio::spawn(call.map(move |()| drop(open)));
 }
 
 fn http2_settings(settings: &Settings) -> h2::server::Builder {

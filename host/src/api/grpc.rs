@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::sync::{Semaphore, watch};
 
 use super::authentication::{self, AuthMethod};
-use super::call::{self, Encoding, Gone, Responder};
+use super::call::{self, Encoding, Gone, LargeMessages, Responder};
 use super::coordinator::{Coordinator, RequestError, Standing};
 use super::doorbell::Doorbell;
 use super::identity::{self, Caller};
@@ -45,6 +45,8 @@ pub(super) struct Service<C> {
     pub(super) settings: Arc<Settings>,
     /// Of the whole server, in KiB.
     pub(super) large_messages: Arc<Semaphore>,
+    /// Permits for wide receive windows, of the whole server.
+    pub(super) wide_connections: Arc<Semaphore>,
     /// Turns of heavy queries that the server itself makes (`concurrency`).
     pub(super) own_queries: Semaphore,
     /// True once calls are served.
@@ -402,8 +404,8 @@ async fn run<C: Coordinator>(
     let receive = async {
         let turn = unread.turn().await;
         let most_bytes = service.most_message_bytes();
-        let message =
-            call::receive(&mut body, most_bytes, &service.large_messages, encoding).await?;
+        let large = LargeMessages { budget: &service.large_messages, unread };
+        let message = call::receive(&mut body, most_bytes, large, encoding).await?;
         Ok::<_, Status>((turn, message))
     };
     // The turn ends with the call.
@@ -443,7 +445,8 @@ async fn stream<C: Coordinator>(
     (responder, meter): (&mut Responder<'_>, Call<'_>),
 ) -> Result<Result<(), Status>, Gone> {
     let most_bytes = service.most_message_bytes();
-    let mut requests = Requests::new((body, encoding), most_bytes, &service.large_messages, meter);
+    let large = LargeMessages { budget: &service.large_messages, unread: responder.unread() };
+    let mut requests = Requests::new((body, encoding), most_bytes, large, meter);
     let mut responses = Responses::new(responder);
     serve_stream(service, method, caller, &mut requests, &mut responses).await
 }

@@ -52,6 +52,7 @@ mod tests;
 mod tokens;
 mod unread;
 mod watch;
+mod window;
 mod wire;
 
 pub use concurrency::prefix_end;

@@ -79,6 +79,7 @@ pub fn serve<C: Coordinator>(
     let (grace, grace_given) = watch::channel(None);
     let settings = Arc::new(settings);
     let large_messages = Arc::new(Semaphore::new(limits::LARGE_MESSAGES_KIB));
+    let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS));
     let threads = coordinators.len();
     let calls =
         Arc::new(Calls::new(descriptors::methods(), threads, settings.grpc.extensive_metrics));
@@ -95,6 +96,7 @@ pub fn serve<C: Coordinator>(
             coordinator,
             settings: settings.clone(),
             large_messages: large_messages.clone(),
+            wide_connections: wide_connections.clone(),
             own_queries: Semaphore::new(limits::HEAVY_QUERIES),
             open: is_open.clone(),
             stopping: is_stopping.clone(),

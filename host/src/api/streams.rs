@@ -24,10 +24,10 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use prost::Message;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::call::{self, Encoding, Gone, Responder};
+use super::call::{self, Encoding, Gone, LargeMessages, Responder};
 use super::doorbell::Doorbell;
 use super::kv::decode_streamed;
 use super::loan::Loan;
@@ -44,7 +44,7 @@ pub(super) struct Requests<'a> {
     body: RecvStream,
     encoding: Encoding,
     most_bytes: usize,
-    large_messages: &'a Semaphore,
+    large_messages: LargeMessages<'a>,
     meter: Call<'a>,
     /// What has arrived and was not given out.
     buffer: BytesMut,
@@ -64,7 +64,7 @@ impl<'a> Requests<'a> {
     pub(super) fn new(
         (body, encoding): (RecvStream, Encoding),
         most_bytes: usize,
-        large_messages: &'a Semaphore,
+        large_messages: LargeMessages<'a>,
         meter: Call<'a>,
     ) -> Requests<'a> {
         Requests {
@@ -144,7 +144,8 @@ impl<'a> Requests<'a> {
 
     async fn inflate(&mut self, compressed: &[u8]) -> Result<Bytes, Status> {
         self.budget = None;
-        let message = call::inflate(compressed, self.most_bytes, self.large_messages).await?;
+        let message =
+            call::inflate(compressed, self.most_bytes, self.large_messages.budget).await?;
         let (bytes, budget) = message.into_parts();
         self.budget = budget;
         self.compressed = None;
@@ -158,10 +159,11 @@ impl<'a> Requests<'a> {
         }
         if self.stalled_at.is_none() {
             self.budget = None;
-            self.budget = Some(call::large_message_budget(length, self.large_messages).await?);
+            self.budget =
+                Some(call::large_message_budget(length, self.large_messages.budget).await?);
             self.stalled_at = Some(Instant::now() + limits::RECEIVE_STALL);
         }
-        self.release(self.held_bytes);
+        self.large_messages.release(&mut self.body, std::mem::take(&mut self.held_bytes));
         Ok(())
     }
 

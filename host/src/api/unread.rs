@@ -17,6 +17,8 @@ pub(super) struct Unread {
     bearable: Notify,
     /// For queries whose answers may be large.
     heavy: Semaphore,
+    /// Notifies the connection of each chunk of a large request, so that it widens its windows.
+    pub(super) large_request: Notify,
 }
 
 impl Unread {
@@ -25,6 +27,7 @@ impl Unread {
             bytes: AtomicUsize::new(0),
             bearable: Notify::new(),
             heavy: Semaphore::new(limits::HEAVY_QUERIES),
+            large_request: Notify::new(),
         }
     }
 

@@ -48,10 +48,15 @@ pub const CLIENT_VERSION_BYTES: usize = 32;
 pub const HEADER_LIST_BYTES: u32 = 16 << 10;
 /// What HTTP/1.1 keeps of one connection, in bytes; a request's head has to fit.
 pub const HTTP1_BUFFER_BYTES: usize = 16 << 10;
-/// What a client may send for one call before the server has read any of it, in bytes.
+/// What a client may send for one call before the server has read any of it, in bytes. Once it has sent a larger request: half
+/// of the connection's window.
 pub const CALL_WINDOW_BYTES: u32 = 64 << 10;
 /// The same for all calls of one connection.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// The same once a client has sent a large request: several such requests then take one round trip together.
+pub const WIDE_CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// Connections of the whole server that have that window at the same time: 512 MiB in all. Others keep the first one.
+pub const WIDE_CONNECTIONS: usize = 64;
 /// What the frames of requests that no call has read yet may cost beyond their content, in bytes: HTTP/2's own count,
 /// of 256 for a small frame. Each call needs room for its first one.
 pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;

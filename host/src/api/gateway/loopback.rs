@@ -11,6 +11,7 @@ use super::super::connection;
 use super::super::coordinator::Coordinator;
 use super::super::grpc::Service;
 use super::super::status::{Code, Status};
+use super::super::window::Windows;
 use crate::limits;
 use crate::logging;
 
@@ -39,7 +40,13 @@ impl<C: Coordinator> Loopback<C> {
         let unavailable = |error: h2::Error| Status::new(Code::Unavailable, error.to_string());
         let (ours, theirs) = tokio::io::duplex(limits::GATEWAY_PIPE_BYTES);
         let stopping = self.service.stopping.clone();
-        tokio::spawn(connection::serve_http2(self.service.clone(), theirs, (None, None), stopping));
+        tokio::spawn(connection::serve_http2(
+            self.service.clone(),
+            theirs,
+            (None, None),
+            Windows::new(None),
+            stopping,
+        ));
         let (made, connection) = h2::client::handshake(ours).await.map_err(unavailable)?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {

@@ -10,6 +10,7 @@ mod http1;
 mod loans;
 mod streams;
 mod unchanged_clients;
+mod windows;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -51,7 +51,7 @@ async fn echoing(times: usize) -> SendRequest<Bytes> {
                 let mut requests = Requests::new(
                     (request.into_body(), Encoding::Identity),
                     2 << 20,
-                    &large,
+                    super::super::call::LargeMessages { budget: &large, unread: &unread },
                     meter,
                 );
                 let mut responses = Responses::new(&mut responder);
