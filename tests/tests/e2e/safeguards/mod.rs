@@ -12,12 +12,17 @@ use tests::case::{Case, Verdict};
 use tests::cluster::{Member, POLL_EVERY, READY_WITHIN, instarctl};
 use tokio::process::Command;
 
+use self::lockout::root_is_never_locked_out;
+use self::policies::{a_failing_module_stays_active_and_is_reported, a_module_cannot_forge_a_line};
+use self::upgrade::{a_loopback_member_does_not_open_uploads, a_new_cluster_starts_finalised};
+use crate::safeguards;
+
 pub const CASES: &[Case] = &tests::cases![
-    upgrade::a_new_cluster_starts_finalised,
-    upgrade::a_loopback_member_does_not_open_uploads,
-    policies::a_failing_module_stays_active_and_is_reported,
-    policies::a_module_cannot_forge_a_line,
-    lockout::root_is_never_locked_out,
+    safeguards::a_new_cluster_starts_finalised,
+    safeguards::a_loopback_member_does_not_open_uploads,
+    safeguards::a_failing_module_stays_active_and_is_reported,
+    safeguards::a_module_cannot_forge_a_line,
+    safeguards::root_is_never_locked_out,
 ];
 
 fn only_instar() -> Result<Verdict> {
