@@ -50,6 +50,11 @@ impl<S: Source> Database<S> {
         found.map(|(_, root)| Rows::new(self, root.clone(), Used::default())).transpose()
     }
 
+    /// The greatest key of a bucket, without reading its other rows; `None` if it is empty or not there.
+    pub fn last_key(&self, bucket: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.rows(bucket)?.map_or(Ok(None), Rows::last_key)
+    }
+
     /// Reads every page: all trees and the free list are sound, and each page is either used or free.
     pub fn verify(&self) -> Result<(), ReadError> {
         self.audit()?.finish()

@@ -86,6 +86,17 @@ impl<'a, S: Source> Rows<'a, S> {
         }
     }
 
+    /// The last key of a tree that has not been walked yet. Reads one page of each level.
+    pub(crate) fn last_key(mut self) -> Result<Option<Vec<u8>>, ReadError> {
+        while self.leaf.count == 0
+            && let Some(branch) = self.branches.last_mut()
+        {
+            branch.next = branch.count - 1;
+            self.next_page()?;
+        }
+        Ok((!self.last.is_empty()).then_some(self.last))
+    }
+
     pub(crate) fn into_used(self) -> Used {
         self.used
     }

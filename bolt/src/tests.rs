@@ -62,6 +62,17 @@ fn named(name: &str, rows: Rows) -> (Vec<u8>, Rows) {
 }
 
 #[test]
+fn the_last_key_is_found_at_every_depth() {
+    for count in [0, 1, 300, 50_000] {
+        let rows = numbered(count, 30);
+        let last = rows.last().map(|(key, _)| key.clone());
+        let database = Database::open(written(&vec![named("key", rows)])).expect("opened");
+        assert_eq!(database.last_key(b"key").expect("read"), last, "of {count} rows");
+        assert_eq!(database.last_key(b"missing").expect("read"), None);
+    }
+}
+
+#[test]
 fn what_is_written_is_read() {
     let long_keys: Rows =
         (0..40u8).map(|n| ([&[n + 1], &[7; 9000][..]].concat(), vec![n])).collect();

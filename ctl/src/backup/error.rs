@@ -13,6 +13,13 @@ pub enum BackupError {
     Row { bucket: &'static str, row: String, page: u64, fault: Fault },
     #[error("--bump-revision is too high")]
     Bump,
+    #[error("the log index or the replicated time of this backup is too high to continue from")]
+    Position,
+    #[error(
+        "extra bucket {bucket:?} cannot be restored: {fault}; --extra-buckets=none restores the backup without modules \
+         and machines"
+    )]
+    Extra { bucket: String, fault: ExtraFault },
     /// Whoever takes the rows failed.
     #[error(transparent)]
     Taker(Boxed),
@@ -50,4 +57,27 @@ pub enum Fault {
     OtherMember,
     #[error("more was compacted than was to be: {finished} of {scheduled}")]
     Compaction { finished: i64, scheduled: i64 },
+}
+
+/// What is wrong with an extra bucket.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExtraFault {
+    #[error("it has no manifest")]
+    NoManifest,
+    #[error("its manifest is invalid ({0})")]
+    Manifest(String),
+    #[error("it has format {0}, which needs a newer instarctl")]
+    Format(u64),
+    #[error("its manifest lists table {id} ({name:?}), which a state cannot have there")]
+    Table { id: u32, name: String },
+    #[error("its machine does not have the recorded SHA-256")]
+    FirstMachine,
+    #[error("the file does not have it")]
+    Missing,
+    #[error("it has {found} rows, and the manifest records {recorded}")]
+    Count { found: u64, recorded: u64 },
+    #[error("row {0} is truncated, out of order, or does not belong there")]
+    Row(u64),
+    #[error("the row with {0} is invalid")]
+    Unreadable(&'static str),
 }

@@ -4,13 +4,15 @@ use std::borrow::Cow;
 
 use bolt::{Audit, Database, Source};
 use guest_kv::tables::{DESCRIPTIONS, KEY, META, Table, TableDescription, TableKind};
+use host::server::database_snapshot::extra_buckets;
 use host::server::{AUTH_BUCKETS, meta_key, place_of};
 
 use super::error::{BackupError, Fault};
+use super::extra::{Extra, ExtraRows};
 use super::history::{History, Loose};
 use super::revision::Revision;
-use super::rows::{self, SCHEDULED_COMPACTION};
-use super::{Boxed, rows::Meta};
+use super::rows::{self, FINISHED_COMPACTION, SCHEDULED_COMPACTION};
+use super::{Boxed, Take, rows::Meta};
 
 /// What every server's database has, as soon as it was started once.
 const REQUIRED: [&str; 2] = ["key", "meta"];
@@ -19,6 +21,8 @@ const REQUIRED: [&str; 2] = ["key", "meta"];
 const BUCKETS: [&str; 7] = ["key", "auth", "authRoles", "authUsers", "meta", "lease", "alarm"];
 /// The bytes of a row's key that an error shows.
 const SHOWN_BYTES: usize = 40;
+/// The highest log index and replicated time that a cluster starts from: far from where counting on would overflow.
+const POSITION_MAX: u64 = 1 << 62;
 
 type CheckRow = fn(&[u8], &[u8]) -> Result<(), Fault>;
 
@@ -48,6 +52,8 @@ pub struct Restored {
 pub struct Backup<S> {
     database: Database<S>,
     keeps_authentication: bool,
+    /// The extra buckets that are restored.
+    extra: Option<Extra>,
 }
 
 impl<S: Source> Backup<S> {
@@ -58,12 +64,60 @@ impl<S: Source> Backup<S> {
         if let Some(bucket) = REQUIRED.into_iter().find(missing) {
             return Err(BackupError::NoBucket { bucket });
         }
-        Ok(Self { database, keeps_authentication: true })
+        Ok(Self { database, keeps_authentication: true, extra: None })
     }
 
     /// The same without users and roles: whoever asks may read and write.
     pub fn without_authentication(self) -> Self {
         Self { keeps_authentication: false, ..self }
+    }
+
+    /// The same with the rows of these extra buckets.
+    pub fn with_extra(self, extra: Option<Extra>) -> Self {
+        Self { extra, ..self }
+    }
+
+    /// Whether there are extra buckets, readable or not.
+    pub fn has_extra(&self) -> bool {
+        self.database.buckets().any(|name| name == extra_buckets::BUCKET.as_bytes())
+    }
+
+    /// What the extra buckets hold; none in a backup that etcd began.
+    pub fn extra(&self) -> Result<Option<Extra>, BackupError> {
+        Extra::read(&self.database, || self.revision())
+    }
+
+    /// The log index and the replicated time that a restored cluster continues from, each raised by `bump`. Stale buckets
+    /// count too: it does no harm to start later, and modules may have handed out those values.
+    pub fn position(&self, extra: Option<&Extra>, bump: u64) -> Result<(u64, u64), BackupError> {
+        let (mut index, time_ms) =
+            extra.map_or((0, 0), |extra| (extra.manifest.index, extra.manifest.time_ms));
+        self.look("meta", |key, value| {
+            // One of another length is refused with the other rows.
+            if let (b"consistent_index", Ok(own)) = (key, value.try_into()) {
+                index = index.max(u64::from_be_bytes(own));
+            }
+            Ok(())
+        })?;
+        match index.max(time_ms) {
+            highest if highest > POSITION_MAX => Err(BackupError::Position),
+            highest if bump > POSITION_MAX - highest => Err(BackupError::Bump),
+            _ => Ok((index + bump, time_ms + bump)),
+        }
+    }
+
+    /// The revision that the keys are at, found without reading them all.
+    fn revision(&self) -> Result<u64, BackupError> {
+        let main = |bytes: &[u8]| Revision::decode(bytes).map_or(0, |revision| revision.main);
+        let mut latest = main(&self.database.last_key(b"key")?.unwrap_or_default());
+        // A compaction may have removed the last rows.
+        self.look("meta", |key, value| {
+            if [FINISHED_COMPACTION, SCHEDULED_COMPACTION].contains(&key) {
+                latest = latest.max(main(value));
+            }
+            Ok(())
+        })?;
+        Ok(latest.max(1).unsigned_abs())
     }
 
     /// How many users and roles there are, and whether authentication is on.
@@ -84,21 +138,32 @@ impl<S: Source> Backup<S> {
 
     /// Checks every page and every row, and hands over the rows that the machine has in its tables, table by table and in
     /// their order. The latest revision is raised by `bump`, and all before it are compacted, unless it is 0.
-    pub fn restore(
+    pub fn restore(&self, bump: u64, take: Take<'_>) -> Result<Restored, BackupError> {
+        let leases = self.leases()?;
+        let mut extra = ExtraRows::new(&self.database, self.extra.as_ref(), &leases)?;
+        let restored = self.restore_etcd_buckets(bump, &leases, &mut |table, key, value| {
+            extra.take_before((table, key), take)?;
+            take(table, key, value)
+        })?;
+        extra.finish(take)?;
+        Ok(restored)
+    }
+
+    fn restore_etcd_buckets(
         &self,
         bump: u64,
-        take: &mut dyn FnMut(Table, &[u8], &[u8]) -> Result<(), Boxed>,
+        leases: &[u64],
+        take: Take<'_>,
     ) -> Result<Restored, BackupError> {
         let mut audit = self.database.audit()?;
         for (bucket, check) in OF_THE_SERVER {
             visit(&mut audit, bucket, |key, value| Ok(check(key, value)?))?;
         }
-        let leases = self.leases()?;
         let (mut latest, mut loose) = (0, Vec::new());
         let is_kept = |bucket: &&str| self.keeps_authentication || !AUTH_BUCKETS.contains(bucket);
         for bucket in BUCKETS.into_iter().filter(is_kept) {
             let Some(table) = table_of(bucket) else { continue };
-            let mut rows = Checking::new(bucket, &leases);
+            let mut rows = Checking::new(bucket, leases);
             visit(&mut audit, bucket, |key, value| {
                 rows.check(key, value)?;
                 let Some(key) = key_of_row(bucket, key) else { return Ok(()) };

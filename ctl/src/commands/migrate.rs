@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use super::interrupts::Interrupts;
 use super::restore::Kept;
 use super::{ask, restore, snapshot};
+use crate::backup::Wanted;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};
@@ -98,7 +99,9 @@ async fn make_members(invocation: &Invocation, settings: &Settings) -> Result<()
     let file = format!("{}.snapshot", pattern.replace("{name}", "migration"));
     snapshot::save_to(settings, None, &format!("{file}.part"), &file).await?;
     let without_authentication = invocation.flag("drop-auth");
-    let kept = Kept { bump: 0, without_hash: false, without_authentication };
+    // A module would reject or add to the writes that are replayed, and the new cluster would be no copy.
+    let extra_buckets = Wanted::None;
+    let kept = Kept { bump: 0, without_hash: false, without_authentication, extra_buckets };
     let data_dirs: Vec<PathBuf> =
         members.iter().map(|member| pattern.replace("{name}", &member.name).into()).collect();
     let new = members.iter().zip(&data_dirs);

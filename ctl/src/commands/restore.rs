@@ -16,8 +16,8 @@ use host::server::{NewMember, restore};
 use ring::digest::{Context, SHA256};
 
 use super::data_directory;
-use super::snapshot::{CHECKSUM_BYTES, SECTOR_BYTES};
-use crate::backup::{Authentication, Backup, BackupError, Loose};
+use super::snapshot::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
+use crate::backup::{Authentication, Backup, BackupError, Extra, Loose, Wanted};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::go;
@@ -42,6 +42,7 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         bump,
         without_hash: invocation.flag("skip-hash-check"),
         without_authentication: invocation.flag("drop-auth"),
+        extra_buckets: extra_buckets::wanted(&invocation.text("extra-buckets"))?,
     };
     let member = NewMember { data_dir: &data_dir, member_id: config.member_id };
     make(Path::new(path), &config.initial_cluster, &[member], kept)
@@ -50,12 +51,13 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
 /// What of the file is to be looked at and kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Kept {
-    /// What the latest revision is raised by.
+    /// What the latest revision, the log index and replicated time (in milliseconds) are raised by.
     pub bump: u64,
     /// The file need not end with its hash.
     pub without_hash: bool,
     /// Users and roles are left out, and authentication is off.
     pub without_authentication: bool,
+    pub extra_buckets: Wanted,
 }
 
 /// Makes the data directories of members of one cluster. The file is summed up while its rows are read; what a damaged one
@@ -119,8 +121,23 @@ fn fill(
             backup.without_authentication()
         }
     };
+    // Unwanted buckets are not read: leaving them out is the remedy for ones that cannot be.
+    let found = match kept.extra_buckets {
+        Wanted::None => None,
+        _ => backup.extra().map_err(failed)?,
+    };
+    let position = backup.position(found.as_ref(), kept.bump).map_err(failed)?;
+    let extra = found.clone().and_then(|found| found.select(kept.extra_buckets));
+    let mut tables = data_directory::tables();
+    tables.extend(extra.iter().flat_map(Extra::added_tables));
+    tables.sort_by_key(|table| table.id);
+    let first_machine = extra.as_ref().and_then(|extra| extra.first_machine.clone());
+    let backup = backup.with_extra(extra);
     let mut loose = Vec::new();
-    restore(cluster, members, data_directory::tables(), &mut |restoration| {
+    restore(cluster, members, tables, position, &mut |restoration| {
+        if let Some(component) = &first_machine {
+            restoration.keep_first_machine(component)?;
+        }
         let mut take = |table, key: &[u8], value: &[u8]| Ok(restoration.put(table, key, value)?);
         let restored = backup.restore(kept.bump, &mut take)?;
         confirm()?;
@@ -129,6 +146,9 @@ fn fill(
     })
     .map_err(|error| Failure::error(error.to_string()))?;
     warn_of(&loose);
+    if backup.has_extra() {
+        extra_buckets::log_restored(found.as_ref(), kept.extra_buckets);
+    }
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! `snapshot save` and `snapshot status`.
 
+pub mod extra_buckets;
+
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::Write;
@@ -147,6 +149,9 @@ pub async fn status(invocation: Invocation) -> Result<(), Failure> {
     let opened = File::open(path);
     let file = opened.map_err(|error| Failure::error(go::path_error("stat", path, &error)))?;
     let format = Format::parse(&invocation.text("write-out"))?;
+    if invocation.flag("list-extra-buckets") {
+        return extra_buckets::list(file, format);
+    }
     let status = examine(file).map_err(|error| Failure::error(error.to_string()))?;
     Output::new(format, false).print(&Answer::SnapshotStatus(status))
 }

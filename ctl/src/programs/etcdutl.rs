@@ -81,7 +81,18 @@ pub const SNAPSHOT_RESTORE: Command = Command::new(
     ),
     flag("initial-memory-map-size", Kind::Unsigned, "10737418240", "no effect: nothing is mapped"),
     DROP_AUTH,
-    flag("bump-revision", Kind::Unsigned, "", "how much to add to the latest revision"),
+    flag(
+        "extra-buckets",
+        Kind::Text,
+        "current",
+        "which modules and machines to restore: current (all, unless stale), modules or all (even if stale), or none",
+    ),
+    flag(
+        "bump-revision",
+        Kind::Unsigned,
+        "",
+        "how much to add to the latest revision, the log index, and replicated time in milliseconds",
+    ),
     flag(
         "mark-compacted",
         Kind::Bool,
@@ -96,6 +107,12 @@ pub const SNAPSHOT_STATUS: Command = Command::new(
     "<filename>",
     "Checks a snapshot, and prints hash, revision, keys, size and version",
 )
+.flags(&[flag(
+    "list-extra-buckets",
+    Kind::Bool,
+    "",
+    "print instead what the snapshot holds beyond etcd's data: modules, machines and their tables",
+)])
 .run(|invocation| Box::pin(snapshot::status(invocation)));
 
 pub const DATA_DIR: Flag =

@@ -2,6 +2,7 @@
 //!
 //! The log begins behind one entry that is applied and purged already: the membership, as every member of a new cluster
 //! writes it by itself. So whoever joins later is sent the state, which no entry of the log could give it.
+//! That entry has the backup's index, so that no module sees an index twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +22,11 @@ pub struct Restored {
     pub log: LogBatch,
 }
 
-/// The same for all members of a cluster.
+/// The same for all members of a cluster. The first new entry follows `index`.
 ///
 /// # Errors
 /// Says why these members are no cluster.
-pub fn begin_restored(cluster: &InitialCluster) -> Result<Restored, StartError> {
+pub fn begin_restored(cluster: &InitialCluster, index: u64) -> Result<Restored, StartError> {
     let members = cluster.members.iter().map(|member| {
         let peer_urls = member.peer_urls.iter().map(ToString::to_string).collect();
         (member.id, Member::initial(member.name.clone(), peer_urls))
@@ -34,8 +35,8 @@ pub fn begin_restored(cluster: &InitialCluster) -> Result<Restored, StartError> 
     let voters: BTreeSet<u64> = members.keys().copied().collect();
     let membership = Membership::new(vec![voters], members)
         .map_err(|error| StartError::Configuration(error.to_string()))?;
-    // The id that openraft gives the first entry of a new cluster.
-    let log_id = LogId { leader_id: LeaderId { term: 0, node_id: 0 }, index: 0 };
+    // The leader that openraft names in the first entry of a new cluster.
+    let log_id = LogId { leader_id: LeaderId { term: 0, node_id: 0 }, index };
     let stored = StoredMembership::new(Some(log_id), membership);
     let row = types::log_id_to_row(&log_id);
     Ok(Restored {

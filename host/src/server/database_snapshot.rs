@@ -3,15 +3,20 @@
 //!
 //! The tables that have the name of one of etcd's buckets are that bucket, row by row. Users and roles are rows of `meta` to
 //! the machine, and have buckets of their own in etcd (`auth_buckets`). What etcd's server itself adds (raft's position, the
-//! members, the versions) is added here. The file is written in one pass from a view, with bounded
+//! members, the versions) is added here. All other replicated state goes to buckets that etcd ignores (`extra_buckets`).
+//!
+//! The file is written in one pass from a view, with bounded
 //! memory, on a thread that may block; it has no name any more when the first byte is sent. It is a file, and not sent as
 //! it is made, because a slow client would hold the view: what is overwritten meanwhile could not be reused, and the
 //! state would grow for good. Where the disk has no room for both, the client is told to ask another member.
+
+pub mod extra_buckets;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Seek, SeekFrom, Write};
 use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -37,6 +42,10 @@ const BUCKETS: [&str; 10] = [
     "authUsers",
     "authRoles",
 ];
+/// Those of them that hold the rows of the machine's table with the same name.
+const TABLE_BUCKETS: [&str; 4] = ["key", META, "lease", "alarm"];
+/// The rows of the `meta` table that etcd has in its bucket `meta`.
+const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 /// Rows of our own in the `meta` table: where an unfinished compaction goes on, which etcd begins anew, and which tokens are
 /// over, of which a restored cluster knows none.
 const COMPACTION_CURSOR: &[u8] = b"compactionCursor";
@@ -71,9 +80,18 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Writes a view to a file in this directory.
 pub fn write(view: &View, directory: &Path) -> Result<SnapshotFile, SnapshotError> {
+    write_backup(view, None, directory)
+}
+
+/// The same with the component that the cluster's log begins with, if that is known.
+pub fn write_backup(
+    view: &View,
+    first_machine: Option<&[u8]>,
+    directory: &Path,
+) -> Result<SnapshotFile, SnapshotError> {
     let number = NEXT_FILE.fetch_add(1, Ordering::Relaxed);
     let path = directory.join(format!("client-{number}.tmp"));
-    let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     // It goes with its last user, even if the process dies.
     fs::remove_file(&path)?;
     check_room(&file, view.size_in_use_bytes())?;
@@ -83,7 +101,8 @@ pub fn write(view: &View, directory: &Path) -> Result<SnapshotFile, SnapshotErro
     for bucket in BUCKETS {
         writer.bucket(bucket.as_bytes())?;
         let added = added.get(bucket);
-        match view.table_named(if AUTH_BUCKETS.contains(&bucket) { META } else { bucket }) {
+        let table = if AUTH_BUCKETS.contains(&bucket) { META } else { bucket };
+        match view.table_named(table).filter(|_| TABLE_BUCKETS.contains(&table)) {
             Some(table) => write_table(view, (table, bucket), added, &mut writer)?,
             None => {
                 for (key, value) in added.into_iter().flatten() {
@@ -92,6 +111,7 @@ pub fn write(view: &View, directory: &Path) -> Result<SnapshotFile, SnapshotErro
             }
         }
     }
+    extra_buckets::write(view, first_machine, &mut writer)?;
     let (layout, sink) = writer.finish_seeking()?;
     let Sparing(mut file) = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
     file.rewind()?;
@@ -132,15 +152,33 @@ fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(ErrorKind::StorageFull, reason))
 }
 
+/// Where a backup has a row of the `meta` table.
+#[derive(Debug, PartialEq, Eq)]
+enum Place<'k> {
+    /// One of etcd's buckets, and the key there.
+    Etcd(&'static str, &'k [u8]),
+    /// The row is a custom machine's.
+    Extra,
+    Nowhere,
+}
+
+fn place_of_meta_row(key: &[u8]) -> Place<'_> {
+    match place_of(key) {
+        Some((bucket, key)) => Place::Etcd(bucket, key),
+        None if COMPACTIONS.contains(&key) => Place::Etcd(META, key),
+        None if [COMPACTION_CURSOR, TOKENS_ENDED].contains(&key) => Place::Nowhere,
+        None => Place::Extra,
+    }
+}
+
 /// The key that a row has in a bucket; none if it is not there.
 fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
-    match bucket {
-        META if [COMPACTION_CURSOR, TOKENS_ENDED].contains(&key) => None,
-        META if place_of(key).is_some() => None,
-        _ if AUTH_BUCKETS.contains(&bucket) => {
-            place_of(key).filter(|(place, _)| *place == bucket).map(|(_, key)| key)
-        }
-        _ => Some(key),
+    if bucket != META && !AUTH_BUCKETS.contains(&bucket) {
+        return Some(key);
+    }
+    match place_of_meta_row(key) {
+        Place::Etcd(place, key) if place == bucket => Some(key),
+        _ => None,
     }
 }
 
@@ -261,7 +299,7 @@ mod tests {
     fn those_who_were_removed_are_told_of() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
-        let begun = raft::begin_restored(&cluster).expect("a membership");
+        let begun = raft::begin_restored(&cluster, 0).expect("a membership");
         let mut membership = StoredMembership::decode(begun.membership).expect("a membership");
         membership.removed_member_ids = vec![0xac7c, 7];
         let mark = Mark { membership: membership.encode_to_vec().into(), ..Mark::default() };
@@ -283,7 +321,7 @@ mod tests {
     fn users_and_roles_have_buckets_of_their_own() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
-        let membership = raft::begin_restored(&cluster).expect("a membership").membership;
+        let membership = raft::begin_restored(&cluster, 0).expect("a membership").membership;
         let table = TableSpec { id: 2, name: META.into(), kind: TableKind::Durable };
         let mut state = State::open(directory.path(), &files(), &[table]).expect("a state");
         let mut overlay = state.overlay();
@@ -311,6 +349,47 @@ mod tests {
         assert_eq!(keys("authUsers"), [row("a", 1), row("b", 1)]);
         let meta: Vec<String> = keys(META).into_iter().map(|(key, _)| key).collect();
         assert_eq!(meta, ["confState", "consistent_index", "storageVersion", "term"]);
+    }
+
+    #[test]
+    fn every_other_row_is_in_an_extra_bucket_except_the_token_key() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
+        let membership = raft::begin_restored(&cluster, 0).expect("a membership").membership;
+        let table = |id, name: &str| TableSpec { id, name: name.into(), kind: TableKind::Durable };
+        // A custom machine may name a table like a bucket of etcd's server.
+        let tables = raft::with_host_tables(&[table(2, META), table(20, "members")]);
+        let mut state = State::open(directory.path(), &files(), &tables).expect("a state");
+        let long = vec![b'k'; bolt::KEY_BYTES_MAX + 1];
+        let kept: [(TableId, &[u8]); 4] =
+            [(2, b"term"), (20, b""), (20, &long), (raft::HOST_TABLE, b"\x11queue\0last")];
+        let mut overlay = state.overlay();
+        for (table, key) in kept {
+            overlay.put(table, key, b"kept").expect("a row");
+        }
+        overlay.put(raft::HOST_TABLE, raft::TOKEN_KEY_ROW, b"the secret").expect("a row");
+        let mark = Mark { membership, revision: 9, time_ms: 77, ..Mark::default() };
+        let view = state.commit(overlay.into_writes(), mark).expect("a commit");
+
+        let mut bytes = Vec::new();
+        let mut file = write(&view, directory.path()).expect("written").file;
+        io::copy(&mut file, &mut bytes).expect("read");
+        assert!(!bytes.windows(10).any(|window| window == b"the secret"));
+        let database = bolt::Database::open(bytes).expect("a database");
+        let values = |bucket: &str| {
+            let mut rows = database.rows(bucket.as_bytes()).expect("rows").expect("a bucket");
+            std::iter::from_fn(|| Some(rows.next().expect("a row")?.1.to_vec())).collect::<Vec<_>>()
+        };
+        let manifest = values(extra_buckets::BUCKET).pop().expect("a manifest");
+        let manifest: extra_buckets::Manifest = serde_json::from_slice(&manifest).expect("JSON");
+        assert_eq!((manifest.revision, manifest.time_ms), (9, 77));
+        let rows = manifest
+            .tables
+            .iter()
+            .flat_map(|table| values(&table.bucket()).into_iter().map(|packed| (table.id, packed)));
+        let expected = kept.map(|(table, key)| (table, extra_buckets::pack(key, b"kept")));
+        assert_eq!(rows.collect::<Vec<_>>(), expected);
+        assert_eq!(values("members").len(), 1, "etcd's bucket has the one member only");
     }
 
     #[test]

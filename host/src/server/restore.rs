@@ -32,7 +32,7 @@ pub type Source<'a> =
     &'a mut dyn FnMut(&mut Restoration) -> Result<u64, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Makes the data directories of members of one cluster, each as a whole or not at all. The rows that come are of `tables`,
-/// and ascend with them.
+/// and ascend with them. The log and replicated time continue from `index` and `time_ms`.
 ///
 /// # Errors
 /// Says why.
@@ -40,17 +40,18 @@ pub fn restore(
     cluster: &InitialCluster,
     members: &[NewMember<'_>],
     tables: Vec<TableSpec>,
+    (index, time_ms): (u64, u64),
     source: Source<'_>,
 ) -> Result<(), RestoreError> {
     let Some((first, others)) = members.split_first() else { return Ok(()) };
-    let begun = raft::begin_restored(cluster)?;
+    let begun = raft::begin_restored(cluster, index)?;
     let identity = |member: &NewMember<'_>| Identity {
         cluster_id: cluster.cluster_id,
         member_id: member.member_id,
         incarnation: rand::random(),
     };
     let (applied, membership) = (Some(begun.applied), begun.membership);
-    let mark = Mark { applied, membership, ..Mark::default() };
+    let mark = Mark { applied, membership, time_ms, ..Mark::default() };
     DataDir::create(first.data_dir, &identity(first), (mark, tables), |mut restoration| {
         let revision = source(&mut restoration).map_err(DataDirError::Source)?;
         Ok(restoration.finish(revision, &begun.log)?)

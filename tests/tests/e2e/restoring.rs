@@ -151,7 +151,7 @@ pub(super) async fn protect(cluster: &Cluster) -> Result<()> {
 }
 
 /// The command that restores a member, with the flags that the member is started with.
-fn restore_arguments(member: &Member, backup: &Path, more: &[&str]) -> Vec<String> {
+pub(super) fn restore_arguments(member: &Member, backup: &Path, more: &[&str]) -> Vec<String> {
     let kept = ["--name=", "--data-dir=", "--initial-cluster=", "--initial-advertise-peer-urls="];
     let flags = member.flags.iter().filter(|flag| kept.iter().any(|name| flag.starts_with(name)));
     let words = ["snapshot", "restore", &backup.display().to_string()].map(str::to_owned);

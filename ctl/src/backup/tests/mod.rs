@@ -1,5 +1,6 @@
 //! Files that make no sense are refused, and by which row; whatever happens to a file, it is refused or read.
 
+mod extra;
 mod mutations;
 mod rows;
 

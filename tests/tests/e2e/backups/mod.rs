@@ -1,5 +1,244 @@
 //! Backups hold all replicated state.
 
-use tests::case::Case;
+pub mod fixture;
+pub mod operator;
 
-pub const CASES: &[Case] = &[];
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use host::server::OfflineState;
+use serde_json::json;
+use tests::case::{Case, Scene, Verdict};
+use tests::cluster::{Cluster, Plan, Program, etcd_programs, instarctl};
+use tonic::Code;
+
+use self::fixture::{CLAIM_MS, Contents, OVER_QUOTA, Populated, QUEUE};
+use self::operator::{Ctl, Services, text};
+use crate::backups;
+use crate::restoring::{Content, restored};
+
+pub const CASES: &[Case] = &tests::cases![
+    backups::a_restored_cluster_behaves_the_same,
+    backups::index_and_time_continue,
+    backups::etcd_carries_the_extra_buckets,
+    backups::machines_keep_their_slots,
+];
+
+const NOT_FOR_ETCD: &str = "etcd has no modules or machines";
+
+fn plan(scene: &Scene, members: usize, name: &str) -> Plan {
+    let plan = Plan::new(Program::Instar, members, &scene.directory.join(name));
+    // No case here has an election to wait for but the first, and none retries after another.
+    plan.flag("bcrypt-cost", 4).flag("election-timeout", 2000)
+}
+
+/// The directory with this tree's components as files.
+fn components(scene: &Scene) -> Result<&Path> {
+    for (name, component) in [
+        ("kv-1.1.0", machines::KV_1_1),
+        ("prefix-quota", ::modules::PREFIX_QUOTA),
+        (QUEUE, ::modules::FENCED_QUEUE),
+    ] {
+        fs::write(scene.directory.join(format!("{name}.wasm")), component)?;
+    }
+    Ok(&scene.directory)
+}
+
+async fn save(scene: &Scene, cluster: &Cluster, name: &str) -> Result<PathBuf> {
+    let backup = scene.directory.join(format!("{name}.db"));
+    Ctl::of(&instarctl()?, &cluster.members[0]).save(&backup).await?;
+    Ok(backup)
+}
+
+/// A populated cluster of one member, and its backup.
+async fn original(scene: &Scene) -> Result<(Cluster, Populated, PathBuf)> {
+    let mut cluster = plan(scene, 1, "original").start().await?;
+    let populated = fixture::populate(&mut cluster, &instarctl()?, components(scene)?).await?;
+    let backup = save(scene, &cluster, "original").await?;
+    Ok((cluster, populated, backup))
+}
+
+/// Restores and starts a cluster. Returns what the restore logged too.
+async fn restore(plan: Plan, backup: &Path, flags: &[&str]) -> Result<(Cluster, String)> {
+    let mut cluster = plan.prepare()?;
+    let log = Ctl::offline(&instarctl()?).restore(&cluster, backup, flags).await?;
+    cluster.start_all().await?;
+    Ok((cluster, log))
+}
+
+async fn listing(backup: &Path) -> Result<serde_json::Value> {
+    let words = ["snapshot", "status", &text(backup), "--list-extra-buckets"];
+    Ctl::offline(&instarctl()?).json(&words).await
+}
+
+/// Three restored members, and a fourth that joins them, have the modules, rows and machine; the old tokens are void.
+async fn a_restored_cluster_behaves_the_same(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
+    }
+    let (mut original, populated, backup) = original(&scene).await?;
+    let expected = Contents::of(&original.members[0]).await?;
+    let old_token = original.members[0].token.clone().context("a token")?;
+    original.members[0].terminate().await?;
+    let state = OfflineState::open(&original.members[0].data_directory, &[])?;
+    let key = host::raft::token_key(&*state.view())?.context("the cluster has a token key")?;
+    ensure!(!fs::read(&backup)?.windows(key.len()).any(|it| it == key), "the key is in the backup");
+
+    let (mut cluster, log) = restore(plan(&scene, 3, "restored"), &backup, &[]).await?;
+    ensure!(log.contains("fenced-queue,prefix-quota") && !log.contains("warn"), "{log}");
+    fixture::log_in(&mut cluster).await?;
+    let with_old_token = cluster.client(0).with_token(&old_token).get("leased").await;
+    fixture::must_fail(with_old_token, Code::Unauthenticated)?;
+    // The joining member is sent a snapshot, which must have the machine's own table.
+    let joined = cluster.grow(0, false).await?;
+    expected.must_be_in(&cluster).await?;
+    fixture::must_behave(&cluster.members[joined], populated).await?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+/// A claim that had expired stays expired and a live one stays live; a bump passes all that was handed out after the backup.
+async fn index_and_time_continue(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
+    }
+    let original = plan(&scene, 1, "original").start().await?;
+    let ctl = Ctl::of(&instarctl()?, &original.members[0]);
+    ctl.activate_module(components(&scene)?, QUEUE, "/queue/").await?;
+    let services = Services::of(&original.members[0])?;
+    for item in ["held", "expired"] {
+        services.call(QUEUE, "push", json!({ "queue": "q", "item": item })).await?;
+    }
+    fixture::take(&services, "q").await?;
+    // Once with a bump, so that the next backup's time is far from where a new cluster's would begin.
+    let first = save(&scene, &original, "first").await?;
+    let half = format!("--bump-revision={}", CLAIM_MS / 2);
+    let (second, _) =
+        restore(plan(&scene, 1, "second"), &first, &[&half, "--mark-compacted"]).await?;
+    let services = Services::of(&second.members[0])?;
+    let taken = services.call(QUEUE, "take", json!({ "queue": "q", "for_ms": 1 })).await?;
+    let token = taken["token"].as_u64().context("a token")?;
+    ensure!(taken["item"] == "expired" && token > CLAIM_MS / 2, "after a bump: {taken}");
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    second.client(0).put("later", "").await?;
+    let backup = save(&scene, &second, "second").await?;
+
+    let (same, _) = restore(plan(&scene, 1, "same"), &backup, &[]).await?;
+    let (id, next) = fixture::take(&Services::of(&same.members[0])?, "q").await?;
+    ensure!(id == 2 && next > token, "item {id} with token {next} after token {token}");
+    let (bumped, _) =
+        restore(plan(&scene, 1, "bumped"), &backup, &[&half, "--mark-compacted"]).await?;
+    let (id, next) = fixture::take(&Services::of(&bumped.members[0])?, "q").await?;
+    ensure!(id == 1 && next > token + CLAIM_MS / 2, "item {id} with token {next} after {token}");
+    Ok(Verdict::Passed)
+}
+
+/// etcd restores the file and keeps the buckets. They are current until it changes a key, and restored only on request then.
+async fn etcd_carries_the_extra_buckets(scene: Scene) -> Result<Verdict> {
+    let programs = match etcd_programs() {
+        Ok(programs) => programs,
+        Err(reason) => return Ok(Verdict::Skipped(reason)),
+    };
+    if !scene.is_instar() {
+        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
+    }
+    let (original, populated, backup) = original(&scene).await?;
+    let expected = Contents::of(&original.members[0]).await?;
+    let status = ["snapshot", "status", &text(&backup)];
+    let (ours, etcds) = (Ctl::offline(&instarctl()?), Ctl::offline(&programs.etcdutl));
+    ensure!(ours.json(&status).await? == etcds.json(&status).await?, "the status is not etcd's");
+    let listed = listing(&backup).await?;
+    let tables: Vec<_> = (0..4).map(|at| listed["buckets"][at]["table"].clone()).collect();
+    ensure!(tables == ["meta", "lease_grant", "directory", "instar-machines"], "{listed}");
+    ensure!(listed["stale"] == false && listed["modules"][0]["name"] == QUEUE, "{listed}");
+
+    let mut etcd = restored(Program::Etcd, 1, &scene.directory.join("etcd"), &backup, &[]).await?;
+    fixture::log_in(&mut etcd).await?;
+    Content::of(&etcd.client(0), fixture::PAST).await?.must_equal(&expected.keys)?;
+    Ctl::of(&programs.etcdctl, &etcd.members[0]).succeeds(&["defrag"]).await?;
+    let untouched = save(&scene, &etcd, "untouched").await?;
+    let (mut back, _) = restore(plan(&scene, 1, "back"), &untouched, &[]).await?;
+    fixture::log_in(&mut back).await?;
+    expected.must_be_in(&back).await?;
+    fixture::must_behave(&back.members[0], populated).await?;
+
+    etcd.client(0).put("written by etcd", "").await?;
+    let stale = save(&scene, &etcd, "stale").await?;
+    let (said, _) =
+        ours.succeeds(&["snapshot", "status", &text(&stale), "--list-extra-buckets"]).await?;
+    ensure!(
+        said.contains("stale: the keys are at") && said.contains("module fenced-queue"),
+        "{said}"
+    );
+    stale_buckets_need_a_request(&scene, &stale, &expected, populated).await?;
+    Ok(Verdict::Passed)
+}
+
+async fn stale_buckets_need_a_request(
+    scene: &Scene,
+    stale: &Path,
+    saved: &Contents,
+    populated: Populated,
+) -> Result<()> {
+    for (wanted, has_modules, has_machine, warning) in [
+        ("current", false, false, "--extra-buckets=modules or --extra-buckets=all"),
+        ("none", false, false, "the extra buckets are left out"),
+        ("modules", true, false, "restored only the modules"),
+        ("all", true, true, "restored stale modules and machines"),
+    ] {
+        let flag = format!("--extra-buckets={wanted}");
+        let (mut cluster, log) = restore(plan(scene, 1, wanted), stale, &[&flag]).await?;
+        ensure!(log.contains(warning), "{wanted}: {log}");
+        fixture::log_in(&mut cluster).await?;
+        let found = Contents::of(&cluster.members[0]).await?;
+        ensure!(found.keys.revision == saved.keys.revision + 1, "{wanted}: etcd's write is lost");
+        let has = (found.modules == saved.modules, found.machines == saved.machines);
+        ensure!(has == (has_modules, has_machine), "{wanted}: modules and machine are {has:?}");
+        match has_modules {
+            true => fixture::must_behave(&cluster.members[0], populated).await.context(wanted)?,
+            false => drop(cluster.client(0).put(OVER_QUOTA, "").await?),
+        }
+    }
+    Ok(())
+}
+
+/// A cluster's first machine is restored although the server has another built in; one on probation can still be rolled back.
+async fn machines_keep_their_slots(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
+    }
+    let machines = async |cluster: &Cluster| {
+        let machines = Services::of(&cluster.members[0])?.machines().await?;
+        anyhow::Ok((machines.active, machines.previous, machines.on_probation))
+    };
+    let mut original = plan(&scene, 1, "original").start().await?;
+    original.client(0).put("dir/key", "").await?;
+    let built_in = machines(&original).await?.0;
+    let ctl = Ctl::of(&instarctl()?, &original.members[0]);
+    ctl.activate_machine(&components(&scene)?.join("kv-1.1.0.wasm")).await?;
+    let on_probation = machines(&original).await?;
+    let backup = save(&scene, &original, "on-probation").await?;
+    let (cluster, _) = restore(plan(&scene, 1, "on-probation"), &backup, &[]).await?;
+    ensure!(on_probation.2 && machines(&cluster).await? == on_probation, "other slots");
+    Ctl::of(&instarctl()?, &cluster.members[0]).succeeds(&["machine", "rollback"]).await?;
+    ensure!(machines(&cluster).await?.0 == built_in, "the rollback led elsewhere");
+    ensure!(cluster.client(0).get("dir/key").await?.count == 1, "the key is lost");
+
+    // The same member anew, as a server with another machine built in would have begun it.
+    let member = &mut original.members[0];
+    member.terminate().await?;
+    let nobody = host::storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
+    let identity = *host::storage::DataDir::open(&member.data_directory, nobody)?.identity();
+    fs::remove_dir_all(&member.data_directory)?;
+    drop(host::storage::DataDir::begin(&member.data_directory, identity, machines::OF_CONTRACT_1)?);
+    member.start().await?;
+    original.client(0).put("key", "").await?;
+    let first = machines(&original).await?.0;
+    let backup = save(&scene, &original, "first").await?;
+    let (cluster, _) = restore(plan(&scene, 1, "first"), &backup, &[]).await?;
+    cluster.client(0).put("key", "again").await?;
+    ensure!(first != built_in && machines(&cluster).await?.0 == first, "another machine runs");
+    Ok(Verdict::Passed)
+}

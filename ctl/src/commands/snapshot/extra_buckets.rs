@@ -1,0 +1,122 @@
+//! What `snapshot status` and `snapshot restore` tell the operator about a backup's extra buckets.
+//!
+//! A restore never leaves out a module or a machine without a warning.
+
+use std::fs::File;
+
+use serde_json::json;
+
+use crate::backup::{Backup, BackupError, Extra, Wanted};
+use crate::failure::Failure;
+use crate::output::{Format, line};
+use crate::{go, logging};
+
+/// The value of `--extra-buckets`.
+pub fn wanted(value: &str) -> Result<Wanted, Failure> {
+    match value {
+        "current" => Ok(Wanted::Current),
+        "modules" => Ok(Wanted::Modules),
+        "all" => Ok(Wanted::All),
+        "none" => Ok(Wanted::None),
+        other => Err(Failure::arguments(format!(
+            "--extra-buckets is current, modules, all or none, not {other:?}"
+        ))),
+    }
+}
+
+/// Logs what a restore has done with the buckets that the file has. `found` is none if they were not read.
+pub fn log_restored(found: Option<&Extra>, wanted: Wanted) {
+    let Some(extra) = found else {
+        let message = "the extra buckets are left out: the new cluster has no modules, and runs the built-in machine";
+        return logging::log("warn", message, &[]);
+    };
+    let (level, message) = match (wanted, extra.is_stale()) {
+        (Wanted::Modules, _) => (
+            "warn",
+            "restored only the modules: the new cluster runs the built-in machine; module rows are as of buckets-revision",
+        ),
+        (Wanted::All, true) => (
+            "warn",
+            "restored stale modules and machines: their rows are as of buckets-revision, and may not match the keys",
+        ),
+        (_, true) => (
+            "warn",
+            "modules and machines are left out, because etcd has changed the keys since they were saved; to restore \
+             them anyway, use --extra-buckets=modules or --extra-buckets=all",
+        ),
+        (_, false) => ("info", "restored modules and machines"),
+    };
+    let names: Vec<&str> = extra.manifest.modules.iter().map(|it| it.name.as_str()).collect();
+    let fields = [
+        ("modules", &*names.join(",")),
+        ("saved-machine", &extra.manifest.machine),
+        ("buckets-revision", &extra.manifest.revision.to_string()),
+        ("keys-revision", &extra.file_revision.to_string()),
+    ];
+    logging::log(level, message, &fields);
+}
+
+/// `snapshot status --list-extra-buckets`.
+pub fn list(file: File, format: Format) -> Result<(), Failure> {
+    if ![Format::Simple, Format::Json].contains(&format) {
+        return Err(format.unsupported());
+    }
+    let extra = checked(file).map_err(|error| Failure::error(error.to_string()))?;
+    line(match (format, &extra) {
+        (Format::Json, Some(extra)) => as_json(extra).to_string(),
+        (Format::Json, None) => json!({ "buckets": [], "modules": [] }).to_string(),
+        (_, Some(extra)) => as_text(extra),
+        (_, None) => "no extra buckets: this backup has no modules and no machines".to_owned(),
+    })
+}
+
+/// Reads the whole file as a restore would, so that what is listed can be restored.
+fn checked(file: File) -> Result<Option<Extra>, BackupError> {
+    let backup = Backup::open(file)?;
+    let extra = backup.extra()?;
+    backup.with_extra(extra.clone()).restore(0, &mut |_, _, _| Ok(()))?;
+    Ok(extra)
+}
+
+fn as_json(extra: &Extra) -> serde_json::Value {
+    let manifest = &extra.manifest;
+    let buckets = manifest.tables.iter().map(
+        |it| json!({ "bucket": it.bucket(), "table": it.name, "rows": it.rows, "bytes": it.bytes }),
+    );
+    json!({
+        "revision": manifest.revision,
+        "keys_revision": extra.file_revision,
+        "stale": extra.is_stale(),
+        "index": manifest.index,
+        "time_ms": manifest.time_ms,
+        "environment": manifest.environment,
+        "machine": manifest.machine,
+        "modules": manifest.modules,
+        "buckets": buckets.collect::<Vec<_>>(),
+    })
+}
+
+fn as_text(extra: &Extra) -> String {
+    let manifest = &extra.manifest;
+    let state = match extra.is_stale() {
+        true => format!("stale: the keys are at revision {}", extra.file_revision),
+        false => "current".to_owned(),
+    };
+    // The file is untrusted: its names must not reach the terminal as control characters.
+    let (machine, environment) =
+        (manifest.machine.escape_debug(), manifest.environment.escape_debug());
+    let mut lines = vec![
+        format!("revision {} ({state})", manifest.revision),
+        format!("log index {}, replicated time {} ms", manifest.index, manifest.time_ms),
+        format!("machine {machine}, environment {environment}"),
+    ];
+    lines.extend(manifest.modules.iter().map(|module| {
+        let state = if module.enabled { "active" } else { "disabled" };
+        format!("module {}  {}  {state}", module.name.escape_debug(), module.digest.escape_debug())
+    }));
+    lines.extend(manifest.tables.iter().map(|table| {
+        let (bucket, name) = (table.bucket(), table.name.escape_debug());
+        format!("bucket {bucket}  table {name}, {} rows, {}", table.rows, go::size(table.bytes))
+    }));
+    lines.join("\n")
+}

@@ -1,0 +1,181 @@
+//! A cluster with every kind of replicated state, and the checks that another cluster has that state and behaves the same.
+//!
+//! The backup and the compatibility cases share it. To cover a new kind of state, add it to `populate`, and to `Contents` or
+//! `must_behave`. `populate` runs against the released server too, so it uses nothing newer.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use proto::etcdserverpb as pb;
+use serde_json::json;
+use tests::client::{Client, prefix};
+use tests::cluster::{Cluster, Member};
+use tonic::{Code, Status};
+
+use super::operator::{Ctl, ROOT, Services};
+use crate::restoring::{Content, compact, delete};
+
+/// She may read and write below `alice/`.
+pub const ALICE: (&str, &str) = ("alice", "hers");
+pub const QUEUE: &str = "fenced-queue";
+/// The tenant of this key has as many keys as its quota allows.
+pub const OVER_QUOTA: &str = "/tenants/full/third";
+pub const LEASE: i64 = 7;
+/// Both outlast every test.
+const LEASE_TTL_S: i64 = 7_200;
+pub const CLAIM_MS: u64 = 7_200_000;
+const COMPACTED: i64 = 40;
+/// A revision that the history still has.
+pub const PAST: i64 = 50;
+/// Of `dir/`, after `populate`.
+const KEYS: i64 = 20;
+
+/// What `populate` was told.
+#[derive(Clone, Copy)]
+pub struct Populated {
+    /// The fencing token with which the first of the queue's two items is held.
+    pub token: u64,
+}
+
+/// Writes history, leases, modules with grants and rows, the machine kv 1.1 (finalised), and users; turns authentication on.
+/// `components` has the modules and `kv-1.1.0.wasm`.
+pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> Result<Populated> {
+    let (ctl, client) = (Ctl::of(ctl, &cluster.members[0]), cluster.client(0));
+    write_history(&client).await?;
+    ctl.activate_machine(&components.join("kv-1.1.0.wasm")).await?;
+    ctl.succeeds(&["machine", "finalise", "--wait"]).await?;
+    ctl.activate_module(components, "prefix-quota", "/tenants/").await?;
+    for (key, value) in [(".quota", "2"), ("first", ""), ("second", "")] {
+        client.put(&format!("/tenants/full/{key}"), value).await?;
+    }
+    ctl.activate_module(components, QUEUE, "/queue/").await?;
+    let services = Services::of(&cluster.members[0])?;
+    for item in ["first", "second"] {
+        services.call(QUEUE, "push", json!({ "queue": "jobs", "item": item })).await?;
+    }
+    let (_, token) = take(&services, "jobs").await?;
+    for words in [
+        &["user", "add", &format!("{}:{}", ROOT.0, ROOT.1)][..],
+        &["user", "add", &format!("{}:{}", ALICE.0, ALICE.1)],
+        &["role", "add", "own"],
+        &["role", "grant-permission", "own", "readwrite", "alice/", "--prefix"],
+        &["user", "grant-role", ALICE.0, "own"],
+        &["auth", "enable"],
+    ] {
+        ctl.succeeds(words).await?;
+    }
+    log_in(cluster).await?;
+    Ok(Populated { token })
+}
+
+async fn write_history(client: &Client) -> Result<()> {
+    for number in 0..90 {
+        client.put(&format!("dir/{:02}", number % 30), &format!("value {number}")).await?;
+    }
+    delete(client, "dir/10", "dir/20").await?;
+    compact(client, COMPACTED).await?;
+    for id in [LEASE, i64::MAX] {
+        client.grant(id, LEASE_TTL_S).await?;
+    }
+    client.put_leased("leased", LEASE).await?;
+    Ok(())
+}
+
+/// Gives all members root's token.
+pub async fn log_in(cluster: &mut Cluster) -> Result<()> {
+    let client = cluster.client(0).without_token();
+    let logged_in = async || client.authenticate(ROOT.0, ROOT.1).await;
+    let token = cluster.members[0].wait_answer(logged_in).await?;
+    for member in &mut cluster.members {
+        member.token = Some(token.clone());
+    }
+    Ok(())
+}
+
+/// Claims the first free item of a queue: its number and the fencing token.
+pub async fn take(services: &Services, queue: &str) -> Result<(u64, u64)> {
+    let taken = services.call(QUEUE, "take", json!({ "queue": queue, "for_ms": CLAIM_MS })).await?;
+    let id = taken["id"].as_str().with_context(|| format!("nothing was taken: {taken}"))?;
+    Ok((id.parse()?, taken["token"].as_u64().context("a token")?))
+}
+
+/// What a member shows of its replicated state.
+pub struct Contents {
+    pub keys: Content,
+    /// Name, component, grants, and whether it is enabled.
+    pub modules: Vec<(String, Bytes, Vec<Bytes>, bool)>,
+    /// The active machine, the previous one, and the schema.
+    pub machines: (Bytes, Bytes, u32),
+}
+
+impl Contents {
+    pub async fn of(member: &Member) -> Result<Self> {
+        // The first read is linearizable: what follows is not older.
+        let keys = Content::of(&member.client(), PAST).await?;
+        let services = Services::of(member)?;
+        let modules = services.modules().await?.into_iter();
+        let modules = modules.map(|it| (it.name, it.digest, it.grants, it.enabled)).collect();
+        let machines = services.machines().await?;
+        let machines = (machines.active, machines.previous, machines.schema_version);
+        Ok(Self { keys, modules, machines })
+    }
+
+    /// Fails unless every member has these.
+    pub async fn must_be_in(&self, cluster: &Cluster) -> Result<()> {
+        for member in &cluster.members {
+            let (found, name) = (Self::of(member).await?, &member.name);
+            found.keys.must_equal(&self.keys).with_context(|| name.clone())?;
+            ensure!(found.modules == self.modules, "{name} has the modules {:?}", found.modules);
+            ensure!(found.machines == self.machines, "{name} has {:?}", found.machines);
+        }
+        Ok(())
+    }
+}
+
+/// Uses the state of `populate` where no listing shows it: users, the machine's table, the modules' rows, the log index.
+/// It writes, so it passes once for a state.
+pub async fn must_behave(member: &Member, populated: Populated) -> Result<()> {
+    let client = member.client();
+    must_keep_users(&client).await?;
+    must_count(&client).await?;
+    must_fail(client.put(OVER_QUOTA, "").await, Code::FailedPrecondition).context("the quota")?;
+    let services = Services::of(member)?;
+    let pushed = services.call(QUEUE, "push", json!({ "queue": "jobs", "item": "third" })).await?;
+    ensure!(pushed["id"] == format!("{:020}", 3), "the queue overwrites an item: {pushed}");
+    let (id, token) = take(&services, "jobs").await?;
+    ensure!(id == 2, "item {id} was handed out, and the first one is still claimed");
+    ensure!(token > populated.token, "fencing token {token} follows {}", populated.token);
+    let held = json!({ "queue": "jobs", "id": format!("{:020}", 1), "token": populated.token });
+    services.call(QUEUE, "finish", held).await.context("finish the claimed item")?;
+    client.revoke(LEASE).await?;
+    ensure!(client.get("leased").await?.kvs.is_empty(), "a revoked lease keeps its key");
+    Ok(())
+}
+
+pub async fn must_keep_users(client: &Client) -> Result<()> {
+    must_fail(client.without_token().get("dir/00").await, Code::InvalidArgument)?;
+    let alice = client.without_token().as_user(ALICE.0, ALICE.1).await?;
+    alice.put("alice/key", "").await?;
+    must_fail(alice.put("dir/00", "").await, Code::PermissionDenied)
+}
+
+/// kv 1.1 answers from its own table, which must agree with the keys before and after a deletion.
+async fn must_count(client: &Client) -> Result<()> {
+    let count = async || {
+        let counted = client.range(pb::RangeRequest { count_only: true, ..prefix("dir/") }).await;
+        counted.map(|range| range.count)
+    };
+    let before = count().await?;
+    delete(client, "dir/00", "dir/01").await?;
+    let counts = (before, count().await?);
+    ensure!(counts == (KEYS, KEYS - 1), "the directory counts {counts:?} keys");
+    Ok(())
+}
+
+pub fn must_fail<T: std::fmt::Debug>(result: Result<T, Status>, code: Code) -> Result<()> {
+    match result {
+        Err(status) if status.code() == code => Ok(()),
+        other => bail!("expected {code:?}: {other:?}"),
+    }
+}
