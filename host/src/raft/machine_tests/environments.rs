@@ -1,5 +1,6 @@
 //! The switch from one execution environment to the next, and the digests that each one is pinned to.
 
+use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest};
 use proto::instar::v1::FailurePolicy;
 
 use super::log::Log;
@@ -54,19 +55,24 @@ fn version_3_gives_the_digests_of_its_release() {
 fn version_4_digests_no_text() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
-    let run = |environment, (module, command, fault): (&str, &[u8], &str)| {
+    let run = |environment, (module, request, fault): (&str, &InternalRaftRequest, &str)| {
         let mut replica = Replica::new(1, shared.clone());
         let mut log = Log::new();
         log.settle(None, environment);
         let digest = log.put_module(::modules::HOSTILE, "hostile");
         log.activate_module("hostile", digest, "/hostile/");
-        let by_machine = log.command(command.to_vec());
+        let by_machine = log.etcd(request.clone());
         let refused = [by_machine, log.disable_module(module), log.call("hostile", fault, "")];
         replica.apply_to(&log, log.last_index());
         let texts = refused.map(|index| replica.refusal(index).expect("it is refused"));
         (replica.view().mark().digest, texts)
     };
-    let (one, other) = (("a", &[0xff][..], "huge-answer"), ("b", &[][..], "huge-rejection"));
+    // Both are OUT_OF_RANGE.
+    let compaction = Some(CompactionRequest { revision: 99, physical: false });
+    let future = InternalRaftRequest { compaction, ..InternalRaftRequest::default() };
+    let lease_grant = Some(LeaseGrantRequest { id: 1, ttl: i64::MAX });
+    let too_long = InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() };
+    let (one, other) = (("a", &future, "huge-answer"), ("b", &too_long, "huge-rejection"));
     let ((digest, texts), (other_digest, other_texts)) = (run(V4, one), run(V4, other));
     assert!(texts.iter().zip(&other_texts).all(|(a, b)| a != b), "{texts:?} {other_texts:?}");
     assert_eq!(digest, other_digest);

@@ -110,7 +110,7 @@ impl Log {
         self.command(kv::Request { kind }.encode_to_vec())
     }
 
-    fn etcd(&mut self, etcd: InternalRaftRequest) -> u64 {
+    pub fn etcd(&mut self, etcd: InternalRaftRequest) -> u64 {
         self.command(kv::Request { kind: Some(kv::request::Kind::Etcd(etcd)) }.encode_to_vec())
     }
 
