@@ -92,6 +92,10 @@ impl MachineKeeper {
             let looked = self.look(&mut found).await;
             let all_told = match self.warn_of_modules(&mut warnings).and(looked) {
                 Ok(all_told) => all_told,
+                Err(error) if error.is_damage() => {
+                    self.progress.wait_repaired().await;
+                    false
+                }
                 Err(error) => return self.progress.fail(error.to_string()),
             };
             tokio::time::sleep(INTERVAL).await;

@@ -4,7 +4,8 @@
 //! then the artefact. The engine adds its settings and the processor's features, and checks them.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -12,6 +13,7 @@ use wasmtime::{Engine, component::Component};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::engine::ENGINE_VERSION;
+use crate::storage::{create_private, create_private_directory};
 
 const DIGEST_BYTES: usize = 16;
 
@@ -97,8 +99,8 @@ fn write(path: &Path, artefact: &[u8]) -> io::Result<()> {
     file.extend_from_slice(artefact);
     let unfinished = path.with_extension(format!("{}.tmp", std::process::id()));
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+        create_private_directory(folder)?;
     }
-    fs::write(&unfinished, file)?;
+    create_private(&unfinished)?.write_all(&file)?;
     fs::rename(&unfinished, path)
 }
