@@ -259,10 +259,11 @@ impl Coordinator for ClientCoordinator {
         let turn = turn.map_err(|_| RequestError::TooManyRequests)?;
         let view = self.shared.views.latest();
         let directory = self.shared.snapshot_directory.clone();
+        let first_machine = self.shared.machines.first();
         let written = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             let _timer = metrics().works.snapshot_seconds.start_timer();
-            database_snapshot::write(&view, &directory)
+            database_snapshot::write_backup(&view, first_machine.as_deref(), &directory)
         });
         let written = written.await.map_err(|_| RequestError::Stopped)?;
         written.map_err(|error| RequestError::Unavailable(error.to_string()))
