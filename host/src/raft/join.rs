@@ -86,9 +86,12 @@ pub fn join(
         loop {
             let running = ask_others(flags, name, dialler, ASK_WITHIN).await?;
             match find(flags, name, max_learners, &running) {
-                Err(JoinError::Count { .. } | JoinError::NoMatch { .. })
-                    if Instant::now() < patient_until =>
-                {
+                // A peer that lags may still list a removed member that had this URL.
+                Err(
+                    JoinError::Count { .. }
+                    | JoinError::NoMatch { .. }
+                    | JoinError::Bootstrapped(_),
+                ) if Instant::now() < patient_until => {
                     tokio::time::sleep(ASK_AGAIN_AFTER).await;
                 }
                 found => return found,
