@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use proto::instar::v1::Uploads;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -133,18 +134,9 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let mut signals = StopSignals::default();
     let opened = open_files(&mut config, &dialler, &mut signals)?;
     let Some((data, mut log)) = opened else { return Ok(()) };
-    let mut repair =
-        Repair { config: &config, data: &data, dialler: &dialler, signals: &mut signals };
-    let Some(()) = repair.check(&mut log)? else { return Ok(()) };
+    let repair = Repair { config: &config, data: &data, dialler: &dialler, signals: &mut signals };
+    let Some(replica) = open_state(repair, &mut log)? else { return Ok(()) };
     let identity = *data.identity();
-    // Not before: what is wrong with the files is one sentence, and stands alone.
-    tracing::info!(
-        member = format!("{:x}", identity.member_id),
-        cluster = format!("{:x}", identity.cluster_id),
-        data_dir = %config.data_dir.display(),
-        "starting"
-    );
-    let Some(replica) = repair.open_replica(&mut log)? else { return Ok(()) };
     if config.locks_memory {
         // Not before the engine has reserved what it needs: it would fail over the limit, and not know why.
         lock_memory().map_err(ServerError::LockMemory)?;
@@ -184,6 +176,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     };
     let coordinators = coordinators(&shared, leases)?;
     let settings = api_settings(&config, &identity);
+    raft.node.upgrade.set_uploads(uploads(&config, &settings));
     let server = api::serve(clients, coordinators, settings)?;
 
     let end = wait_for_end(&raft.node, &server, &config, &mut signals)?;
@@ -193,6 +186,32 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         End::Asked => Ok(()),
         End::Failed(reason) => Err(ServerError::Failed(reason)),
         End::Removed => Ok(()),
+    }
+}
+
+/// The state, repaired if need be; `None` if the process was told to stop meanwhile.
+fn open_state(
+    mut repair: Repair<'_>,
+    log: &mut (Log, LogState),
+) -> Result<Option<Replica>, ServerError> {
+    let Some(()) = repair.check(log)? else { return Ok(None) };
+    let identity = repair.data.identity();
+    // Not before: what is wrong with the files is one sentence, and stands alone.
+    tracing::info!(
+        member = format!("{:x}", identity.member_id),
+        cluster = format!("{:x}", identity.cluster_id),
+        data_dir = %repair.config.data_dir.display(),
+        "starting"
+    );
+    repair.open_replica(log)
+}
+
+/// What peers are told about this member's right to accept uploads.
+fn uploads(config: &Config, settings: &api::Settings) -> Uploads {
+    match (config.machine_upgrades, settings.machine_upgrades) {
+        (true, _) => Uploads::Allowed,
+        (false, true) => Uploads::Loopback,
+        (false, false) => Uploads::Denied,
     }
 }
 

@@ -16,16 +16,31 @@ use tests::case::Case;
 use tests::cases;
 use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
 
+use self::flips::random_bits_in_every_file;
+use self::hash_checks::{
+    the_check_after_a_compaction_raises_the_alarm, the_initial_check_refuses_a_member_that_differs,
+    the_periodic_check_raises_the_alarm,
+};
+use self::log::the_last_frame_is_corrected_or_refused;
+use self::state::{
+    a_lone_member_stops_with_the_remedy, damage_at_the_start_is_repaired_from_a_peer,
+    damage_is_not_served_applied_or_backed_up,
+    the_scrub_finds_damage_and_the_leader_repairs_itself,
+    two_damaged_members_repair_themselves_from_the_third,
+};
+use crate::damage;
+
 pub const CASES: &[Case] = &cases![
-    state::the_scrub_finds_damage_and_the_leader_repairs_itself: early,
-    state::damage_at_the_start_is_repaired_from_a_peer,
-    state::two_damaged_members_repair_themselves_from_the_third: early,
-    state::a_lone_member_stops_with_the_remedy: early,
-    hash_checks::the_initial_check_refuses_a_member_that_differs,
-    hash_checks::the_periodic_check_raises_the_alarm,
-    hash_checks::the_check_after_a_compaction_raises_the_alarm,
-    flips::random_bits_in_every_file: early,
-    log::the_last_frame_is_corrected_or_refused,
+    damage::the_scrub_finds_damage_and_the_leader_repairs_itself: early,
+    damage::damage_is_not_served_applied_or_backed_up,
+    damage::damage_at_the_start_is_repaired_from_a_peer,
+    damage::two_damaged_members_repair_themselves_from_the_third: early,
+    damage::a_lone_member_stops_with_the_remedy: early,
+    damage::the_initial_check_refuses_a_member_that_differs,
+    damage::the_periodic_check_raises_the_alarm,
+    damage::the_check_after_a_compaction_raises_the_alarm,
+    damage::random_bits_in_every_file: early,
+    damage::the_last_frame_is_corrected_or_refused,
 ];
 
 const KEY: &str = "account";

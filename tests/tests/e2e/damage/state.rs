@@ -3,11 +3,13 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use proto::etcdserverpb as pb;
 use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Member, Plan};
 
 use super::{
-    KEY, REPAIRED, VALUE, exits_saying, file, flip, flip_value, is_healthy, places, wait_until,
+    KEY, REPAIRED, VALUE, exits_saying, file, flip, flip_value, is_healthy, places,
+    serves_the_value, wait_until,
 };
 use crate::raw;
 
@@ -68,6 +70,55 @@ pub async fn the_scrub_finds_damage_and_the_leader_repairs_itself(scene: Scene) 
     cluster.members[leader].start().await?;
     is_healthy(&cluster).await?;
     counts_repairs(&cluster.members[leader], 0).await?;
+    Ok(Verdict::Passed)
+}
+
+/// Whether the member sends a backup; if it does, that has the right value.
+async fn sends_a_backup(member: &Member) -> Result<bool> {
+    let mut backup = Vec::new();
+    let Ok(stream) = member.client().maintenance.snapshot(pb::SnapshotRequest {}).await else {
+        return Ok(false);
+    };
+    let mut stream = stream.into_inner();
+    loop {
+        match stream.message().await {
+            Ok(Some(message)) => backup.extend_from_slice(&message.blob),
+            Ok(None) => break,
+            Err(_) => return Ok(false),
+        }
+    }
+    ensure!(backup.windows(VALUE.len()).any(|found| found == VALUE.as_bytes()), "a wrong backup");
+    Ok(true)
+}
+
+/// A defragmentation leaves the member with no page in its cache, as a large state does.
+pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<Verdict> {
+    let cluster = filled(&scene, 3).await?;
+    let (damaged, healthy) = (&cluster.members[0], &cluster.members[1]);
+    for (repairs, reader) in (1..).zip(["a client", "a backup", "an entry"]) {
+        damaged.client().maintenance.defragment(pb::DefragmentRequest {}).await?;
+        flip_value(&file(damaged, STATE))?;
+        match reader {
+            "a client" => serves_the_value(damaged).await?,
+            "a backup" => {
+                wait_until("there is a backup", async || sends_a_backup(damaged).await).await?
+            }
+            _ => {
+                // It copies the stored value. The puts after it make raft ask for a snapshot meanwhile.
+                let again =
+                    pb::PutRequest { key: KEY.into(), ignore_value: true, ..Default::default() };
+                let client = healthy.client();
+                healthy.wait_answer(async || client.kv.clone().put(again.clone()).await).await?;
+                for _ in 0..50 {
+                    healthy.wait_answer(async || client.put("meanwhile", "v").await).await?;
+                }
+            }
+        }
+        let is_repaired = async || Ok(damaged.log().matches(REPAIRED).count() == repairs as usize);
+        wait_until(&format!("what {reader} found is repaired"), is_repaired).await?;
+        is_healthy(&cluster).await?;
+        counts_repairs(damaged, repairs).await?;
+    }
     Ok(Verdict::Passed)
 }
 
