@@ -1,5 +1,230 @@
-//! Compatibility with the released binary.
+//! Compatibility with the released binary: `cargo xtask compat` builds that from git history, and runs these cases.
+//!
+//! To cover a new kind of state, extend `backups::fixture`; for a new kind of log entry, `load`; for a command whose output
+//! scripts read, `clients::COMMANDS`. `INSTAR_CAMPAIGN` makes the load at each step longer.
 
-use tests::case::Case;
+mod clients;
+mod load;
+mod version;
 
-pub const CASES: &[Case] = &[];
+use std::fs;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use tests::case::{Case, Scene, Verdict};
+use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
+
+use self::clients::old_clients_and_guests_work;
+use self::load::Load;
+use self::version::Version::{self, Current, Released};
+use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan};
+use crate::backups::fixture::{self, Contents};
+use crate::backups::operator::Ctl;
+use crate::membership::{got_snapshot, until_left_behind};
+use crate::restoring::Content;
+use crate::upgrades;
+
+pub const CASES: &[Case] = &tests::cases![
+    upgrades::member_by_member_under_load,
+    upgrades::old_data_opens_whole,
+    upgrades::snapshots_and_joins_cross_versions,
+    upgrades::backups_cross_versions,
+    upgrades::old_clients_and_guests_work,
+];
+
+/// Upgrade, rollback, upgrade and finalise, while clients work: no request fails, no alarm is raised, the digests are equal.
+async fn member_by_member_under_load(scene: Scene) -> Result<Verdict> {
+    let (mut cluster, populated) =
+        version::released_cluster(&scene, &plan(&scene, 3, "cluster")).await?;
+    let mut load = Load::start(&cluster).await?;
+    load.progress(scene.campaign).await?;
+    for (step, version) in [("upgrade", Current), ("rollback", Released), ("again", Current)] {
+        roll(&scene, &mut cluster, &mut load, version).await.context(step)?;
+    }
+    let ctl = Current.ctl(&cluster.members[0])?;
+    let doctor = async || anyhow::Ok(String::from_utf8(ctl.run(&["doctor"]).await?.stdout)?);
+    let said = doctor().await?;
+    ensure!(said.contains("upgrade finalise"), "doctor does not say that it is due: {said}");
+    ensure!(!is_finalised(&cluster.members[0]).await?, "it was finalised by nobody");
+    ctl.succeeds(&["upgrade", "finalise"]).await?;
+    load.progress(scene.campaign).await.context("finalised")?;
+    let said = doctor().await?;
+    ensure!(!said.contains("upgrade finalise"), "doctor still asks for it: {said}");
+    // The switch must survive a restart.
+    load.restart(&mut cluster, 1, Current).await?;
+    ensure!(is_finalised(&cluster.members[1]).await?, "it is not finalised");
+    load.progress(scene.campaign).await?;
+    scene.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
+    fixture::must_behave(&cluster.members[2], populated).await?;
+    must_end_equal(&mut cluster).await?;
+    must_not_serve_as_released(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+/// Replaces all members by a version. A member of each version leads meanwhile.
+async fn roll(scene: &Scene, cluster: &mut Cluster, load: &mut Load, to: Version) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    load.restart(cluster, first, to).await?;
+    load.progress(scene.campaign).await.context("one member replaced")?;
+    let current = if to == Current { first } else { second };
+    let early = Current.ctl(&cluster.members[current])?.run(&["upgrade", "finalise"]).await?;
+    ensure!(!early.status.success(), "an upgrade was finalised with a released member");
+    make_leader(cluster, first).await?;
+    load.progress(scene.campaign).await.context("the replaced member leads")?;
+    for at in [second, leader] {
+        load.restart(cluster, at, to).await?;
+        load.progress(scene.campaign).await.with_context(|| format!("member {at} replaced"))?;
+        must_be_healthy(cluster).await?;
+    }
+    Ok(())
+}
+
+/// After finalising, the released binary says that it cannot go on, and leaves the data usable.
+async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
+    let member = &mut cluster.members[0];
+    Released.install(member)?;
+    member.spawn()?;
+    let started = Instant::now();
+    while !member.log().contains("execution environment") && member.ended()?.is_none() {
+        ensure!(started.elapsed() < READY_WITHIN, "the released binary runs on finalised data");
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    member.kill();
+    Current.install(member)?;
+    cluster.start_all().await?;
+    cluster.wait_equal().await.map(drop)
+}
+
+/// A released cluster crashes with entries that only its log has. This tree opens it whole, replays them to the digest that the
+/// released binary had, and writes nothing that keeps the released binary from opening it again.
+async fn old_data_opens_whole(scene: Scene) -> Result<Verdict> {
+    let (mut cluster, populated) =
+        version::released_cluster(&scene, &plan(&scene, 3, "cluster")).await?;
+    let earlier = scene.directory.join("earlier.redb");
+    let state_file = |member: &Member| member.data_directory.join("member/state.redb");
+    cluster.members[1].terminate().await?;
+    fs::copy(state_file(&cluster.members[1]), &earlier)?;
+    cluster.members[1].start().await?;
+    let mut load = Load::start(&cluster).await?;
+    load.progress(2 * scene.campaign).await?;
+    load.stop(&cluster.client(0)).await?;
+    cluster.wait_equal().await?;
+    let expected = Contents::of(&cluster.members[0]).await?;
+    // Member 0 has applied everything, 2 is killed, and 1 has lost its latest state as in a power cut.
+    cluster.members[2].kill();
+    cluster.members[1].kill();
+    cluster.members[0].terminate().await?;
+    fs::copy(&earlier, state_file(&cluster.members[1]))?;
+    let applied = version::mark_on_disk(&cluster.members[0]).await?.applied_index();
+    let tail = applied - version::mark_on_disk(&cluster.members[1]).await?.applied_index();
+    ensure!(tail > 100, "only {tail} entries are left to apply");
+    scene.note(format!("{tail} entries to replay"));
+    keep_compiled_with_data(&mut cluster.members[0]).await?;
+
+    start_all_as(&mut cluster, Current).await?;
+    expected.must_be_in(&cluster).await?;
+    ensure!(!is_finalised(&cluster.members[0]).await?, "old data was finalised by nobody");
+    fixture::must_behave(&cluster.members[1], populated).await?;
+    Current.ctl(&cluster.members[1])?.succeeds(&["defrag"]).await?;
+    let expected = Contents::of(&cluster.members[0]).await?;
+    cluster.members.iter_mut().for_each(Member::kill);
+
+    cluster.members[0].flags.pop();
+    start_all_as(&mut cluster, Released).await.context("rolled back")?;
+    expected.must_be_in(&cluster).await.context("rolled back")?;
+    cluster.client(1).put("rolled back", "").await?;
+    must_end_equal(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+/// As with default flags: the member's directory has the components as the released engine compiled them.
+async fn keep_compiled_with_data(member: &mut Member) -> Result<()> {
+    let own = member.data_directory.join("member/machine");
+    fs::remove_dir_all(&own)?;
+    version::copy_directory(&version::released_cache()?, &own).await?;
+    member.flags.push("--machine-cache-dir=".to_owned());
+    Ok(())
+}
+
+async fn start_all_as(cluster: &mut Cluster, version: Version) -> Result<()> {
+    cluster.members.iter_mut().try_for_each(|member| version.install(member))?;
+    cluster.start_all().await
+}
+
+/// A member that is behind the log gets a snapshot from a leader of the other version, and so does one that joins.
+async fn snapshots_and_joins_cross_versions(scene: Scene) -> Result<Verdict> {
+    let plan = plan(&scene, 3, "cluster");
+    let plan = plan.flag("snapshot-count", 50).flag("snapshot-catchup-entries", 10);
+    let (mut cluster, populated) = version::released_cluster(&scene, &plan).await?;
+    // Member 1 becomes current under the released leader 0, and then leads the released member 2.
+    for (leader, behind, version) in [(0, 1, Current), (1, 2, Released)] {
+        make_leader(&cluster, leader).await?;
+        cluster.members[behind].terminate().await?;
+        leave_behind(&cluster, leader, behind).await?;
+        version.restart(&mut cluster.members[behind]).await?;
+        cluster.wait_equal().await?;
+        ensure!(got_snapshot(&cluster.members[behind].log()), "{version:?} got no snapshot");
+    }
+    for (leader, version) in [(1, Released), (0, Current)] {
+        make_leader(&cluster, leader).await?;
+        let joining = cluster.add(leader, false).await?;
+        version.restart(&mut cluster.members[joining]).await?;
+    }
+    Contents::of(&cluster.members[0]).await?.must_be_in(&cluster).await?;
+    fixture::must_behave(&cluster.members[3], populated).await?;
+    must_end_equal(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+/// Writes until the running members have purged the entries that a stopped one needs next.
+async fn leave_behind(cluster: &Cluster, leader: usize, behind: usize) -> Result<()> {
+    let client = cluster.client(leader);
+    let last_index = client.status().await?.raft_index;
+    let write = async || loop {
+        client.put("filler", "").await?;
+    };
+    tokio::select! {
+        failed = write() => failed,
+        purged = until_left_behind(cluster, behind, last_index) => purged,
+    }
+}
+
+/// Released backups restore here. Until the upgrade is finalised, this tree's backups restore with the released programs.
+async fn backups_cross_versions(scene: Scene) -> Result<Verdict> {
+    let (mut cluster, populated) =
+        version::released_cluster(&scene, &plan(&scene, 1, "cluster")).await?;
+    let expected = Contents::of(&cluster.members[0]).await?;
+    let (old, new) = (scene.directory.join("old.db"), scene.directory.join("new.db"));
+    Released.ctl(&cluster.members[0])?.save(&old).await?;
+    Current.restart(&mut cluster.members[0]).await?;
+    Released.ctl(&cluster.members[0])?.save(&new).await?;
+
+    let restore = async |backup: &Path, ctl: Version, server: Version| {
+        let name =
+            format!("{}-{ctl:?}-{server:?}", backup.file_stem().unwrap_or_default().display());
+        let mut cluster = server.prepare(&plan(&scene, 1, &name))?;
+        Ctl::offline(&ctl.instarctl()?).restore(&cluster, backup, &[]).await?;
+        cluster.start_all().await.with_context(|| name.clone())?;
+        fixture::log_in(&mut cluster).await?;
+        let keys = Content::of(&cluster.client(0), fixture::PAST).await?;
+        keys.must_equal(&expected.keys).context(name)?;
+        anyhow::Ok(cluster)
+    };
+    // The released backup has no modules, and the released `instarctl` restores none.
+    for (backup, ctl, server) in
+        [(&old, Current, Current), (&old, Released, Current), (&new, Released, Released)]
+    {
+        fixture::must_keep_users(&restore(backup, ctl, server).await?.client(0)).await?;
+    }
+    for server in [Current, Released] {
+        let restored = restore(&new, Current, server).await?;
+        expected.must_be_in(&restored).await?;
+        fixture::must_behave(&restored.members[0], populated).await?;
+        if server == Current {
+            ensure!(!is_finalised(&restored.members[0]).await?, "a restore finalised the upgrade");
+        }
+    }
+    Ok(Verdict::Passed)
+}

@@ -1,0 +1,204 @@
+//! Clients of a cluster that is upgraded: every request must get exactly the outcome that it gets on one version.
+//!
+//! Nothing is retried. As behind a load balancer, a member is drained before it stops and used again once it serves. To cover
+//! another kind of log entry, add it to one of the `Work`s.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use proto::etcdserverpb as pb;
+use serde_json::{Value, json};
+use tests::client::{Client, prefix};
+use tests::cluster::{Cluster, Member, POLL_EVERY};
+use tokio::sync::RwLock;
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use super::version::{HOSTILE, Version};
+use crate::backups::fixture::{self, ALICE, LEASE, OVER_QUOTA, QUEUE, must_fail};
+use crate::backups::operator::Services;
+use crate::restoring::delete;
+
+/// Between two rounds of a client: the load must leave the CPU to members that start.
+const PAUSE: Duration = Duration::from_millis(25);
+/// What the hostile module is asked to do, in turn.
+const FAULTS: [&str; 6] = ["panic", "loop", "recurse", "memory", "huge-answer", "write-and-panic"];
+/// Lease ids of the load begin here.
+const LEASES_FROM: i64 = 1000;
+
+#[derive(Clone, Copy, Debug)]
+enum Work {
+    Keys,
+    Leases,
+    Queue,
+    Rejections,
+    Faults,
+}
+
+const WORKS: [Work; 5] = [Work::Keys, Work::Leases, Work::Queue, Work::Rejections, Work::Faults];
+
+struct Connection {
+    client: Client,
+    services: Services,
+}
+
+impl Connection {
+    fn to(member: &Member) -> Result<Self> {
+        Ok(Self { client: member.client(), services: Services::of(member)? })
+    }
+}
+
+struct Shared {
+    /// One for each member. A client holds the read lock for a round; the write lock drains the member.
+    connections: Vec<RwLock<Connection>>,
+    alice_token: String,
+    /// Completed rounds of each `Work`.
+    rounds: [AtomicU64; WORKS.len()],
+    last_fencing_token: AtomicU64,
+    stop: AtomicBool,
+}
+
+/// Running clients, one for each `Work`.
+pub struct Load {
+    shared: Arc<Shared>,
+    clients: JoinSet<Result<()>>,
+}
+
+impl Load {
+    /// Needs the state of `version::released_cluster`. Tokens are issued once, and must be valid under every version.
+    pub async fn start(cluster: &Cluster) -> Result<Self> {
+        let connections = cluster.members.iter().map(|it| Connection::to(it).map(RwLock::new));
+        let shared = Arc::new(Shared {
+            connections: connections.collect::<Result<_>>()?,
+            alice_token: cluster.client(0).without_token().authenticate(ALICE.0, ALICE.1).await?,
+            rounds: Default::default(),
+            last_fencing_token: AtomicU64::new(0),
+            stop: AtomicBool::new(false),
+        });
+        let mut clients = JoinSet::new();
+        for work in WORKS {
+            clients.spawn(run(shared.clone(), work));
+        }
+        Ok(Self { shared, clients })
+    }
+
+    /// Waits until every client has gone through all its variants `times` more.
+    pub async fn progress(&mut self, times: u64) -> Result<()> {
+        let rounds = || self.shared.rounds.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let goals = rounds().map(|done| done + times * FAULTS.len() as u64);
+        while rounds().iter().zip(goals).any(|(done, goal)| *done < goal) {
+            if let Some(ended) = self.clients.try_join_next() {
+                ended??;
+                bail!("a client has ended");
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Drains a member and restarts it as a version.
+    pub async fn restart(&self, cluster: &mut Cluster, at: usize, version: Version) -> Result<()> {
+        let mut connection = self.shared.connections[at].write().await;
+        version.restart(&mut cluster.members[at]).await?;
+        *connection = Connection::to(&cluster.members[at])?;
+        Ok(())
+    }
+
+    /// Stops the clients, and checks that every acknowledged key is there. Returns the number of rounds.
+    pub async fn stop(mut self, client: &Client) -> Result<u64> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        while let Some(ended) = self.clients.join_next().await {
+            ended??;
+        }
+        let rounds = self.shared.rounds.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let (written, kept) = (rounds[Work::Keys as usize], client.range(prefix("load/")).await?);
+        ensure!(kept.kvs.len() as u64 == written, "{} of {written} keys are there", kept.kvs.len());
+        Ok(rounds.iter().sum())
+    }
+}
+
+async fn run(shared: Arc<Shared>, work: Work) -> Result<()> {
+    let rounds = &shared.rounds[work as usize];
+    // Not the round's number: each variant is to reach each member.
+    let mut turn = 0;
+    while !shared.stop.load(Ordering::Relaxed) {
+        tokio::time::sleep(PAUSE).await;
+        let round = rounds.load(Ordering::Relaxed);
+        turn += 1 + usize::from(round.is_multiple_of(FAULTS.len() as u64));
+        let at = turn % shared.connections.len();
+        let Ok(connection) = shared.connections[at].try_read() else { continue };
+        let done = match work {
+            Work::Keys => keys(&connection.client, round).await,
+            Work::Leases => leases(&connection.client, round).await,
+            Work::Queue => queue(&connection.services, &shared.last_fencing_token).await,
+            Work::Rejections => rejections(&connection, &shared.alice_token).await,
+            Work::Faults => faults(&connection, round).await,
+        };
+        done.with_context(|| format!("round {round} of {work:?} on member {at}"))?;
+        rounds.fetch_add(1, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+async fn keys(client: &Client, round: u64) -> Result<()> {
+    if let Some(before) = round.checked_sub(1) {
+        let read = client.get(&format!("load/{before}")).await?;
+        ensure!(read.count == 1, "the write before, through another member, is not read");
+    }
+    client.put(&format!("load/{round}"), "value").await?;
+    // prefix-quota admits these and reacts to them.
+    client.put("/tenants/load/key", "value").await?;
+    delete(client, "/tenants/load/", "/tenants/load0").await
+}
+
+async fn leases(client: &Client, round: u64) -> Result<()> {
+    let id = LEASES_FROM + i64::try_from(round)?;
+    client.grant(id, 3600).await?;
+    client.put_leased("lease/key", id).await?;
+    ensure!(client.keep_alive(id).await?.ttl > 0, "the lease was not renewed");
+    client.revoke(id).await?;
+    ensure!(client.get("lease/key").await?.count == 0, "a revoked lease keeps its key");
+    Ok(())
+}
+
+async fn queue(services: &Services, last_token: &AtomicU64) -> Result<()> {
+    services.call(QUEUE, "push", json!({ "queue": "load", "item": "" })).await?;
+    let (id, token) = fixture::take(services, "load").await?;
+    ensure!(last_token.swap(token, Ordering::Relaxed) < token, "token {token} is not the highest");
+    let held = |token| json!({ "queue": "load", "id": format!("{id:020}"), "token": token });
+    must_fail(services.call(QUEUE, "finish", held(token - 1)).await, Code::Aborted)?;
+    services.call(QUEUE, "finish", held(token)).await?;
+    Ok(())
+}
+
+/// Rejections by the machine, by a module, and by the host. Each is a log entry whose outcome is in the digest.
+async fn rejections(Connection { client, services }: &Connection, alice: &str) -> Result<()> {
+    must_fail(client.put_leased("rejected", LEASES_FROM - 1).await, Code::NotFound)?;
+    must_fail(client.grant(LEASE, 60).await, Code::FailedPrecondition)?;
+    let future = pb::CompactionRequest { revision: i64::MAX, physical: false };
+    must_fail(client.kv.clone().compact(future).await, Code::OutOfRange)?;
+    must_fail(client.with_token(alice).put("rejected", "").await, Code::PermissionDenied)?;
+    must_fail(client.put(OVER_QUOTA, "").await, Code::FailedPrecondition)?;
+    must_fail(services.call("absent", "call", Value::Null).await, Code::NotFound)
+}
+
+async fn faults(Connection { client, services }: &Connection, round: u64) -> Result<()> {
+    let fault = FAULTS[round as usize % FAULTS.len()];
+    must_blame_module(services.call(HOSTILE, fault, Value::Null).await.map(drop))?;
+    for hook in ["admit", "react"] {
+        must_blame_module(client.put("/hostile/key", &format!("{hook}:panic")).await.map(drop))?;
+    }
+    // A success resets the count of failures, after ten of which the module would be disabled.
+    let echoed = services.call(HOSTILE, "echo", json!(round)).await?;
+    ensure!(echoed == round, "the module answered {echoed}");
+    Ok(())
+}
+
+fn must_blame_module(result: Result<(), Status>) -> Result<()> {
+    match result {
+        Err(status) if status.message().contains(HOSTILE) => Ok(()),
+        other => bail!("expected a failure of the module: {other:?}"),
+    }
+}
