@@ -8,9 +8,8 @@
 //! waiting, also if only one way is cut.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use tokio::io::Interest;
@@ -18,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::wire::{self, Shape, Wire};
-use super::{Cluster, Member, free_port};
+use super::{Cluster, Member, diallers, free_port};
 
 /// From one member to another; both by the peer URLs that they tell.
 type Way = (String, String);
@@ -159,8 +158,8 @@ async fn serve(listener: TcpListener, port: u16, wires: Arc<Mutex<Wires>>) {
 
 /// Carries one connection, until both sides are done with it.
 async fn connect(dialler: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
-    // Who is not found has gone already.
-    let Some((from, to)) = way_of(&dialler) else { return };
+    // A dialler that is not found has gone already.
+    let Some((from, to)) = way_of(&dialler, &wires).await else { return };
     let [there, back] = [(from.clone(), to.clone()), (to, from)].map(|way| lock(&wires).get(way));
     // TCP needs both ways to begin, and who has given up by then has never been connected.
     while there.is_cut() || back.is_cut() {
@@ -172,37 +171,16 @@ async fn connect(dialler: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
     }
 }
 
-/// Which member has dialled which, by the peer URLs that they tell.
-fn way_of(connection: &TcpStream) -> Option<Way> {
-    let (dialler, relay) = (connection.peer_addr().ok()?.port(), connection.local_addr().ok()?);
-    let socket = socket(dialler, relay.port())?;
-    let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
-    let mut members = processes.filter_map(|process| Some((peer_url(&process)?, process)));
-    let (from, _) = members.find(|(_, process)| has_open(process, &socket))?;
-    Some((from, format!("http://{relay}")))
-}
-
-/// What the links of /proc/PID/fd say of the socket that connects these local ports.
-fn socket(from: u16, to: u16) -> Option<PathBuf> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let port = |address: &str| u16::from_str_radix(address.rsplit(':').next()?, 16).ok();
-    table.lines().skip(1).find_map(|line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let ports = (port(fields.next()?)?, port(fields.next()?)?);
-        let inode = fields.nth(6)?;
-        (ports == (from, to)).then(|| PathBuf::from(format!("socket:[{inode}]")))
-    })
-}
-
-/// The peer URL on a process's command line; none if it is no member.
-fn peer_url(process: &Path) -> Option<String> {
-    let command_line = fs::read(process.join("cmdline")).ok()?;
-    let mut arguments = command_line.split(|byte| *byte == 0);
-    let url = arguments.find_map(|it| it.strip_prefix(Member::PEER_URL_FLAG.as_bytes()))?;
-    String::from_utf8(url.to_vec()).ok()
-}
-
-fn has_open(process: &Path, socket: &Path) -> bool {
-    let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-    open.into_iter().any(|file| fs::read_link(file.path()).is_ok_and(|link| link == socket))
+/// Which member has dialled which, by the peer URLs that they tell. None if the connection is to be closed at once.
+async fn way_of(connection: &TcpStream, wires: &Mutex<Wires>) -> Option<Way> {
+    let accepted = Instant::now();
+    let (dialler, relay) = (connection.peer_addr().ok()?, connection.local_addr().ok()?);
+    let to = format!("http://{relay}");
+    // Peers dial a dead member many times a second. Unless one of its ways is cut, it does not matter which peer.
+    let is_cut = |(way, wire): (&Way, &Arc<Wire>)| (way.0 == to || way.1 == to) && wire.is_cut();
+    if !diallers::is_running(&to) && !lock(wires).known.iter().any(is_cut) {
+        return None;
+    }
+    let find = move || diallers::find((dialler.port(), relay.port()), accepted);
+    Some((tokio::task::spawn_blocking(find).await.ok()??, to))
 }

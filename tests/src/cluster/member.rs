@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::links::PeerPort;
-use super::{POLL_EVERY, READY_WITHIN, free_port};
+use super::{POLL_EVERY, READY_WITHIN, diallers, free_port};
 use crate::client::{Client, within};
 
 /// The line that a member logs when it serves, etcd's own.
@@ -130,8 +130,9 @@ impl Member {
         if self.has_disk_faults {
             self.preload_slow_fsync(&mut command)?;
         }
-        let child = command.spawn();
-        self.child = Some(child.with_context(|| format!("start {}", self.binary.display()))?);
+        let child = command.spawn().with_context(|| format!("start {}", self.binary.display()))?;
+        diallers::register(self.peer_url(), child.id());
+        self.child = Some(child);
         Ok(())
     }
 
@@ -176,6 +177,7 @@ impl Member {
     /// kill -9, and the corpse is waited for.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
+            diallers::unregister(child.id());
             // An error means that the process has ended by itself.
             drop(child.kill());
             drop(child.wait());
@@ -194,7 +196,7 @@ impl Member {
         let started = Instant::now();
         loop {
             if let Some(status) = self.ended()? {
-                self.child = None;
+                self.kill();
                 return Ok(Exit { status, took: started.elapsed() });
             }
             ensure!(started.elapsed() < longest, "{} still runs after {longest:?}", self.name);

@@ -1,0 +1,59 @@
+//! Finds out which member has opened a connection: /proc/net/tcp names the socket, and /proc/PID/fd its process.
+//!
+//! This runs for every connection between members, so it must be cheap. If it delays a connection beyond the peers' timeouts,
+//! they reconnect, and the cluster never forms.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+/// The process ids of running members, by peer URL.
+static MEMBERS: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
+/// /proc/net/tcp, and when reading it began. That takes milliseconds, so connections that arrive together share one reading.
+static SOCKETS: Mutex<Option<(Instant, String)>> = Mutex::new(None);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) fn register(peer_url: String, pid: u32) {
+    lock(&MEMBERS).insert(peer_url, pid);
+}
+
+pub(super) fn unregister(pid: u32) {
+    lock(&MEMBERS).retain(|_, other| *other != pid);
+}
+
+pub(super) fn is_running(peer_url: &str) -> bool {
+    lock(&MEMBERS).contains_key(peer_url)
+}
+
+/// The peer URL of the member that has the connection from one local port to another, which existed at `accepted`. It blocks.
+pub(super) fn find(ports: (u16, u16), accepted: Instant) -> Option<String> {
+    let socket = socket(ports, accepted)?;
+    let members = lock(&MEMBERS).clone();
+    members.into_iter().find_map(|(url, pid)| has_open(pid, &socket).then_some(url))
+}
+
+/// What the links in /proc/PID/fd say of the socket that connects these local ports.
+fn socket(ports: (u16, u16), accepted: Instant) -> Option<PathBuf> {
+    let mut sockets = lock(&SOCKETS);
+    if sockets.as_ref().is_none_or(|(read, _)| *read <= accepted) {
+        *sockets = Some((Instant::now(), fs::read_to_string("/proc/net/tcp").ok()?));
+    }
+    let port = |address: &str| u16::from_str_radix(address.rsplit(':').next()?, 16).ok();
+    sockets.as_ref()?.1.lines().skip(1).find_map(|line| {
+        let mut fields = line.split_whitespace().skip(1);
+        if (port(fields.next()?)?, port(fields.next()?)?) != ports {
+            return None;
+        }
+        Some(PathBuf::from(format!("socket:[{}]", fields.nth(6)?)))
+    })
+}
+
+fn has_open(pid: u32, socket: &Path) -> bool {
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    open.into_iter().any(|file| fs::read_link(file.path()).is_ok_and(|link| link == socket))
+}
