@@ -22,4 +22,4 @@ pub use history::{
 };
 pub use search::is_linearizable;
 pub use watches::{Broken, Session, Sight, Truth, check_watch};
-pub use witness::{Violation, check};
+pub use witness::{Violation, check, check_among_other_writes};

@@ -23,23 +23,28 @@ const SLOWEST_SHOWN: usize = 10;
 /// process that is killed loses nothing it has written.
 const MEMORY: &str = "/dev/shm";
 
+/// A case, and the seed that it is to run with.
+type Run<'c> = (&'c Case, u64);
+
 /// How a case ended.
 struct Outcome {
     name: &'static str,
+    seed: u64,
     took: Duration,
     verdict: Result<Verdict>,
 }
 
 /// Runs those of `cases` whose names contain one of the command line's words (all without words);
 /// `--list` lists them, and `--test-threads=N` has N run at a time, one more than there are processors without it. Other
-/// flags of the standard harness are accepted and ignored.
+/// flags of the standard harness are accepted and ignored. With `INSTAR_SEEDS=N` there are N runs, with consecutive seeds, in
+/// which the cases take turns.
 pub fn run(cases: &[Case]) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with('-')).collect();
     let is_wanted = |case: &&Case| {
         words.is_empty() || words.iter().any(|word| case.name.contains(word.as_str()))
     };
-    let mut wanted: Vec<&Case> = cases.iter().filter(is_wanted).collect();
+    let wanted: Vec<&Case> = cases.iter().filter(is_wanted).collect();
     if arguments.iter().any(|word| word == "--list") {
         wanted.iter().for_each(|case| println!("{}: test", case.name));
         return ExitCode::SUCCESS;
@@ -52,11 +57,34 @@ pub fn run(cases: &[Case]) -> ExitCode {
         say(&format!("no signal can be handled: {error}"));
         return ExitCode::FAILURE;
     }
-    wanted.sort_by_key(|case| case.turn);
-    let (beside, alone) = wanted.split_at(wanted.partition_point(|case| case.turn != Turn::Alone));
+    let mut runs = match with_seeds(&wanted) {
+        Ok(runs) => runs,
+        Err(error) => {
+            say(&format!("{error:#}"));
+            return ExitCode::FAILURE;
+        }
+    };
+    runs.sort_by_key(|(case, _)| case.turn);
+    let (beside, alone) = runs.split_at(runs.partition_point(|(case, _)| case.turn != Turn::Alone));
     let mut outcomes = run_all(beside, at_once);
     outcomes.extend(run_all(alone, 1));
     summary(outcomes)
+}
+
+/// The value of an environment variable, if it is set.
+fn number(name: &str) -> Result<Option<u64>> {
+    let parsed = std::env::var(name).ok().map(|text| text.parse());
+    parsed.transpose().with_context(|| format!("{name} must be a number"))
+}
+
+fn with_seeds<'c>(cases: &[&'c Case]) -> Result<Vec<Run<'c>>> {
+    let first = number("INSTAR_SEED")?;
+    let cases = cases.iter().copied();
+    let Some(count) = number("INSTAR_SEEDS")? else {
+        return Ok(cases.map(|case| (case, first.unwrap_or_else(rand::random))).collect());
+    };
+    let first = first.unwrap_or_else(rand::random);
+    Ok(cases.cycle().zip((0..count).map(|run| first.wrapping_add(run))).collect())
 }
 
 /// Whoever is started in the background ignores Ctrl-C, and so does all that it starts; but some cases type it. What a
@@ -77,10 +105,11 @@ fn end_when_interrupted() -> std::io::Result<()> {
 }
 
 /// Runs all of them, so many at a time, and begins them in their order.
-fn run_all(cases: &[&Case], at_once: usize) -> Vec<Outcome> {
+fn run_all(cases: &[Run<'_>], at_once: usize) -> Vec<Outcome> {
     let next = AtomicUsize::new(0);
     let take = || cases.get(next.fetch_add(1, Ordering::Relaxed));
-    let worker = || std::iter::from_fn(take).map(|case| observed(case)).collect::<Vec<_>>();
+    let worker =
+        || std::iter::from_fn(take).map(|(case, seed)| observed(case, *seed)).collect::<Vec<_>>();
     thread::scope(|scope| {
         let workers: Vec<_> = (0..at_once).map(|_| scope.spawn(worker)).collect();
         let ended = workers.into_iter().map(|worker| worker.join());
@@ -89,18 +118,18 @@ fn run_all(cases: &[&Case], at_once: usize) -> Vec<Outcome> {
 }
 
 /// Runs one, and says when it begins and how it ended.
-fn observed(case: &Case) -> Outcome {
+fn observed(case: &Case, seed: u64) -> Outcome {
     let name = case.name;
     say(&format!("{name} ..."));
     let started = Instant::now();
-    let verdict = run_one(case);
+    let verdict = run_one(case, seed);
     let took = started.elapsed();
     match &verdict {
         Ok(Verdict::Passed) => say(&format!("{name} ok ({:.1} s)", took.as_secs_f64())),
         Ok(Verdict::Skipped(reason)) => say(&format!("{name} skipped: {reason}")),
         Err(error) => say(&format!("{name} FAILED ({:.1} s): {error:#}", took.as_secs_f64())),
     }
-    Outcome { name, took, verdict }
+    Outcome { name, seed, took, verdict }
 }
 
 /// Says how many ended how, and which took longest.
@@ -113,11 +142,15 @@ fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
         }
     }
     let (mut failed, mut skipped) = (Vec::new(), Vec::new());
-    for Outcome { name, verdict, .. } in &outcomes {
+    for Outcome { name, seed, verdict, .. } in &outcomes {
         match verdict {
             Ok(Verdict::Passed) => {}
             Ok(Verdict::Skipped(reason)) => skipped.push(format!("  skipped: {name}: {reason}")),
-            Err(_) => failed.push(format!("  failed: {name}")),
+            Err(error) => {
+                let reason = error.to_string();
+                let reason = reason.lines().next().unwrap_or_default();
+                failed.push(format!("  failed: {name}, INSTAR_SEED={seed}: {reason:.150}"));
+            }
         }
     }
     let passed = outcomes.len() - failed.len() - skipped.len();
@@ -135,17 +168,16 @@ fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
 }
 
 /// Runs a case on a thread and a runtime of its own, so that its panics and its tasks end with it.
-fn run_one(case: &Case) -> Result<Verdict> {
+fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
     let scratch = scratch()?;
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>());
     let scene = Scene {
         case: case.name,
         subject: Program::under_test()?,
         directory: scratch.path().to_owned(),
-        campaign: number("INSTAR_CAMPAIGN").transpose()?.unwrap_or(1).max(1),
-        seed: number("INSTAR_SEED").transpose()?.unwrap_or_else(rand::random),
+        campaign: number("INSTAR_CAMPAIGN")?.unwrap_or(1).max(1),
+        seed,
     };
-    let (seed, within) = (scene.seed, CASE_WITHIN * u32::try_from(scene.campaign)?);
+    let within = CASE_WITHIN * u32::try_from(scene.campaign)?;
     let run = case.run;
     let thread = thread::spawn(move || -> Result<Verdict> {
         let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -83,3 +83,27 @@ fn a_stale_read_is_found_by_name() {
     history.operations[2].action = Action::Read { key: Some("k".into()), serializable: true };
     assert_eq!(check(&history), Ok(()));
 }
+
+#[test]
+fn other_writes_are_allowed_and_hide_no_lost_write() {
+    let write = Write {
+        value: "a".into(),
+        condition: None,
+        effects: vec![Effect::Put { key: "k".into() }],
+    };
+    let written = write.apply(&Rows::new(), 3);
+    let (action, outcome) = (Action::Write(write), Outcome::Wrote { revision: 3 });
+    let operations = vec![Operation { client: 0, invoked_ns: 0, returned_ns: 1, action, outcome }];
+    let history = |states: [&Rows; 4]| History {
+        operations: operations.clone(),
+        timeline: Timeline { first: 1, states: states.map(Rows::clone).into() },
+    };
+    let empty = &Rows::new();
+    let shared = history([empty, empty, &written, &written]);
+    assert_eq!(check(&shared), Err(Violation::Unexplained { revision: 2 }));
+    assert_eq!(check_among_other_writes(&shared), Ok(()));
+    let lost = check_among_other_writes(&history([empty; 4]));
+    assert_eq!(lost, Err(Violation::WrongEffect { operation: 0, revision: 3 }));
+    let undone = check_among_other_writes(&history([empty, empty, &written, empty]));
+    assert_eq!(undone, Err(Violation::Unexplained { revision: 4 }));
+}

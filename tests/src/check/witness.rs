@@ -35,7 +35,22 @@ pub enum Violation {
 
 /// Checks a whole history; the first violation found.
 pub fn check(history: &History) -> Result<(), Violation> {
-    let writers = writers(history)?;
+    check_revisions(history, revisions_after_first(&history.timeline))
+}
+
+/// The same where other clients write other keys: a revision that changes none of the history's keys needs no writer.
+pub fn check_among_other_writes(history: &History) -> Result<(), Violation> {
+    let timeline = &history.timeline;
+    let has_changes = |revision: &i64| timeline.at(*revision) != timeline.at(revision - 1);
+    check_revisions(history, revisions_after_first(timeline).filter(has_changes))
+}
+
+/// `revisions` are those that an operation must have written.
+fn check_revisions(
+    history: &History,
+    revisions: impl Iterator<Item = i64>,
+) -> Result<(), Violation> {
+    let writers = writers(history, revisions)?;
     check_effects(history, &writers)?;
     check_reads(history)?;
     check_real_time(history, &writers)
@@ -48,8 +63,11 @@ fn write_of(operation: &Operation) -> Option<&Write> {
     }
 }
 
-/// Which operation wrote each revision after the timeline's first.
-fn writers(history: &History) -> Result<BTreeMap<i64, usize>, Violation> {
+/// Which operation wrote each of `revisions`, and each revision that a response names.
+fn writers(
+    history: &History,
+    revisions: impl Iterator<Item = i64>,
+) -> Result<BTreeMap<i64, usize>, Violation> {
     let mut writers = BTreeMap::new();
     let mut unknown = BTreeMap::new();
     for (at, operation) in history.operations.iter().enumerate() {
@@ -66,7 +84,7 @@ fn writers(history: &History) -> Result<BTreeMap<i64, usize>, Violation> {
             _ => {}
         }
     }
-    for revision in revisions_after_first(&history.timeline) {
+    for revision in revisions {
         if let Entry::Vacant(place) = writers.entry(revision) {
             let value = value_put_at(&history.timeline, revision);
             let writer = value.and_then(|value| unknown.remove(value));

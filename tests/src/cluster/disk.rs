@@ -50,6 +50,16 @@ impl Flip {
         flip().with_context(|| format!("apply {self:?}"))
     }
 
+    /// The same, but returns false if a running member has removed or truncated the file meanwhile.
+    pub fn apply_if_present(&self) -> Result<bool> {
+        match self.apply() {
+            Err(_) if !fs::metadata(&self.path).is_ok_and(|file| file.len() > self.offset) => {
+                Ok(false)
+            }
+            applied => applied.map(|()| true),
+        }
+    }
+
     /// A random bit of a file, in a sector that is not all zeros: most of a preallocated file is unused. `None` if there is no
     /// such sector, or if the file is gone.
     pub fn choose(path: &Path, random: &mut impl Rng) -> Result<Option<Self>> {
@@ -120,10 +130,8 @@ impl Member {
         while !files.is_empty() {
             let path = files.swap_remove(random.random_range(0..files.len()));
             let Some(flip) = Flip::choose(&path, random)? else { continue };
-            match flip.apply() {
-                // A running member has removed or truncated it meanwhile.
-                Err(_) if !fs::metadata(&path).is_ok_and(|file| file.len() > flip.offset) => {}
-                applied => return applied.map(|()| flip),
+            if flip.apply_if_present()? {
+                return Ok(flip);
             }
         }
         Err(anyhow!("{} has no file with content", self.name))

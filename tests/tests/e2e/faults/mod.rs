@@ -1,7 +1,20 @@
-//! Randomised runs with several faults at once.
+//! Randomised runs with several faults at once; docs/testing.md describes them.
 
 mod harness;
+mod injector;
+mod journal;
+mod leases;
+mod operator;
+mod run;
+mod schedule;
 
 use tests::case::Case;
 
-pub const CASES: &[Case] = &tests::cases![harness::disk_and_link_faults_take_effect];
+// The name under which the cases are listed.
+use self::run as faults;
+
+pub const CASES: &[Case] = &tests::cases![
+    harness::disk_and_link_faults_take_effect,
+    faults::on_three_members,
+    faults::on_five_members,
+];

@@ -2,6 +2,7 @@
 
 mod backlogs;
 mod differential;
+mod load;
 mod named;
 mod progress;
 mod promises;
@@ -11,6 +12,7 @@ mod writer;
 
 pub use backlogs::backlogs_arrive_on_an_idle_store;
 pub use differential::same_streams;
+pub use load::{Intensity, WatchLoad};
 pub use named::{etcds_known_bugs, no_leader_ends_the_stream};
 pub use progress::periodic_progress_is_etcds;
 pub use promises::promises_hold_under_faults;

@@ -14,10 +14,12 @@ use rand::{Rng, SeedableRng};
 use tests::client::{Client, within};
 use tests::cluster::POLL_EVERY;
 
-use super::promises::REQUEST_WITHIN;
+use super::load::REQUEST_WITHIN;
 
 /// Keys of a writer beside its counter.
 const KEYS: usize = 3;
+/// One transaction in so many has large values.
+const LARGE_EVERY: u32 = 20;
 
 /// A key, and its new value; none if it is deleted.
 type Change = (Bytes, Option<Bytes>);
@@ -33,12 +35,13 @@ pub struct Writer {
     kvs: BTreeMap<Bytes, KeyValue>,
     /// The client that is asked.
     at: usize,
+    large_value_bytes: usize,
     /// All there ever were.
     pub events: Vec<Event>,
 }
 
 impl Writer {
-    pub fn new(number: usize, seed: u64) -> Self {
+    pub fn new(number: usize, seed: u64, large_value_bytes: usize) -> Self {
         let directory = format!("w/{number}/");
         Self {
             random: StdRng::seed_from_u64(seed),
@@ -46,6 +49,7 @@ impl Writer {
             directory,
             kvs: BTreeMap::new(),
             at: number,
+            large_value_bytes,
             events: Vec::new(),
         }
     }
@@ -75,7 +79,11 @@ impl Writer {
 
     /// The counter is put; the other keys are put, deleted, or left alone.
     fn draw(&mut self) -> Vec<Change> {
-        let value = Bytes::from(self.count().to_string());
+        let mut value = self.count().to_string();
+        if self.random.random_ratio(1, LARGE_EVERY) {
+            value += &".".repeat(self.random.random_range(0..=self.large_value_bytes));
+        }
+        let value = Bytes::from(value);
         let mut changes = vec![(self.counter.clone(), Some(value.clone()))];
         for number in 0..KEYS {
             let key = format!("{}{number}", self.directory).into();

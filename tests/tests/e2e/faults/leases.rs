@@ -1,0 +1,152 @@
+//! Clients that renew a lease for a while and then watch it expire, for `check::leases`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use proto::etcdserverpb as pb;
+use proto::mvccpb::event::EventType;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tests::check::leases::{Health, LeaseHistory, Seen, What, judge};
+use tests::client::{Client, prefix, within};
+use tests::cluster::Cluster;
+use tests::watching::{Told, Watching, channel};
+use tokio::task::JoinSet;
+use tonic::Code;
+
+const LEASES: i64 = 6;
+const KEYS_PER_LEASE: usize = 2;
+const REQUEST_WITHIN: Duration = Duration::from_millis(700);
+const REQUEST_EVERY: Duration = Duration::from_millis(150);
+/// How much later than its TTL a lease may expire after the faults. It is generous because the machine may be busy, and a
+/// renewal whose response was lost counts too.
+const EXTENSION: Duration = Duration::from_secs(15);
+const EXPIRED_WITHIN: Duration = Duration::from_secs(60);
+
+pub struct Holders(JoinSet<LeaseHistory>);
+
+fn directory(id: i64) -> String {
+    format!("lease/{id}/")
+}
+
+impl Holders {
+    /// Grants the leases on a healthy cluster. Each is then renewed for a random part of `length`.
+    pub async fn start(
+        cluster: &Cluster,
+        epoch: Instant,
+        length: Duration,
+        random: &mut StdRng,
+    ) -> Result<Self> {
+        let mut holders = JoinSet::new();
+        for id in 1..=LEASES {
+            let ttl = Duration::from_secs(random.random_range(2..4));
+            let mut holder = Holder {
+                history: LeaseHistory { id, ttl, ..LeaseHistory::default() },
+                members: (0..cluster.members.len()).map(|at| cluster.client(at)).collect(),
+                random: StdRng::from_rng(random),
+                epoch,
+            };
+            let member = &cluster.members[0];
+            member.wait_answer(async || holder.grant(&member.client()).await).await?;
+            holders.spawn(holder.run(length.mul_f64(random.random())));
+        }
+        Ok(Self(holders))
+    }
+
+    /// Waits until all leases have expired, and checks their histories. The cluster has been healthy since `healed`.
+    pub async fn finish(self, address: &str, healed: Duration) -> Result<()> {
+        let histories = tokio::time::timeout(EXPIRED_WITHIN, self.0.join_all()).await;
+        for mut history in histories.context("a lease does not expire")? {
+            history.keys = keys_by_revision(address, history.id).await?;
+            let health = Health { since: healed, extension: EXTENSION };
+            judge(&history, health).map_err(anyhow::Error::msg)?;
+        }
+        Ok(())
+    }
+}
+
+/// How many keys a lease had after each revision that changed one, until it had none.
+async fn keys_by_revision(address: &str, id: i64) -> Result<Vec<(i64, usize)>> {
+    let pb::RangeRequest { key, range_end, .. } = prefix(&directory(id));
+    let request =
+        pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
+    let watching = Watching::open(channel(address), request).await?;
+    watching
+        .wait("the deletion of a lease's keys", |log| log.events(0) >= 2 * KEYS_PER_LEASE)
+        .await?;
+    let (mut keys, mut count) = (Vec::new(), 0_usize);
+    for told in watching.log(|log| log.told.remove(&0)).unwrap_or_default() {
+        let Told::Event { event, .. } = told else { continue };
+        count = if event.r#type() == EventType::Put { count + 1 } else { count.saturating_sub(1) };
+        let revision = event.kv.unwrap_or_default().mod_revision;
+        keys.pop_if(|(last, _)| *last == revision);
+        keys.push((revision, count));
+    }
+    Ok(keys)
+}
+
+struct Holder {
+    history: LeaseHistory,
+    members: Vec<Client>,
+    random: StdRng,
+    epoch: Instant,
+}
+
+impl Holder {
+    /// Grants the lease and attaches its keys. It can be retried.
+    async fn grant(&mut self, client: &Client) -> Result<(), tonic::Status> {
+        let (id, sent) = (self.history.id, self.epoch.elapsed());
+        match client.grant(id, self.history.ttl.as_secs() as i64).await {
+            Ok(_) => self.note(sent, What::Renewed),
+            // An earlier attempt has granted it.
+            Err(status) if status.code() == Code::FailedPrecondition => {}
+            Err(status) => return Err(status),
+        }
+        let put = |number| {
+            let key = format!("{}{number}", directory(id)).into();
+            let put = pb::PutRequest { key, lease: id, ..Default::default() };
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+        };
+        let key = format!("{}0", directory(id)).into();
+        let target_union = Some(pb::compare::TargetUnion::Version(0));
+        let is_absent = pb::Compare { key, target_union, ..Default::default() };
+        let success = (0..KEYS_PER_LEASE).map(put).collect();
+        client
+            .txn(pb::TxnRequest { compare: vec![is_absent], success, failure: Vec::new() })
+            .await?;
+        Ok(())
+    }
+
+    fn note(&mut self, sent: Duration, what: What) {
+        self.history.seen.push(Seen { sent, answered: self.epoch.elapsed(), what });
+    }
+
+    /// Renews the lease or reads its keys, through a random member. True if the response says that the lease is gone.
+    async fn is_gone(&mut self, renews: bool) -> bool {
+        let client = &self.members[self.random.random_range(0..self.members.len())];
+        let (id, sent) = (self.history.id, self.epoch.elapsed());
+        let request = async {
+            Ok(match renews {
+                true if client.keep_alive(id).await?.ttl > 0 => What::Renewed,
+                false if client.range(prefix(&directory(id))).await?.count > 0 => What::Present,
+                _ => What::Gone,
+            })
+        };
+        // A request without a response proves nothing.
+        let Ok(what) = within(REQUEST_WITHIN, request).await else { return false };
+        self.note(sent, what);
+        what == What::Gone
+    }
+
+    async fn run(mut self, renewed_for: Duration) -> LeaseHistory {
+        let until = Instant::now() + renewed_for;
+        while !self.is_gone(Instant::now() < until).await {
+            tokio::time::sleep(REQUEST_EVERY).await;
+        }
+        // It must not come back.
+        for renews in [false, true, false] {
+            self.is_gone(renews).await;
+        }
+        self.history
+    }
+}

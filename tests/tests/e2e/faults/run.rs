@@ -1,0 +1,98 @@
+//! One randomised run: clients work while faults overlap; then the cluster must recover, and all histories must hold.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use tests::case::{Scene, Verdict};
+use tests::check::{History, check_among_other_writes};
+use tests::client::Client;
+use tests::cluster::{Plan, Program};
+use tests::load::Recorder;
+
+use super::injector::inject;
+use super::journal::Journal;
+use super::leases::Holders;
+use super::operator::Operator;
+use super::schedule;
+use crate::watch::{Intensity, WatchLoad};
+
+/// How long the faults go on, times `INSTAR_CAMPAIGN`.
+const LENGTH: Duration = Duration::from_secs(6);
+const RECORDED_CLIENTS: usize = 6;
+/// Responses before the faults and after them, so that a history is never empty.
+const RESPONSES_WHILE_HEALTHY: u64 = 60;
+/// Light, so that several runs share two cores.
+const WATCH_LOAD: Intensity = Intensity {
+    writers: 2,
+    watchers: 4,
+    write_pause: Duration::from_millis(25),
+    poll_every: Duration::from_millis(40),
+    large_value_bytes: 50_000,
+};
+
+pub async fn on_three_members(scene: Scene) -> Result<Verdict> {
+    run(&scene, 3).await
+}
+
+pub async fn on_five_members(scene: Scene) -> Result<Verdict> {
+    run(&scene, 5).await
+}
+
+async fn run(scene: &Scene, size: usize) -> Result<Verdict> {
+    let mut random = StdRng::seed_from_u64(scene.seed);
+    let length = LENGTH * u32::try_from(scene.campaign)?;
+    let faults = schedule::draw(&mut random, size, length);
+    let count = faults.len();
+    // A member that misses a second of writes needs a snapshot.
+    let plan = Plan::new(Program::Instar, size, &scene.directory)
+        .flag("snapshot-count", 100)
+        .flag("snapshot-catchup-entries", 100);
+    let mut cluster = plan.with_links().with_disks().start().await?;
+    let journal = Journal::create(&scene.directory)?;
+    let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
+    let mut ids = Vec::new();
+    for at in 0..size {
+        ids.push(cluster.id(0, at).await?);
+    }
+
+    let recorder = Recorder::start(&addresses, RECORDED_CLIENTS, scene.seed).await?;
+    let watches = WatchLoad::start(&addresses, WATCH_LOAD, scene.seed);
+    recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
+    let holders = Holders::start(&cluster, journal.epoch, length, &mut random).await?;
+    let is_damaged = inject(&mut cluster, faults, &mut random, &journal).await?;
+
+    journal.note("all faults have ended")?;
+    let healed = Instant::now();
+    let mut operator = Operator::new(&mut cluster, &journal, &ids, &is_damaged);
+    let intact = &addresses[operator.undamaged()];
+    operator.wait_full_service().await?;
+    let recovered_in = healed.elapsed();
+    journal.note("full service")?;
+    let in_service = journal.epoch.elapsed();
+
+    recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
+    let client = Client::new(intact);
+    let (history, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
+    check_history(scene, &history)?;
+    holders.finish(intact, in_service).await?;
+    // A damaged member may find its damage only now, when all of its state is read.
+    operator.check_equal().await?;
+    operator.wait_full_service().await?;
+    scene.note(format!(
+        "seed {}, {count} faults, full service after {recovered_in:.1?}, {} replaced, {} operations, {} events",
+        scene.seed,
+        operator.replaced,
+        history.operations.len(),
+        watched.changes,
+    ));
+    Ok(Verdict::Passed)
+}
+
+fn check_history(scene: &Scene, history: &History) -> Result<()> {
+    let Err(violation) = check_among_other_writes(history) else { return Ok(()) };
+    let lines = history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}\n"));
+    std::fs::write(scene.directory.join("history.txt"), lines.collect::<String>())?;
+    Err(violation).context("the history is not linearizable; it is in history.txt")
+}
