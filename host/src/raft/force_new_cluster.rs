@@ -20,12 +20,19 @@ use crate::storage::{Log, LogBatch};
 /// Adds to the log, and says what it holds then. An empty one is no cluster to take over, and stays as it is.
 pub fn force_new_cluster(
     log: &mut Log,
-    recovered: Recovered,
+    mut recovered: Recovered,
     own_id: u64,
     applied: Option<LogId>,
     membership: AppliedMembership,
 ) -> Result<Recovered, StartError> {
     let Some(last) = recovered.last.max(applied) else { return Ok(recovered) };
+    if recovered.last < applied {
+        // A majority commits without this member's disk, so its state may be ahead of its log. The state covers the gap.
+        let purge_through = Some((last.index, types::log_id_to_row(&last)));
+        let batch = LogBatch { purge_through, ..LogBatch::default() };
+        log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
+        recovered.last_purged = applied;
+    }
     let next = applied.map_or(0, |log_id| log_id.index + 1);
     let membership = last_membership(log, next..last.index + 1, membership)?;
     let known = membership.stored.get_node(&own_id).cloned().unwrap_or_default();
