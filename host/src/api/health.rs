@@ -25,7 +25,7 @@ pub(super) async fn health<C: Coordinator>(service: &Service<C>, query: &Query) 
         "RAFT NO LEADER".to_owned()
     } else {
         match read(service, serializable).await {
-            Ok(()) => String::new(),
+            Ok(()) => status.errors.join("; "),
             Err(error) => format!("RANGE ERROR:{error}"),
         }
     };
@@ -120,7 +120,11 @@ impl Check {
         let read = |serializable| read(service, serializable);
         match self {
             Check::SerializableRead => read(true).await.map_err(|error| error.to_string()),
-            Check::LinearizableRead => read(false).await.map_err(|error| error.to_string()),
+            Check::LinearizableRead => {
+                read(false).await.map_err(|error| error.to_string())?;
+                // A leader whose disk is stalled can still read.
+                coordinator.status().errors.into_iter().next().map_or(Ok(()), Err)
+            }
             Check::DataCorruption => {
                 let alarms = coordinator.status().alarms;
                 match alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {

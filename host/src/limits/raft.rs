@@ -29,6 +29,15 @@ pub const LOG_FRAME_BYTES: usize = 2 << 20;
 pub const LOG_KEPT_ENTRIES: u64 = 5_000;
 /// Entries that are dropped from the log at once.
 pub const LOG_PURGE_ENTRIES: u64 = 1_000;
+/// How often the log is checked for entries to drop.
+pub const LOG_PURGE_INTERVAL: Duration = Duration::from_millis(100);
+/// The log that a leader keeps for a follower that catches up or receives a snapshot, in bytes. Beyond it the follower needs
+/// another snapshot.
+pub const LOG_HELD_BYTES: u64 = 1 << 30;
+/// How long one write to the raft log may take before the disk counts as stalled.
+pub const LOG_STALL: Duration = Duration::from_secs(5);
+/// The same for a commit of the state, which may have far more to write.
+pub const STATE_STALL: Duration = Duration::from_secs(30);
 /// Tasks waiting for the apply thread; raft hands out one at a time.
 pub const APPLY_TASKS: usize = 16;
 /// Apply commands that raft queues before it waits.
@@ -71,10 +80,14 @@ pub const PEER_MESSAGE_BYTES: usize = 64 << 20;
 /// the message put around it. One that does not would stand in the leader's log, and never reach another.
 pub const REQUEST_BYTES: u32 = (PEER_MESSAGE_BYTES - (1 << 20)) as u32;
 /// Connections to the peer port at the same time; further ones are closed as soon as they are accepted. Each member makes
-/// four to each other one, and those that broke may linger for a while.
+/// five to each other one, and those that broke may linger for a while.
 pub const PEER_CONNECTIONS: usize = 512;
 /// How long one of them may say nothing at its beginning: nobody else gets its place meanwhile.
 pub const PEER_SILENCE: Duration = Duration::from_secs(5);
+/// How long the peer port waits for the response to a ping, which may queue behind a snapshot on a slow link.
+pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(600);
+/// Added to the timeouts of votes and forwarded proposals, for a slow disk or link; etcd adds as much to that of a request.
+pub const SLOW_PEER_ALLOWANCE: Duration = Duration::from_secs(5);
 /// How long an operator waits at most for whether a member answers.
 pub const PEER_ANSWER: Duration = Duration::from_secs(1);
 /// Streams of one of them; what a member has to say beyond that waits. Forwarded batches have one each, which stays open;
@@ -87,9 +100,13 @@ pub const DIGESTS_KEPT: usize = 8_192;
 /// Digests that one comparison asks for.
 pub const DIGESTS_COMPARED: usize = 32;
 /// One chunk of a snapshot on its way to a member.
-pub const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
+pub const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 /// Chunks waiting between the file and the connection.
-pub const SNAPSHOT_CHUNKS: usize = 8;
+pub const SNAPSHOT_CHUNKS: usize = 32;
+/// How long a transfer of a snapshot or of entries may make no progress. With a chunk, this is 2 KiB per second.
+pub const TRANSFER_STALL: Duration = Duration::from_secs(30);
+/// How often the progress of a snapshot transfer is logged.
+pub const SNAPSHOT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many entries a new voter may lack when it gets its vote; what it lacks then, the leader sends at once.
 pub const VOTER_LAG_ENTRIES: u64 = 1_024;
 /// Batches that wait to be applied by a machine that is rehearsed; further ones are skipped, and counted.

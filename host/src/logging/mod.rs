@@ -4,7 +4,7 @@
 //! - Writing never holds up who logs. Lines go to a thread of their own, and are dropped, and counted, when the output
 //!   does not take them.
 //! - Lines of other crates are logged from `warn` on, and never above it: what is an error is ours to say.
-//! - openraft's word on every single failed message is for debugging: `raft/network` tells of an outage once.
+//! - openraft's warnings are for debugging: it has one for every failed message, and `raft/peer_state` logs an outage once.
 //! - zap's level `fatal` is an error event with the field `fatal = true`. It ends nothing by itself.
 //! - zap's level `debug` is an info event with a target of its own (`debug!`): `tracing`'s lower levels are not compiled.
 
@@ -146,8 +146,9 @@ fn level_of(metadata: &Metadata<'_>) -> LogLevel {
 
 /// What openraft says of a message that failed, many times a second while a peer is down.
 fn is_of_one_message(metadata: &Metadata<'_>) -> bool {
-    const SOURCES: [&str; 2] = ["openraft::core::heartbeat", "openraft::replication"];
-    SOURCES.iter().any(|source| metadata.target().starts_with(source))
+    let target = metadata.target();
+    target.starts_with("openraft::replication")
+        || target.starts_with("openraft") && *metadata.level() == Level::WARN
 }
 
 fn is_ours(metadata: &Metadata<'_>) -> bool {

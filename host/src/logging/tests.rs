@@ -80,9 +80,10 @@ fn messages_that_fail_are_for_debugging() {
     let all = || {
         tracing::warn!(target: "openraft::core::heartbeat::worker", "a heartbeat");
         tracing::warn!(target: "openraft::replication", "entries");
+        tracing::warn!(target: "openraft::core::raft_core", "a vote");
     };
     assert!(logged(LogLevel::Info, all).is_empty());
-    assert_eq!(logged(LogLevel::Debug, all).len(), 2);
+    assert_eq!(logged(LogLevel::Debug, all).len(), 3);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! etcd's metrics that are not here: docs/metrics.md lists them, and a test looks for others in a live etcd.
 
 /// Names, or what names begin with, each with the reason.
-pub const MISSING: [(&str, &str); 26] = [
+pub const MISSING: [(&str, &str); 25] = [
     ("etcd_debugging_disk_backend_commit_", "phases of a commit of bbolt's"),
     ("etcd_debugging_mvcc_db_compaction_", "a compaction is many entries of the log, not one work"),
     (
@@ -18,7 +18,6 @@ pub const MISSING: [(&str, &str); 26] = [
     ("etcd_network_disconnected_peers_total", "connections to peers are raft's own"),
     ("etcd_network_peer_received_failures_total", "what is refused is not counted"),
     ("etcd_network_server_stream_failures_total", "`grpc_server_handled_total` has it"),
-    ("etcd_network_snapshot_", "a snapshot is one call among others"),
     (
         "etcd_server_apply_duration_seconds",
         "entries are applied in batches: `instar_guest_apply_duration_seconds`",

@@ -11,6 +11,7 @@ mod guest;
 mod missing;
 mod modules;
 mod registrar;
+mod snapshots;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub use guest::GuestClock;
 pub use missing::MISSING;
 use modules::Modules;
 use registrar::Registrar;
+pub use snapshots::Transfers;
 
 /// The process's metrics.
 pub fn metrics() -> &'static Metrics {
@@ -50,12 +52,14 @@ pub struct Metrics {
     pub wal_write_bytes: IntGauge,
     pub backend_commit_seconds: Histogram,
     pub state_commit_seconds: Histogram,
+    pub disk_stalled: IntGauge,
 
     // Raft.
     pub leader_changes: IntCounter,
     pub proposals_failed: IntCounter,
     pub read_indexes_failed: IntCounter,
     pub peers: Peers,
+    pub snapshots: snapshots::Snapshots,
 
     // The machine.
     pub guest: Guest,
@@ -183,6 +187,8 @@ impl Metrics {
                 "The time that making one batch of entries visible takes, without the disk.",
                 DOUBLING_FROM_100_US,
             ),
+            disk_stalled: to
+                .gauge("instar_disk_stalled", "1 while a write to the log or the state hangs."),
             leader_changes: to.counter(
                 "etcd_server_leader_changes_seen_total",
                 "The number of leader changes seen.",
@@ -196,6 +202,7 @@ impl Metrics {
                 "The total number of failed read indexes seen.",
             ),
             peers: Peers::new(&mut to),
+            snapshots: snapshots::Snapshots::new(&mut to),
             guest: Guest::new(&mut to),
             apply_batch_entries: to.histogram(
                 "instar_apply_batch_entries",

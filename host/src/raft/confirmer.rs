@@ -4,17 +4,15 @@
 //! under way shares the next, which begins after he asked; an answer to an earlier question would prove nothing to him.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::Instant;
 
 use openraft::ReadPolicy;
 use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::oneshot;
 
+use super::network::Peers;
 use super::types::Raft;
 use crate::logging;
-
-/// How long a quorum has to answer; etcd's `readIndexRetryTime`.
-const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// That this member leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +25,7 @@ pub struct Confirmed {
 /// To be used on the raft runtime.
 pub struct Confirmer {
     raft: Raft,
+    peers: Arc<Peers>,
     questions: Mutex<Questions>,
 }
 
@@ -38,8 +37,8 @@ struct Questions {
 }
 
 impl Confirmer {
-    pub fn new(raft: Raft) -> Self {
-        Self { raft, questions: Mutex::default() }
+    pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
+        Self { raft, peers, questions: Mutex::default() }
     }
 
     /// None if a quorum did not confirm it, in time or at all.
@@ -76,9 +75,13 @@ impl Confirmer {
     }
 
     async fn ask_once(&self) -> Option<Confirmed> {
-        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(WAIT_TIMEOUT);
+        // Any later heartbeat answers it too, and a leader that steps down ends the wait.
+        let election_timeout = self.peers.timing.election_timeout;
+        let option =
+            LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(election_timeout * 3);
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
+                self.peers.progress.quorum_clock.contact(Instant::now(), election_timeout);
                 let read_log_id = linearizer.read_log_id().log_id();
                 Some(Confirmed { term: read_log_id.leader_id.term, index: read_log_id.index })
             }

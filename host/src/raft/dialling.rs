@@ -50,6 +50,7 @@ impl Dialler {
         let dialler = self.clone();
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
+        tcp.set_keepalive(endpoint.get_tcp_keepalive());
         tcp.set_local_address(self.local_address);
         endpoint.connect_with_connector_lazy(service_fn(move |place: Uri| {
             let (dialler, connecting) = (dialler.clone(), tcp.call(place.clone()));

@@ -9,8 +9,6 @@ use super::progress::Progress;
 use super::types::Raft;
 use crate::logging;
 
-/// How long to wait for an answer before asking again, whoever leads by then; etcd's `readIndexRetryTime`.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for a leader to appear before looking again.
 const LEADER_POLL: Duration = Duration::from_millis(10);
 
@@ -36,23 +34,29 @@ impl Leader {
     {
         loop {
             let answer = match self.progress.leader_id() {
-                _ if self.raft.is_leader() => self.confirmer.confirm().await.map(&own),
                 Some(leader_id) if leader_id != self.peers.own_id() => {
-                    match tokio::time::timeout(RETRY_INTERVAL, ask(leader_id)).await {
-                        Ok(Ok(answer)) => answer,
-                        Ok(Err(error)) => {
+                    // No timeout: it would have to be longer than any round trip. A dead connection fails by its pings.
+                    tokio::select! {
+                        answer = ask(leader_id) => answer.unwrap_or_else(|error| {
                             logging::debug!(error = %error, "the leader gave no answer");
                             None
-                        }
-                        Err(_) => None,
+                        }),
+                        () = self.replaced(leader_id) => None,
                     }
                 }
+                _ if self.raft.is_leader() => self.confirmer.confirm().await.map(&own),
                 _ => None,
             };
             match answer {
                 Some(answer) => return answer,
                 None => tokio::time::sleep(LEADER_POLL).await,
             }
+        }
+    }
+
+    async fn replaced(&self, leader_id: u64) {
+        while self.progress.leader_id() == Some(leader_id) {
+            tokio::time::sleep(LEADER_POLL).await;
         }
     }
 }

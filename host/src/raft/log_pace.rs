@@ -68,6 +68,12 @@ impl LogPace {
         sent
     }
 
+    /// How many tasks are not on disk yet.
+    pub fn queued(&self) -> u64 {
+        let tasks = self.tasks();
+        tasks.sent - tasks.written
+    }
+
     /// Whether all that was sent is on disk, and nothing is expected that may wait.
     pub fn is_idle(&self) -> bool {
         let tasks = self.tasks();

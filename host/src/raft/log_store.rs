@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - The tail is contiguous, and holds every entry that is not on disk yet.
-//! - A vote and a truncation have returned only when they are on disk.
+//! - A vote and a truncation have returned only when they are on disk. That the same vote has won is written with the next
+//!   entries: a member that loses this fact in a crash only waits for the leader to say it again.
 //! - Nothing is purged that the state on disk does not cover: the snapshot that openraft purges for is taken from
 //!   state that was made durable first (`state_machine`), and `purge` checks it again.
 
@@ -16,6 +17,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -24,6 +26,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
+use super::log_sizes::LogSizes;
 use super::log_thread::{LogTask, LogThread};
 use super::progress::Progress;
 use super::types::{self, Entry, LogId, TypeConfig, Vote};
@@ -59,12 +62,28 @@ struct Shared {
 struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
+    sizes: LogSizes,
+    /// Set before it is on disk, and so before anyone learns that it was granted.
     vote: Option<Vote>,
+    vote_write: VoteWrite,
     committed: Option<LogId>,
     last_purged: Option<LogId>,
     last: Option<LogId>,
     /// The highest index that is known to be on disk. Only entries up to it may leave the tail.
     flushed_index: u64,
+}
+
+/// How far the latest vote is on its way to the disk.
+#[derive(Default, Clone, Copy)]
+enum VoteWrite {
+    /// It is that of a leader, or was stored before this start.
+    #[default]
+    Settled,
+    /// It is a candidate's.
+    InFlight,
+    Stored(Instant),
+    /// The vote on disk has won, which goes with the next entries.
+    Deferred,
 }
 
 impl LogStore {
@@ -97,6 +116,34 @@ impl LogStore {
 
     fn tail(&self) -> MutexGuard<'_, Tail> {
         self.shared.tail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The highest vote that this member has granted or is about to grant.
+    pub fn vote(&self) -> Option<Vote> {
+        self.tail().vote
+    }
+
+    /// When a vote for a candidate that has not won yet reached the disk; now, while it is being written.
+    pub fn voted_at(&self) -> Option<Instant> {
+        match self.tail().vote_write {
+            VoteWrite::InFlight => Some(Instant::now()),
+            VoteWrite::Stored(at) => Some(at),
+            VoteWrite::Settled | VoteWrite::Deferred => None,
+        }
+    }
+
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.tail().last
+    }
+
+    /// About how many bytes this process has appended after an entry.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.tail().sizes.bytes_after(index)
+    }
+
+    /// Whether so many writes wait for the disk that raft will soon have to wait as well.
+    pub fn is_backlogged(&self) -> bool {
+        self.shared.thread.queued() >= limits::LOG_TASKS as u64 / 2
     }
 
     /// Sends a task to the log thread and waits until it is on disk.
@@ -180,6 +227,7 @@ impl Tail {
 
     fn append(&mut self, entry: Entry) {
         self.bytes += size(&entry);
+        self.sizes.append(entry.log_id.index, size(&entry) as u64);
         self.last = Some(entry.log_id);
         self.entries.push_back(entry);
     }
@@ -204,7 +252,14 @@ impl Tail {
             }
         }
         self.last = last;
+        self.sizes.truncate_after(keep_through.unwrap_or(0));
         self.flushed_index = self.flushed_index.min(keep_through.unwrap_or(0));
+    }
+
+    fn take_deferred_vote(&mut self) -> Option<Vote> {
+        let VoteWrite::Deferred = self.vote_write else { return None };
+        self.vote_write = VoteWrite::Settled;
+        self.vote
     }
 
     fn tell_first_index(&self) {
@@ -219,6 +274,7 @@ impl Tail {
             }
         }
         self.last_purged = Some(through);
+        self.sizes.purge(through.index);
         self.tell_first_index();
         if self.last.is_none_or(|last| last.index < through.index) {
             self.last = Some(through);
@@ -313,9 +369,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        {
+            let mut tail = self.tail();
+            let before = tail.vote.replace(*vote);
+            // This saves an election two of its five fsyncs in a row.
+            if vote.committed && before.is_some_and(|before| before.leader_id == vote.leader_id) {
+                tail.vote_write = VoteWrite::Deferred;
+                return Ok(());
+            }
+            tail.vote_write = if vote.committed { VoteWrite::Settled } else { VoteWrite::InFlight };
+        }
         let row = types::vote_to_row(vote);
         self.write_through(|flushed| LogTask::Vote { row, flushed }).await?;
-        self.tail().vote = Some(*vote);
+        if !vote.committed {
+            self.tail().vote_write = VoteWrite::Stored(Instant::now());
+        }
         Ok(())
     }
 
@@ -337,16 +405,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        {
+        let vote = {
             let mut tail = self.tail();
             for entry in &entries {
                 tail.append(entry.clone());
             }
             tail.flushed_index = tail.flushed_index.max(self.shared.thread.flushed_index());
             tail.shrink();
-        }
+            tail.take_deferred_vote().as_ref().map(types::vote_to_row)
+        };
         let is_small = entries.len() <= limits::LOG_QUICK_ENTRIES;
-        let task = LogTask::Append { entries, flushed: callback };
+        let task = LogTask::Append { entries, vote, flushed: callback };
         let progress = &self.shared.progress;
         // Followers are sent the entries meanwhile, and are to hear that their leader lives.
         if !is_small || progress.is_leader() && !progress.is_alone() {

@@ -34,6 +34,8 @@ use crate::storage::{Log, LogBatch};
 pub enum LogTask {
     Append {
         entries: Vec<Entry>,
+        /// A vote that has waited for a frame to go with.
+        vote: Option<Bytes>,
         flushed: IOFlushed<TypeConfig>,
     },
     Vote {
@@ -137,6 +139,11 @@ impl LogThread {
         }
     }
 
+    /// How many tasks are not on disk yet.
+    pub fn queued(&self) -> u64 {
+        self.pace.queued()
+    }
+
     /// Has the row of the committed index written with whatever is written next, or at the end.
     pub fn note_committed(&self, index: u64, row: Bytes) {
         self.committed.note(index, row);
@@ -212,6 +219,7 @@ impl Writer {
         let began = Instant::now();
         metrics().wal_write_bytes.add(i64::try_from(frame.bytes).unwrap_or(i64::MAX));
         let timer = metrics().wal_fsync_seconds.start_timer();
+        self.progress.disk.log_writes.begin();
         if self.failure.is_none()
             && let Err(error) = self.log.write(&frame.batch)
         {
@@ -219,6 +227,7 @@ impl Writer {
             self.failure = Some(error.to_string());
             self.progress.fail(error.to_string());
         }
+        self.progress.disk.log_writes.end();
         timer.observe_duration();
         self.took = began.elapsed();
         if self.failure.is_none()
@@ -247,7 +256,8 @@ impl Frame {
     fn add(&mut self, task: LogTask) -> Option<LogTask> {
         match task {
             LogTask::Append { .. } if self.batch.purge_through.is_some() => return Some(task),
-            LogTask::Append { entries, flushed } => {
+            LogTask::Append { entries, vote, flushed } => {
+                self.batch.vote = vote.or(self.batch.vote.take());
                 for entry in &entries {
                     let row = types::entry_to_row(entry);
                     self.bytes += row.len();
@@ -297,7 +307,7 @@ mod tests {
         let log_id = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
         let entries = vec![Entry { log_id, payload: EntryPayload::Blank }];
         let (flushed, _) = TypeConfig::oneshot();
-        LogTask::Append { entries, flushed: IOFlushed::signal(flushed) }
+        LogTask::Append { vote: None, entries, flushed: IOFlushed::signal(flushed) }
     }
 
     /// `machine_kills::at_every_step`, seed 2829291040149770522: a member that was behind had installed a snapshot, and

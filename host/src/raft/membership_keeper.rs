@@ -30,6 +30,9 @@ const ERRAND_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leader that is to be removed waits for another one to take over.
 const TRANSFER_PATIENCE: Duration = Duration::from_millis(1_000);
 
+/// How often it checks whether one has.
+const TRANSFER_POLL: Duration = Duration::from_millis(2);
+
 /// A change that was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
@@ -252,16 +255,22 @@ impl MembershipKeeper {
         if self.raft.trigger().transfer_leader(to).await.is_err() {
             return false;
         }
-        let mut metrics = self.raft.server_metrics();
-        let own_id = self.own_id;
+        // Not openraft's metrics: they name the new leader only when its vote is on this member's disk.
         let gone = async {
-            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == own_id) {
-                if metrics.changed().await.is_err() {
-                    return;
-                }
+            while self.progress.leader_id().is_none_or(|leader| leader == self.own_id) {
+                tokio::time::sleep(TRANSFER_POLL).await;
             }
         };
         tokio::time::timeout(patience, gone).await.is_ok()
+    }
+
+    /// Whether the voters that answer could elect a leader without this member.
+    pub fn others_are_a_quorum(&self) -> bool {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let mut others = self.in_touch(&metrics);
+        others.remove(&self.own_id);
+        let configurations = metrics.membership_config.membership().get_joint_config();
+        configurations.iter().all(|voters| voters.intersection(&others).count() > voters.len() / 2)
     }
 
     /// Whether a member could take the leadership over.

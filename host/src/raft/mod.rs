@@ -24,19 +24,24 @@ mod defragmentation;
 mod dialling;
 mod dialogues;
 mod digests;
+mod disk_health;
 mod echoes;
+mod election_timer;
+mod elections;
 mod environment;
 mod execution;
 mod feed;
 mod flushes;
 mod force_new_cluster;
 mod gathering;
+mod heartbeats;
 mod integrity;
 mod join;
 mod leader;
 mod lease_rounds;
 mod local_queries;
 mod log_pace;
+mod log_sizes;
 mod log_store;
 mod log_thread;
 mod machine_commands;
@@ -57,13 +62,16 @@ mod observer;
 mod operations;
 mod parked;
 mod peer_service;
+mod peer_state;
 mod probation;
 mod progress;
 mod proposer;
+mod quorum_clock;
 mod read_index;
 mod repair;
 mod replay;
 mod restored;
+mod retention;
 mod running;
 mod schema;
 mod shadow;
@@ -77,6 +85,7 @@ mod superseded;
 #[cfg(test)]
 mod tests;
 mod thrift;
+mod transfer_report;
 mod types;
 mod upgrade;
 mod upkeep;
@@ -148,6 +157,9 @@ pub enum RequestError {
     /// This member applies nothing. A command may still be applied by the others.
     #[error(transparent)]
     OutOfService(#[from] OutOfService),
+    /// Nothing was proposed; another member may serve the request.
+    #[error("{0}")]
+    DiskStalled(std::sync::Arc<String>),
     /// This member is stopping.
     #[error("this member is stopping")]
     Stopped,

@@ -4,55 +4,63 @@
 //! the cluster, both members and this member's data, because the receiver checks them first. A peer that cannot be
 //! reached is `Unreachable`, which makes openraft back off.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
+mod append;
+mod connection;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
-use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, stream_append_sequential};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
-use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use prost::Message;
+use futures_util::StreamExt;
+use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
 use tonic::transport::Channel;
 
-use super::acknowledgements::Acknowledgements;
+pub use self::connection::Network;
 use super::change_messages;
 use super::dialling::{self, Dialler};
 use super::dialogues::Dialogues;
 use super::digests::Digest;
 use super::echoes::Echoes;
-use super::flushes::Flushes;
+use super::election_timer::Timing;
 use super::integrity;
 use super::lease_rounds::{LeaseAsk, LeaseTime, LeaseTimes};
 use super::membership::MembershipChange;
 use super::membership_keeper::Attempt;
+use super::peer_state::PeerState;
 use super::progress::{Expelled, Progress};
 use super::proposer::Proposal;
 use super::snapshot_stream::{self, Received};
-use super::state_machine::{Snapshot, SnapshotData};
-use super::thrift::{Paced, SpareSeats, Thrift};
-use super::types::{self, DecodeError, Member, StoredMembership, TypeConfig, Vote, end_of};
+use super::thrift::SpareSeats;
+use super::types::{self, DecodeError, Member, StoredMembership, TypeConfig};
 use crate::limits;
-use crate::metrics::{Traffic, member_label, metrics};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     Append,
+    /// Also votes and leadership transfers.
     Heartbeat,
     Snapshot,
+    /// Proposals for the leader.
+    Forward,
     Request,
+}
+
+impl Purpose {
+    /// How long a ping may stay unanswered; none where it could queue behind any amount of data. Heartbeats watch over
+    /// those connections (`peer_state`).
+    fn ping_timeout(self, election_timeout: Duration) -> Option<Duration> {
+        match self {
+            Self::Append | Self::Snapshot => None,
+            Self::Heartbeat | Self::Request => Some(election_timeout * 2),
+            Self::Forward => Some(election_timeout * 2 + limits::SLOW_PEER_ALLOWANCE),
+        }
+    }
 }
 
 /// Why a peer gave no answer.
@@ -62,7 +70,7 @@ pub enum PeerError {
     Unknown(u64),
     #[error("the peer URL {url} of member {member_id:x} cannot be used: {reason}")]
     BadUrl { member_id: u64, url: String, reason: String },
-    #[error("{0}")]
+    #[error("{}", describe(.0))]
     Status(#[from] Box<tonic::Status>),
     #[error("an answer of a peer {0}")]
     Decode(#[from] DecodeError),
@@ -72,6 +80,14 @@ pub enum PeerError {
     NoLeader,
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
+    #[error("the peer does not answer heartbeats, or makes no progress")]
+    Stalled,
+}
+
+/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the whole chain.
+pub fn describe(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 impl PeerError {
@@ -138,7 +154,7 @@ pub struct Peers {
     pub own: OwnIdentity,
     pub echoes: Echoes,
     pub progress: Arc<Progress>,
-    election_timeout: Duration,
+    pub timing: Timing,
     /// Where snapshots lie while they are sent or received.
     pub snapshot_directory: std::path::PathBuf,
     dialler: Arc<Dialler>,
@@ -147,15 +163,14 @@ pub struct Peers {
     proposals: Dialogues<pb::ProposeRequest, pb::ProposeResponse>,
     read_indexes: Dialogues<pb::ReadIndexRequest, pb::ReadIndexResponse>,
     spare_seats: Arc<SpareSeats>,
-    /// Those that did not take the last heartbeat.
-    lost: Mutex<BTreeSet<u64>>,
+    states: Mutex<BTreeMap<u64, Arc<PeerState>>>,
 }
 
 impl Peers {
     pub fn new(
         own: OwnIdentity,
         progress: Arc<Progress>,
-        election_timeout: Duration,
+        timing: Timing,
         snapshot_directory: std::path::PathBuf,
         dialler: Arc<Dialler>,
     ) -> Self {
@@ -164,32 +179,20 @@ impl Peers {
             echoes: Echoes::new(),
             spare_seats: Arc::new(SpareSeats::new(progress.clone())),
             progress,
-            election_timeout,
+            timing,
             snapshot_directory,
             dialler,
             channels: Mutex::default(),
             heartbeats: Dialogues::default(),
             proposals: Dialogues::default(),
             read_indexes: Dialogues::default(),
-            lost: Mutex::default(),
+            states: Mutex::default(),
         }
     }
 
-    /// Notes how a heartbeat ended. An outage is logged when it begins and when it is over.
-    fn note_heartbeat(&self, member_id: u64, failure: Option<&PeerError>) {
-        let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        let peer = format_args!("{member_id:x}").to_string();
-        match failure {
-            Some(error) if lost.insert(member_id) => {
-                tracing::warn!(
-                    peer,
-                    error = error as &dyn std::error::Error,
-                    "the peer does not answer"
-                );
-            }
-            None if lost.remove(&member_id) => tracing::info!(peer, "the peer answers again"),
-            _ => {}
-        }
+    pub fn state(&self, member_id: u64) -> Arc<PeerState> {
+        let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        states.entry(member_id).or_insert_with(|| Arc::new(PeerState::new(member_id))).clone()
     }
 
     pub fn own_id(&self) -> u64 {
@@ -209,7 +212,7 @@ impl Peers {
             commands: batch.iter().map(command).collect(),
             timeouts_ms: batch.iter().map(timeout_ms).collect(),
         };
-        let mut client = self.client(leader_id, Purpose::Request)?;
+        let mut client = self.client(leader_id, Purpose::Forward)?;
         let open = |requests| async move { Ok(client.propose(requests).await?.into_inner()) };
         Ok(self.proposals.ask(leader_id, request, open).await?.accepted)
     }
@@ -305,17 +308,37 @@ impl Peers {
         Ok(response.answered.then_some(response.answer))
     }
 
-    /// Asks a peer for a snapshot of its state.
+    /// Asks a peer for a snapshot of its state. It takes as long as it makes progress.
     pub async fn fetch_snapshot(&self, peer_id: u64) -> Result<Received, PeerError> {
         let request = pb::FetchSnapshotRequest { identity: Some(self.identity(peer_id)) };
-        let mut parts =
-            self.client(peer_id, Purpose::Snapshot)?.fetch_snapshot(request).await?.into_inner();
-        match parts.next().await.transpose()?.and_then(|message| message.part) {
-            Some(pb::snapshot_request::Part::Header(header)) => {
-                Ok(snapshot_stream::receive(&self.snapshot_directory, header, parts).await?)
+        let mut client = self.client(peer_id, Purpose::Snapshot)?;
+        let fetching = async {
+            let mut parts = client.fetch_snapshot(request).await?.into_inner();
+            let first = parts.next().await.transpose()?.and_then(|message| message.part);
+            let Some(pb::snapshot_request::Part::Header(header)) = first else {
+                return Err(DecodeError::Missing("header").into());
+            };
+            Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
+        };
+        // The peer sends nothing while it writes its file, so it is asked whether it lives.
+        let fetched = tokio::select! {
+            fetched = fetching => fetched,
+            () = self.wait_silent(peer_id) => Err(PeerError::Stalled),
+        };
+        fetched.inspect_err(|_| self.disconnect(peer_id, Purpose::Snapshot))
+    }
+
+    /// Waits until a peer has answered nothing for `limits::TRANSFER_STALL`.
+    async fn wait_silent(&self, peer_id: u64) {
+        let answered = || async {
+            loop {
+                tokio::time::sleep(self.timing.election_timeout).await;
+                if self.digests(peer_id, &[]).await.is_ok() {
+                    return;
+                }
             }
-            _ => Err(DecodeError::Missing("header").into()),
-        }
+        };
+        while tokio::time::timeout(limits::TRANSFER_STALL, answered()).await.is_ok() {}
     }
 
     /// Asks the leader to change the membership.
@@ -340,6 +363,12 @@ impl Peers {
         self.heartbeats.retain(is_member);
         self.proposals.retain(is_member);
         self.read_indexes.retain(is_member);
+        self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
+    }
+
+    /// Makes the next request use a new connection. TCP may take minutes to recover the old one after an outage.
+    fn disconnect(&self, member_id: u64, purpose: Purpose) {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(member_id, purpose));
     }
 
     pub fn identity(&self, to_member_id: u64) -> pb::Identity {
@@ -370,7 +399,7 @@ impl Peers {
         let channel = match channels.get(&(member_id, purpose)) {
             Some((known, channel)) if *known == url => channel.clone(),
             _ => {
-                let channel = self.connect(member_id, &url)?;
+                let channel = self.connect(member_id, &url, purpose)?;
                 channels.insert((member_id, purpose), (url, channel.clone()));
                 channel
             }
@@ -380,318 +409,29 @@ impl Peers {
             .max_encoding_message_size(limits::PEER_MESSAGE_BYTES))
     }
 
-    /// A connection that is made when it is first used, and given up when the other side falls silent.
-    fn connect(&self, member_id: u64, url: &str) -> Result<Channel, PeerError> {
+    /// A connection that is made when it is first used.
+    fn connect(&self, member_id: u64, url: &str, purpose: Purpose) -> Result<Channel, PeerError> {
         let endpoint = self.dialler.endpoint(url).map_err(|error| PeerError::BadUrl {
             member_id,
             url: url.to_owned(),
             reason: error.to_string(),
         })?;
-        let endpoint = endpoint
+        let election_timeout = self.timing.election_timeout;
+        let mut endpoint = endpoint
             .tcp_nodelay(true)
-            .connect_timeout(self.election_timeout)
-            .http2_keep_alive_interval(self.election_timeout)
-            .keep_alive_timeout(self.election_timeout * 2)
-            .keep_alive_while_idle(true)
+            .tcp_keepalive(Some(limits::TCP_KEEPALIVE))
+            .connect_timeout(election_timeout * 2)
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2);
+        if let Some(timeout) = purpose.ping_timeout(election_timeout) {
+            endpoint = endpoint
+                .http2_keep_alive_interval(election_timeout)
+                .keep_alive_timeout(timeout)
+                .keep_alive_while_idle(true);
+        }
         Ok(match dialling::is_secure(url) {
             true => self.dialler.secured(&endpoint),
             false => endpoint.connect_lazy(),
         })
-    }
-}
-
-/// Makes openraft's connections.
-pub struct Network {
-    pub peers: Arc<Peers>,
-    pub flushes: Arc<Flushes>,
-}
-
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Connection;
-
-    async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
-        self.connection(target, node, Purpose::Append)
-    }
-
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Connection {
-        self.connection(target, node, Purpose::Heartbeat)
-    }
-
-    async fn new_snapshot_client(&mut self, target: u64, node: &Member) -> Connection {
-        self.connection(target, node, Purpose::Snapshot)
-    }
-}
-
-impl Network {
-    fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
-        let (peers, flushes) = (self.peers.clone(), self.flushes.clone());
-        Connection { peers, flushes, target, node: node.clone(), purpose }
-    }
-}
-
-/// One connection of openraft to one peer.
-pub struct Connection {
-    peers: Arc<Peers>,
-    flushes: Arc<Flushes>,
-    target: u64,
-    node: Member,
-    purpose: Purpose,
-}
-
-impl Connection {
-    /// At the URL that the member has now; openraft only knows the one that it had at first.
-    fn client(&self) -> Result<PeerClient<Channel>, PeerError> {
-        let membership = self.peers.progress.membership();
-        let member = membership.get_node(&self.target).unwrap_or(&self.node);
-        self.peers.client_at(self.target, member, self.purpose)
-    }
-
-    fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
-        pb::VoteRequest {
-            identity: Some(self.peers.identity(self.target)),
-            vote: Some(types::vote_to_pb(&request.vote)),
-            last_log_id: request.last_log_id.as_ref().map(types::log_id_to_pb),
-            leader_transfer: request.leadership_transfer,
-        }
-    }
-
-    fn vote_response(
-        &self,
-        answer: Result<tonic::Response<pb::VoteResponse>, PeerError>,
-    ) -> Result<VoteResponse<TypeConfig>, PeerError> {
-        // A member that was removed hears of it here first: nobody sends it the entry that says so.
-        if let Some(why) = answer.as_ref().err().and_then(PeerError::expulsion) {
-            self.peers.progress.set_expelled(why);
-        }
-        let response = answer?.into_inner();
-        Ok(VoteResponse {
-            vote: types::vote_from_pb(response.vote)?,
-            vote_granted: response.granted,
-            last_log_id: types::optional_log_id_from_pb(response.last_log_id)?,
-        })
-    }
-
-    /// Sends one request and waits for its answer.
-    async fn heartbeat(
-        &self,
-        request: &AppendEntriesRequest<TypeConfig>,
-        limit: Duration,
-    ) -> Result<StreamAppendResult<TypeConfig>, PeerError> {
-        let label = member_label(self.target);
-        let to = [label.as_str()];
-        let message = append_request(request, self.peers.identity(self.target));
-        let traffic = metrics().peers.traffic(self.target);
-        traffic.sent_bytes.inc_by(message.encoded_len() as u64);
-        let mut client = self.client()?;
-        let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };
-        let sent = Instant::now();
-        let response = within(limit, self.peers.heartbeats.ask(self.target, message, open)).await;
-        self.peers.note_heartbeat(self.target, response.as_ref().err());
-        let response =
-            response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
-        traffic.received_bytes.inc_by(response.encoded_len() as u64);
-        let seconds = metrics().peers.round_trip_seconds.with_label_values(&to);
-        seconds.observe(sent.elapsed().as_secs_f64());
-        Ok(append_result(response)?)
-    }
-
-    async fn append_stream<S>(
-        &self,
-        input: S,
-    ) -> Result<
-        BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-        PeerError,
-    >
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        let (peers, target) = (self.peers.clone(), self.target);
-        let acknowledgements = Arc::new(Acknowledgements::default());
-        let expected = acknowledgements.clone();
-        let label = member_label(self.target);
-        let to = [label.as_str()];
-        let Traffic { sent_bytes, received_bytes } = metrics().peers.traffic(self.target);
-        let failures = metrics().peers.sent_failures.with_label_values(&to);
-        let thrift = Thrift::new(target, peers.spare_seats.clone());
-        let paced = Box::pin(thrift.clone().pace(input));
-        let mut requests = paced.map(move |Paced { request, is_unhurried }| {
-            let is_answered = expected.expect(end_of(&request), !request.entries.is_empty());
-            let mut message = append_request(&request, peers.identity(target));
-            message.unanswered = !is_answered;
-            message.unhurried = is_unhurried;
-            sent_bytes.inc_by(message.encoded_len() as u64);
-            message
-        });
-        // After a failure openraft pauses where it makes a request: a connection is tried only when there is one.
-        let Some(first) = requests.next().await else {
-            return Ok(Box::pin(futures_util::stream::empty()));
-        };
-        let requests = futures_util::stream::once(std::future::ready(first)).chain(requests);
-        let responses = self.client()?.append(requests).await.map_err(PeerError::from);
-        let responses = responses.inspect_err(|_| failures.inc())?.into_inner();
-        let results = responses.map(move |response| {
-            let response = response.inspect_err(|_| failures.inc()).map_err(PeerError::from)?;
-            received_bytes.inc_by(response.encoded_len() as u64);
-            Ok(append_result(response).map_err(PeerError::from)?)
-        });
-        let flushes = self.flushes.clone();
-        let told = results.filter(move |result| {
-            let tell = match result {
-                Ok(Ok(matching)) => {
-                    flushes.acknowledged(*matching);
-                    thrift.acknowledged(*matching);
-                    acknowledgements.settle(*matching)
-                }
-                _ => true,
-            };
-            std::future::ready(tell)
-        });
-        Ok(Box::pin(told))
-    }
-}
-
-fn append_request(
-    request: &AppendEntriesRequest<TypeConfig>,
-    identity: pb::Identity,
-) -> pb::AppendRequest {
-    pb::AppendRequest {
-        identity: Some(identity),
-        vote: Some(types::vote_to_pb(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(types::log_id_to_pb),
-        entries: request.entries.iter().map(types::entry_to_pb).collect(),
-        leader_commit: request.leader_commit.as_ref().map(types::log_id_to_pb),
-        unanswered: false,
-        unhurried: false,
-    }
-}
-
-fn append_result(
-    response: pb::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, DecodeError> {
-    use pb::append_response::Result as Answer;
-    Ok(match response.result.ok_or(DecodeError::Missing("result"))? {
-        Answer::Appended(appended) => Ok(types::optional_log_id_from_pb(appended.log_id)?),
-        Answer::Conflict(log_id) => {
-            Err(StreamAppendError::Conflict(types::log_id_from_pb(log_id)?))
-        }
-        Answer::HigherVote(vote) => {
-            Err(StreamAppendError::HigherVote(types::vote_from_pb(Some(vote))?))
-        }
-    })
-}
-
-/// Limits an exchange with a peer to the time that openraft gives it.
-async fn within<T, E: Into<PeerError>>(
-    limit: Duration,
-    exchange: impl Future<Output = Result<T, E>>,
-) -> Result<T, PeerError> {
-    match tokio::time::timeout(limit, exchange).await {
-        Ok(result) => result.map_err(Into::into),
-        Err(_) => Err(PeerError::TimedOut(limit)),
-    }
-}
-
-impl RaftNetworkV2<TypeConfig> for Connection {
-    type SnapshotData = SnapshotData;
-
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let end = end_of(&request);
-        Ok(match self.heartbeat(&request, option.hard_ttl()).await? {
-            Ok(log_id) if log_id == end => AppendEntriesResponse::Success,
-            Ok(log_id) => AppendEntriesResponse::PartialSuccess(log_id),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
-    }
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        input: S,
-        option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        if self.purpose == Purpose::Heartbeat {
-            return stream_append_sequential(self, input, option);
-        }
-        Box::pin(async move {
-            let results: BoxStream<'s, _> = self.append_stream(input).await?;
-            Ok(results)
-        })
-    }
-
-    async fn vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = self.vote_request(&request);
-        let mut client = self.client()?;
-        Ok(self.vote_response(within(option.hard_ttl(), client.vote(message)).await)?)
-    }
-
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = self.vote_request(&request);
-        let mut client = self.client()?;
-        Ok(self.vote_response(within(option.hard_ttl(), client.pre_vote(message)).await)?)
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: Snapshot,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sending = async {
-            let identity = self.peers.identity(self.target);
-            let parts =
-                snapshot_stream::send(&self.peers.snapshot_directory, identity, vote, snapshot)
-                    .await?;
-            let response = self.client()?.snapshot(parts).await?.into_inner();
-            let vote = types::vote_from_pb(response.vote)?;
-            Ok::<_, PeerError>(SnapshotResponse { vote })
-        };
-        tokio::select! {
-            result = sending => Ok(result?),
-            closed = cancel => Err(StreamingError::Closed(closed)),
-        }
-    }
-
-    async fn transfer_leader(
-        &mut self,
-        request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = pb::TransferLeaderRequest {
-            identity: Some(self.peers.identity(self.target)),
-            from_leader: Some(types::vote_to_pb(request.from_leader())),
-            to_member_id: *request.to_node_id(),
-            last_log_id: request.last_log_id().map(types::log_id_to_pb),
-        };
-        let mut client = self.client()?;
-        let response =
-            within(option.hard_ttl(), client.transfer_leader(message)).await?.into_inner();
-        if response.refusal.is_empty() {
-            return Ok(Ok(()));
-        }
-        Err(PeerError::from(tonic::Status::failed_precondition(response.refusal)).into())
     }
 }

@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant, ServerState};
 use thiserror::Error;
 use tokio::sync::{Notify, mpsc};
 
@@ -19,9 +19,13 @@ use super::clock::ReplicatedClock;
 use super::confirmer::Confirmer;
 use super::dialling::Dialler;
 use super::digests::Digests;
+use super::disk_health;
+use super::election_timer::Timing;
+use super::elections::Elections;
 use super::feed::EventFeed;
 use super::flushes::Flushes;
 use super::lease_rounds::{LeaseRound, PeerLeaseRound};
+use super::log_store::LogStore;
 use super::machine_keeper::MachineKeeper;
 use super::membership::{ChangePolicy, MemberRecord, MembershipChange};
 use super::membership_keeper::{Attempt, ChangeError, MembershipKeeper, is_leaving};
@@ -30,6 +34,7 @@ use super::observer::Observer;
 use super::peer_service::PeerListener;
 use super::probation;
 use super::progress::{Expelled, Progress};
+use super::retention::Retention;
 use super::running::Replica;
 use super::shadow::Shadows;
 use super::shard::{Shard, Shards};
@@ -90,6 +95,11 @@ pub struct NodeOptions {
 impl NodeOptions {
     pub(super) fn election_timeout(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms)
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        let heartbeat_interval = Duration::from_millis(self.heartbeat_interval_ms);
+        Timing { heartbeat_interval, election_timeout: self.election_timeout() }
     }
 }
 
@@ -184,7 +194,7 @@ impl Node {
         let raft = wiring.start_raft(&options, log_store, state_machine).await?;
 
         let node = Arc::new(Self {
-            confirmer: Arc::new(Confirmer::new(raft.clone())),
+            confirmer: Arc::new(Confirmer::new(raft.clone(), wiring.peers.clone())),
             raft: raft.clone(),
             runtime: tokio::runtime::Handle::current(),
             own_id: options.own.member_id,
@@ -206,7 +216,8 @@ impl Node {
             peer_lease_rounds: Mutex::new(queues.peer_lease_rounds.take()),
             request_timeout: options.request_timeout,
         });
-        wiring.serve_peers(&options, &node, &views, &machines, peer_listeners)?;
+        let elections = node.start_timers(&log, options.kept_entries)?;
+        wiring.serve_peers(&options, &node, &elections, &views, &machines, peer_listeners)?;
         wiring.spawn_proposing(&node, queues);
         let shard = wiring.shards.own();
         let progress = wiring.progress;
@@ -224,10 +235,21 @@ impl Node {
         tokio::spawn(Upkeep { reader, views, progress, shard: shard.clone() }.run());
         tokio::spawn(async move { shard.run().await });
         tokio::spawn(node.membership.clone().run());
-        tokio::spawn(node.clone().follow_metrics(wiring.flushes));
+        tokio::spawn(node.clone().follow_metrics(wiring.flushes, elections));
         tokio::spawn(node.clone().notice_expulsion());
         tokio::spawn(node.clone().publish(own_record(&options)));
         Ok(node)
+    }
+
+    /// Starts what drives elections, purges the log and watches the disk. The node keeps none of it: the log thread has to
+    /// end with the runtime.
+    fn start_timers(&self, log: &LogStore, kept_entries: u64) -> io::Result<Arc<Elections>> {
+        let (raft, peers) = (&self.raft, &self.peers);
+        let elections = Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone()));
+        tokio::spawn(elections.clone().run(self.membership.clone()));
+        tokio::spawn(Retention::new(raft.clone(), log.clone(), peers.clone(), kept_entries).run());
+        disk_health::watch(&self.shards, self.progress.clone())?;
+        Ok(elections)
     }
 
     /// The shard of a client runtime.
@@ -289,9 +311,10 @@ impl Node {
         self.clock.now_ms()
     }
 
-    /// The leader, unless this member has lost touch with it.
+    /// The leader, unless this member has lost touch with it, or cannot follow it because its disk is stalled.
     pub fn leader_id(&self) -> Option<u64> {
-        self.progress.leader_id_within(self.election_timeout * 3)
+        let can_follow = self.progress.is_leader() || self.progress.disk.stall().is_none();
+        self.progress.leader_id_within(self.election_timeout * 3).filter(|_| can_follow)
     }
 
     /// Whether this member follows without a vote.
@@ -443,7 +466,7 @@ impl Node {
 
     /// Keeps `progress` level with what openraft publishes: what changes seldom when it changes, the rest, which changes
     /// with every entry, in its own time.
-    async fn follow_metrics(self: Arc<Self>, flushes: Arc<Flushes>) {
+    async fn follow_metrics(self: Arc<Self>, flushes: Arc<Flushes>, elections: Arc<Elections>) {
         let mut changes = self.raft.server_metrics();
         let mut ticks = tokio::time::interval(self.election_timeout / 10);
         let metrics = self.raft.metrics();
@@ -454,7 +477,11 @@ impl Node {
                 self.note_membership(&current.membership_config);
                 let leads = current.state == ServerState::Leader
                     && current.current_leader == Some(self.own_id);
-                (current.vote.leader_id.term, current.current_leader, leads)
+                match elections.leader_vote().filter(|heard| *heard > current.vote) {
+                    // openraft is still storing this vote.
+                    Some(heard) => (heard.leader_id.term, Some(heard.leader_id.node_id), false),
+                    None => (current.vote.leader_id.term, current.current_leader, leads),
+                }
             };
             let (term, leader_id, leads) = current;
             self.progress.set_leader(term, leader_id, leads);
@@ -464,7 +491,7 @@ impl Node {
                 let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();
                 tracing::info!(term, leader, leads, "the leader or the term has changed");
             }
-            let acknowledged = {
+            {
                 let metrics = metrics.borrow_watched();
                 if let Err(fatal) = &metrics.running_state {
                     self.progress.fail(fatal.to_string());
@@ -473,13 +500,6 @@ impl Node {
                 if let Some(committed) = &metrics.local_committed {
                     self.progress.set_committed(committed.index);
                 }
-                metrics.last_quorum_acked
-            };
-            if leads && self.progress.membership().voter_ids().count() == 1 {
-                // A quorum of one is not asked, and never acknowledges.
-                self.progress.leader_seen(Duration::ZERO);
-            } else if leads && let Some(instant) = acknowledged {
-                self.progress.leader_seen(instant.elapsed());
             }
             tokio::select! {
                 // These end without a reason. The others have it by then, if raft did not panic.

@@ -4,25 +4,24 @@
 //! data directories, and would take a stranger's vote. `Members` and `/version` alone are open: they change nothing, and
 //! whoever wants to join has no identity yet.
 
+mod append;
 mod connections;
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::TcpListener;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use axum::middleware::{Next, from_fn};
+use axum::response::IntoResponse;
 use axum::routing::get;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use http::StatusCode;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method, StatusCode};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-};
-use prost::Message;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_server::{Peer, PeerServer};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -33,6 +32,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::change_messages;
 use super::confirmer::{Confirmed, Confirmer};
 use super::digests::Digests;
+use super::elections::Elections;
+use super::heartbeats::Heartbeats;
 use super::lease_rounds::{LeaseAsk, LeaseTime, PeerLeaseRound};
 use super::local_queries::LocalQueries;
 use super::log_pace::LogPace;
@@ -47,7 +48,6 @@ use super::upgrade::Upgrade;
 use super::{integrity, snapshot_stream};
 use crate::config::versions;
 use crate::limits;
-use crate::metrics::metrics;
 use crate::runtime::ActiveReader;
 use crate::storage::Views;
 use crate::tls::Acceptor;
@@ -56,6 +56,8 @@ use crate::tls::Acceptor;
 pub struct PeerService {
     pub raft: Raft,
     pub confirmer: Arc<Confirmer>,
+    pub elections: Arc<Elections>,
+    pub heartbeats: Heartbeats,
     pub progress: Arc<Progress>,
     pub log_pace: Arc<LogPace>,
     pub membership: Arc<MembershipKeeper>,
@@ -102,6 +104,7 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2)
             .http2_keepalive_interval(Some(Duration::from_secs(5)))
+            .http2_keepalive_timeout(Some(limits::PEER_PING_TIMEOUT))
             .accept_http1(true)
             .add_routes(routes.clone());
         let progress = progress.clone();
@@ -122,7 +125,15 @@ fn routes(server: PeerServer<PeerService>, progress: Arc<Progress>) -> Routes {
     };
     let nothing = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
     let peers = Routes::new(server).into_axum_router();
-    peers.route("/version", get(version)).fallback(nothing).into()
+    peers.route("/version", get(version)).fallback(nothing).layer(from_fn(reject_browsers)).into()
+}
+
+/// A web page may POST to any address without asking, and tonic would take that for a call. No peer sends `Origin`.
+async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::response::Response {
+    if request.method() != Method::GET && request.headers().contains_key(ORIGIN) {
+        return (StatusCode::FORBIDDEN, "the peer port does not serve browsers\n").into_response();
+    }
+    next.run(request).await
 }
 
 /// What a stream is answered with.
@@ -194,29 +205,6 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("raft has stopped: {error}"))
 }
 
-fn append_request(
-    request: pb::AppendRequest,
-) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
-    Ok(AppendEntriesRequest {
-        vote: types::vote_from_pb(request.vote)?,
-        prev_log_id: types::optional_log_id_from_pb(request.previous)?,
-        entries: request.entries.into_iter().map(types::entry_from_pb).collect::<Result<_, _>>()?,
-        leader_commit: types::optional_log_id_from_pb(request.leader_commit)?,
-    })
-}
-
-fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
-    use pb::append_response::{Appended, Result as Answer};
-    let answer = match result {
-        Ok(log_id) => {
-            Answer::Appended(Appended { log_id: log_id.as_ref().map(types::log_id_to_pb) })
-        }
-        Err(StreamAppendError::Conflict(log_id)) => Answer::Conflict(types::log_id_to_pb(&log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Answer::HigherVote(types::vote_to_pb(&vote)),
-    };
-    pb::AppendResponse { result: Some(answer) }
-}
-
 fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
     Ok(VoteRequest {
         vote: types::vote_from_pb(request.vote)?,
@@ -273,59 +261,11 @@ impl Peer for PeerService {
     type ProposeStream = Answers<pb::ProposeResponse>;
     type ReadIndexStream = Answers<pb::ReadIndexResponse>;
 
-    /// Requests go into openraft's own pipeline, which answers all of them; the first one that is refused ends the stream.
     async fn append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let doorkeeper = self.doorkeeper();
-        let (progress, log_pace) = (self.progress.clone(), self.log_pace.clone());
-        let (refusals, mut refused) = mpsc::channel(1);
-        // Known with the first message: all are of one member.
-        let traffic = Arc::new(OnceLock::new());
-        let sent = traffic.clone();
-        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
-        let answering = unanswered.clone();
-        let requests = request.into_inner().map(move |message| {
-            let message = message?;
-            let from = doorkeeper.admit(message.identity.as_ref())?;
-            let traffic = traffic.get_or_init(|| metrics().peers.traffic(from));
-            traffic.received_bytes.inc_by(message.encoded_len() as u64);
-            progress.leader_seen(Duration::ZERO);
-            unanswered.lock().unwrap_or_else(PoisonError::into_inner).push_back(message.unanswered);
-            let is_unhurried = message.unhurried;
-            let request = append_request(message).map_err(invalid)?;
-            match request.entries.last() {
-                Some(last) if is_unhurried => log_pace.expect_unhurried(last.log_id.index),
-                Some(_) => {}
-                // A heartbeat is answered when all before it is on disk, and reads wait for that.
-                None => log_pace.hurry(),
-            }
-            Ok(request)
-        });
-        let admitted = requests.scan(refusals, |refusals, request| {
-            let request = match request {
-                Ok(request) => Some(request),
-                Err(status) => {
-                    // The channel has room for the one refusal that ends the stream.
-                    drop(refusals.try_send(status));
-                    None
-                }
-            };
-            std::future::ready(request)
-        });
-        let results = self.raft.stream_append(admitted).filter_map(move |result| {
-            let mut answering = answering.lock().unwrap_or_else(PoisonError::into_inner);
-            let is_wanted = answering.pop_front() != Some(true) || !matches!(result, Ok(Ok(_)));
-            let answer = is_wanted.then(|| result.map(append_response).map_err(stopped));
-            if let (Some(Ok(answer)), Some(traffic)) = (&answer, sent.get()) {
-                traffic.sent_bytes.inc_by(answer.encoded_len() as u64);
-            }
-            std::future::ready(answer)
-        });
-        let refusal = async move { refused.recv().await.map(Err) };
-        let last = futures_util::stream::once(refusal).filter_map(std::future::ready);
-        Ok(Response::new(Box::pin(results.chain(last))))
+        self.serve_appends(request.into_inner()).await.map(Response::new)
     }
 
     async fn vote(
@@ -335,7 +275,7 @@ impl Peer for PeerService {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
         let response =
-            self.raft.vote(vote_request(message).map_err(invalid)?).await.map_err(stopped)?;
+            self.elections.vote(vote_request(message).map_err(invalid)?).await.map_err(stopped)?;
         Ok(Response::new(vote_response(response)))
     }
 
@@ -345,8 +285,11 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        let response =
-            self.raft.pre_vote(vote_request(message).map_err(invalid)?).await.map_err(stopped)?;
+        let response = self
+            .elections
+            .pre_vote(vote_request(message).map_err(invalid)?)
+            .await
+            .map_err(stopped)?;
         Ok(Response::new(vote_response(response)))
     }
 
@@ -360,14 +303,15 @@ impl Peer for PeerService {
             return Err(Status::invalid_argument("a snapshot begins with its header"));
         };
         let from = self.admit(header.identity.as_ref())?;
-        tracing::info!(
-            from = format!("{from:x}"),
-            size_bytes = header.size_bytes,
-            "receiving a snapshot"
-        );
-        let received = snapshot_stream::receive(&self.peers.snapshot_directory, header, parts)
-            .await
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let received =
+            snapshot_stream::receive(&self.peers.snapshot_directory, from, header, parts)
+                .await
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Err(higher) = self.elections.heard_leader(received.vote) {
+            return Ok(Response::new(pb::SnapshotResponse {
+                vote: Some(types::vote_to_pb(&higher)),
+            }));
+        }
         let response = self
             .raft
             .install_full_snapshot(received.vote, received.snapshot)
@@ -423,18 +367,19 @@ impl Peer for PeerService {
         if let Some(why) = self.progress.out_of_service() {
             return Err(Status::failed_precondition(why.to_string()));
         }
-        tracing::info!(
-            to = format!("{from:x}"),
-            "sending a snapshot to a member that asked for one"
-        );
         let snapshot = snapshot_of(self.views.latest()).map_err(stopped)?;
         let snapshot = snapshot.ok_or_else(|| stopped("nothing was applied yet"))?;
         let vote = self.raft.metrics().borrow_watched().vote;
         let identity = self.peers.identity(from);
-        let parts = snapshot_stream::send(&self.peers.snapshot_directory, identity, vote, snapshot)
-            .await
-            .map_err(stopped)?;
-        Ok(Response::new(Box::pin(parts.map(Ok))))
+        let (parts, report) =
+            snapshot_stream::send(&self.peers.snapshot_directory, identity, vote, snapshot)
+                .await
+                .map_err(stopped)?;
+        let end = futures_util::stream::poll_fn(move |_| {
+            report.finish_sent();
+            std::task::Poll::Ready(None)
+        });
+        Ok(Response::new(Box::pin(parts.map(Ok).chain(end))))
     }
 
     async fn transfer_leader(
@@ -460,12 +405,16 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let doorkeeper = self.doorkeeper();
-        let (raft, proposals) = (self.raft.clone(), self.proposals.clone());
+        let (progress, proposals) = (self.progress.clone(), self.proposals.clone());
+        let election_timeout = self.peers.timing.election_timeout;
         let answers = request.into_inner().and_then(move |message| {
             let patience = doorkeeper
                 .admit(message.identity.as_ref())
                 .map(|_| doorkeeper.patience(message.identity.as_ref()));
-            let (is_leader, proposals) = (raft.is_leader(), proposals.clone());
+            // Otherwise they wait at the follower, which knows whether their clients still do.
+            let is_leader =
+                progress.is_leader() && progress.leader_id_within(election_timeout * 2).is_some();
+            let proposals = proposals.clone();
             async move {
                 let patience = patience?.filter(|_| is_leader);
                 if let Some(patience) = patience {

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
+use super::disk_health::DiskHealth;
 use super::membership::AppliedMembership;
+use super::quorum_clock::QuorumClock;
 use super::types::StoredMembership;
 use crate::metrics::metrics;
 use crate::storage::StorageError;
@@ -80,6 +82,8 @@ impl Impediments {
 /// Figures of this member. Indices and terms only grow.
 #[derive(Debug)]
 pub struct Progress {
+    pub disk: DiskHealth,
+    pub quorum_clock: QuorumClock,
     started: Instant,
     committed_index: AtomicU64,
     term: AtomicU64,
@@ -115,6 +119,7 @@ pub struct Persisting(Arc<Progress>);
 
 impl Drop for Persisting {
     fn drop(&mut self) {
+        self.0.disk.state_writes.end();
         self.0.persists.send_modify(|persists| persists.ended += 1);
     }
 }
@@ -122,6 +127,8 @@ impl Drop for Persisting {
 impl Progress {
     pub fn new(applied_index: u64) -> Self {
         Self {
+            disk: DiskHealth::default(),
+            quorum_clock: QuorumClock::new(Instant::now()),
             started: Instant::now(),
             committed_index: AtomicU64::new(applied_index),
             term: AtomicU64::new(0),
@@ -298,6 +305,7 @@ impl Progress {
 
     /// To be kept while the state is on its way to the disk.
     pub(super) fn persisting(self: &Arc<Self>) -> Persisting {
+        self.disk.state_writes.begin();
         self.persists.send_modify(|persists| persists.begun += 1);
         Persisting(self.clone())
     }

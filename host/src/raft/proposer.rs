@@ -2,7 +2,8 @@
 //!
 //! A command is tried again only while it is certain that no log has it. As soon as a peer may have taken it in, its
 //! waiter gets the outcome from the apply thread, or an error that says that the outcome is unknown: so nothing is
-//! ever applied twice. Nor does one outlive its waiter: after the deadline that it came with it is proposed nowhere.
+//! ever applied twice. Nor does one outlive its waiter: after the deadline that it came with it is proposed nowhere,
+//! and it is not retried once its client has left.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -79,7 +80,10 @@ impl Proposer {
                     None => return,
                 },
                 Some(failure) = failed.recv() => failures_now.push(failure),
-                () = parked.rested() => received = parked.take(),
+                () = parked.rested() => {
+                    received = parked.take();
+                    received.retain(|proposal| !self.shards.forget_if_abandoned(proposal.command.origin));
+                }
                 () = gathering.changed() => {}
             }
             while let Ok(more) = proposals.try_recv() {
@@ -109,10 +113,9 @@ impl Proposer {
         failures: &mpsc::UnboundedSender<Failure>,
         forwards: &Arc<Semaphore>,
     ) -> Vec<Proposal> {
-        // openraft goes on leading without a quorum, and refuses what it is given.
         let leader_id = self.progress.leader_id_within(self.leader_patience);
         let Some(leader_id) = leader_id.filter(|_| !batch.is_empty()) else { return batch };
-        if self.raft.is_leader() {
+        if leader_id == self.peers.own_id() && self.raft.is_leader() {
             self.propose(batch, under_way, failures).await;
             return Vec::new();
         }

@@ -68,7 +68,7 @@ impl Shard {
     /// Brings a command through the log, and waits until it is applied here.
     ///
     /// An error other than `TooManyRequests`, `NotProposed` and `Stopped` leaves open whether the command was or will be
-    /// applied. Dropping the future gives up waiting, and nothing else.
+    /// applied. Dropping the future gives up waiting, and withdraws a command that still waits for a leader.
     pub async fn propose(&self, request: Bytes) -> Result<Outcome, RequestError> {
         self.submit(request, 0)?.await
     }
@@ -99,6 +99,7 @@ impl Shard {
         command: Command,
     ) -> Result<impl Future<Output = Result<Outcome, RequestError>> + Send + 'static, RequestError>
     {
+        self.check_disk()?;
         let progress = &self.links.progress;
         let behind = progress.committed_index().saturating_sub(progress.applied_index());
         // One that applies nothing has only its own alarm to propose.
@@ -123,6 +124,15 @@ impl Shard {
         Ok(async move { receiver.await.map_err(|_| RequestError::Stopped)? })
     }
 
+    /// A follower with a stalled disk takes no entries, so its clients would only wait for their timeout.
+    fn check_disk(&self) -> Result<(), RequestError> {
+        let progress = &self.links.progress;
+        match progress.disk.stall().filter(|_| !progress.is_leader()) {
+            Some(reason) => Err(RequestError::DiskStalled(reason)),
+            None => Ok(()),
+        }
+    }
+
     /// How many commands wait for their outcome.
     pub fn pending(&self) -> usize {
         self.waiters.len()
@@ -130,6 +140,7 @@ impl Shard {
 
     /// Waits until this member has applied everything that was acknowledged anywhere before the call.
     pub async fn read_index(&self) -> Result<(), RequestError> {
+        self.check_disk()?;
         let (done, confirmed) = oneshot::channel();
         lock(&self.readers).push(done);
         self.readers_waiting.notify_one();
@@ -255,11 +266,7 @@ impl Shards {
         let mut batches: Vec<Vec<(u64, Completion)>> = Vec::new();
         batches.resize_with(self.shards.len(), Vec::new);
         for (origin, completion) in results {
-            if origin.member_id != self.member_id || origin.incarnation != self.incarnation {
-                continue;
-            }
-            let shard = (origin.request_id >> SHARD_SHIFT) as usize;
-            let number = origin.request_id & ((1 << SHARD_SHIFT) - 1);
+            let Some((shard, number)) = self.locate(origin) else { continue };
             if let Some(batch) = batches.get_mut(shard) {
                 batch.push((number, completion));
             }
@@ -269,6 +276,26 @@ impl Shards {
                 // A shard whose runtime has ended has no clients left.
                 drop(shard.completions.send(batch));
             }
+        }
+    }
+
+    /// The shard and the number of a waiter of this process.
+    fn locate(&self, origin: Origin) -> Option<(usize, u64)> {
+        let is_own = origin.member_id == self.member_id && origin.incarnation == self.incarnation;
+        let shard = (origin.request_id >> SHARD_SHIFT) as usize;
+        is_own.then_some((shard, origin.request_id & ((1 << SHARD_SHIFT) - 1)))
+    }
+
+    /// Removes a waiter whose caller has gone; false if it still waits, or is another member's.
+    pub fn forget_if_abandoned(&self, origin: Origin) -> bool {
+        let Some((shard, number)) = self.locate(origin) else { return false };
+        self.shards.get(shard).is_some_and(|shard| shard.waiters.forget_if_abandoned(number))
+    }
+
+    /// Ends every wait for an outcome now, as its deadline would.
+    pub fn time_out_all(&self) {
+        for shard in &self.shards {
+            shard.waiters.expire(Instant::now() + shard.links.request_timeout);
         }
     }
 

@@ -1,10 +1,11 @@
 //! Snapshots between members: a file on each side, chunks in between.
 //!
 //! The sender writes its view to a file of its own and removes it when the stream ends; the receiver verifies the whole
-//! file before openraft hears of it.
+//! file before openraft hears of it. A transfer may take any time, as long as chunks keep arriving.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -12,7 +13,9 @@ use futures_util::{Stream, StreamExt};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 
+use super::network::describe;
 use super::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
+use super::transfer_report::{Direction, TransferReport};
 use super::types::{self, DecodeError, Vote};
 use crate::limits;
 use crate::storage::snapshot;
@@ -51,13 +54,16 @@ async fn on_thread<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// The messages that carry a snapshot.
+/// The messages that carry a snapshot, and the report that the caller finishes.
 pub async fn send(
     directory: &Path,
     identity: pb::Identity,
     vote: Vote,
     snapshot: Snapshot,
-) -> io::Result<impl Stream<Item = pb::SnapshotRequest> + Send + 'static + use<>> {
+) -> io::Result<(
+    impl Stream<Item = pb::SnapshotRequest> + Send + 'static + use<>,
+    Arc<TransferReport>,
+)> {
     let SnapshotData::View(view) = snapshot.snapshot else {
         return Err(io::Error::other("only a view of this member's own can be sent"));
     };
@@ -67,6 +73,8 @@ pub async fn send(
         Ok((std::fs::metadata(&file.0)?.len(), file))
     })
     .await?;
+    let report =
+        Arc::new(TransferReport::begin(Direction::Send, identity.to_member_id, size_bytes));
     let header = pb::SnapshotHeader {
         identity: Some(identity),
         vote: Some(types::vote_to_pb(&vote)),
@@ -81,7 +89,15 @@ pub async fn send(
             tracing::warn!(error = %error, "cannot read the snapshot that is being sent");
         }
     });
-    Ok(tokio_stream::wrappers::ReceiverStream::new(stream))
+    let counted = Arc::downgrade(&report);
+    let stream = tokio_stream::wrappers::ReceiverStream::new(stream).inspect(move |message| {
+        if let Some(pb::snapshot_request::Part::Chunk(chunk)) = &message.part
+            && let Some(report) = counted.upgrade()
+        {
+            report.advance(chunk.len());
+        }
+    });
+    Ok((stream, report))
 }
 
 fn send_parts(
@@ -114,11 +130,34 @@ pub struct Received {
 
 /// Takes the chunks after the header into a file and verifies it.
 ///
-/// Fails if the stream breaks off, the file is not a whole snapshot, or it is not the one that the header announced.
+/// Fails if the stream breaks off or stalls, the file is not a whole snapshot, or it is not the one that the header announced.
 pub async fn receive<S>(
+    directory: &Path,
+    peer_id: u64,
+    header: pb::SnapshotHeader,
+    parts: S,
+) -> io::Result<Received>
+where
+    S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
+{
+    let report = TransferReport::begin(Direction::Receive, peer_id, header.size_bytes);
+    let received = receive_file(directory, header, parts, &report).await;
+    report.finish(received.as_ref().err().map(|error| error as _));
+    received
+}
+
+/// One step of a transfer: waiting for a chunk, or for the disk to take it.
+async fn unless_stalled<T>(step: impl Future<Output = T>) -> io::Result<T> {
+    let limit = limits::TRANSFER_STALL;
+    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no progress for {limit:?}"));
+    tokio::time::timeout(limit, step).await.map_err(stalled)
+}
+
+async fn receive_file<S>(
     directory: &Path,
     header: pb::SnapshotHeader,
     mut parts: S,
+    report: &TransferReport,
 ) -> io::Result<Received>
 where
     S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
@@ -127,29 +166,28 @@ where
     let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
     let last_log_id = types::optional_log_id_from_pb(header.last_log_id).map_err(invalid)?;
 
-    let path = new_file(directory, "receive");
-    let file = TemporaryFile(path.clone());
+    let file = TemporaryFile(new_file(directory, "receive"));
     let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
     let size_bytes = header.size_bytes;
-    let writing = on_thread(move || write_chunks(&path, queue, size_bytes));
+    // The thread owns the file, so that it is removed even if the transfer ends before the thread has created it.
+    let writing = on_thread(move || write_chunks(&file.0, queue, size_bytes).map(|()| file));
     let feeding = async move {
-        while let Some(part) = parts.next().await {
-            let part = part.map_err(io::Error::other)?;
+        while let Some(part) = unless_stalled(parts.next()).await? {
+            let part = part.map_err(|status| io::Error::other(describe(&status)))?;
             let Some(pb::snapshot_request::Part::Chunk(chunk)) = part.part else {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "a snapshot has one header",
                 ));
             };
-            if chunks.send(chunk).await.is_err() {
+            report.advance(chunk.len());
+            if unless_stalled(chunks.send(chunk)).await?.is_err() {
                 break;
             }
         }
         Ok(())
     };
-    let (written, fed) = tokio::join!(writing, feeding);
-    fed?;
-    written?;
+    let ((), file) = tokio::try_join!(feeding, writing)?;
     let path = file.0.clone();
     let mark = on_thread(move || snapshot::verify(&path).map_err(io::Error::other)).await?;
     let (applied, last_membership) = applied_state(&mark)?;

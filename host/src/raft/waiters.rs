@@ -77,6 +77,18 @@ impl Waiters {
         ring.pop_answered();
     }
 
+    /// Removes a waiter whose caller has gone; false if the caller still waits.
+    pub fn forget_if_abandoned(&self, number: u64) -> bool {
+        let mut ring = self.ring();
+        let slot = number.checked_sub(ring.first).and_then(|at| ring.slots.get(at as usize));
+        if slot.and_then(Option::as_ref).is_some_and(|waiter| !waiter.completion.is_closed()) {
+            return false;
+        }
+        ring.complete(number, Err(RequestError::NotProposed));
+        ring.pop_answered();
+        true
+    }
+
     /// Gives up on the waiters whose deadline has passed: what became of their commands is unknown. Gives the next deadline,
     /// if anyone waits.
     pub fn expire(&self, now: Instant) -> Option<Instant> {

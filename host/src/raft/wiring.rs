@@ -15,10 +15,12 @@ use super::apply::{Applier, ApplyThread};
 use super::arrivals::Arrivals;
 use super::clock::ReplicatedClock;
 use super::digests::{Digest, Digests};
+use super::elections::Elections;
 use super::environment;
 use super::feed::EventFeed;
 use super::flushes::Flushes;
 use super::force_new_cluster::force_new_cluster;
+use super::heartbeats::Heartbeats;
 use super::leader::Leader;
 use super::lease_rounds::{self, LeaseRound, PeerLeaseRound};
 use super::local_queries::LocalQueries;
@@ -98,7 +100,7 @@ impl Wiring {
         let peers = Peers::new(
             options.own.clone(),
             progress.clone(),
-            options.election_timeout(),
+            options.timing(),
             options.snapshot_directory.clone(),
             options.dialler.clone(),
         );
@@ -218,6 +220,7 @@ impl Wiring {
         &self,
         options: &NodeOptions,
         node: &Node,
+        elections: &Arc<Elections>,
         views: &Views,
         machines: &Arc<Machines>,
         listeners: Vec<PeerListener>,
@@ -225,6 +228,8 @@ impl Wiring {
         let service = PeerService {
             raft: node.raft.clone(),
             confirmer: node.confirmer.clone(),
+            elections: elections.clone(),
+            heartbeats: Heartbeats::start(node.raft.clone(), self.progress.clone()),
             progress: self.progress.clone(),
             log_pace: self.log_pace.clone(),
             membership: node.membership.clone(),
@@ -276,27 +281,31 @@ fn applied_membership(views: &Views) -> Result<AppliedMembership, StartError> {
 
 /// openraft's settings.
 fn configuration(options: &NodeOptions) -> Result<Arc<Config>, StartError> {
+    // How long openraft waits for a response to a heartbeat, and to a vote request. Those that come later it drops.
+    let heartbeat_timeout_ms = options.election_timeout_ms * 3;
+    let vote_timeout_ms = heartbeat_timeout_ms + limits::SLOW_PEER_ALLOWANCE.as_millis() as u64;
     let config = Config {
         cluster_name: format!("{:x}", options.own.cluster_id),
-        heartbeat_interval: options.heartbeat_interval_ms,
-        election_timeout_min: (options.election_timeout_ms / 2)
-            .max(options.heartbeat_interval_ms + 1),
-        election_timeout_max: options.election_timeout_ms.max(options.heartbeat_interval_ms + 2),
-        enable_pre_vote: Some(true),
+        // `elections` keeps the time. Of the next three only their use as timeouts is left.
+        enable_tick: false,
+        heartbeat_interval: heartbeat_timeout_ms,
+        election_timeout_min: vote_timeout_ms,
+        election_timeout_max: vote_timeout_ms + 1,
         // The default loses acknowledged writes: a leader that dies with a tail that is not on disk, and restarts at
         // once, would resume its term and give the same log id to another entry. Never to be changed
         // (tests: `a_restarted_leader_does_not_reuse_log_ids`).
         enable_leader_restore: Some(false),
         // A follower that has lost its log must not be taken for one that is only behind.
         allow_log_reversion: None,
-        quorum_loss_probe_interval: Some(options.election_timeout_ms * 2),
+        // A leader without a quorum steps down instead.
+        quorum_loss_probe_interval: None,
         state_machine_channel_size: Some(limits::APPLY_COMMANDS),
         max_payload_entries: limits::APPEND_REQUEST_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
-        max_in_snapshot_log_to_keep: options.kept_entries,
-        purge_batch_size: limits::LOG_PURGE_ENTRIES,
-        install_snapshot_timeout: limits::SNAPSHOT_TRANSFER_MS,
-        backoff: "50ms 100ms 200ms 500ms 1s".to_owned(),
+        // `retention` purges the log.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        // A peer that is down is not tried before it answers a heartbeat.
+        backoff: "50ms 100ms".to_owned(),
         broadcast_submitted_on_append: Some(true),
         ..Config::default()
     };

@@ -140,6 +140,7 @@ impl From<raft::RequestError> for RequestError {
                 Self::TimeoutLeaderFailed
             }
             raft::RequestError::ConnectionLost => Self::TimeoutConnectionLost,
+            raft::RequestError::DiskStalled(reason) => Self::Unavailable(reason.to_string()),
             raft::RequestError::Stopped => Self::Stopped,
             raft::RequestError::OutOfService(why) => why.into(),
         }
@@ -301,7 +302,9 @@ impl Coordinator for ClientCoordinator {
             db_size_in_use_bytes: view.size_in_use_bytes(),
             alarms: self.alarms(),
             errors: match self.shared.node.progress.out_of_service() {
-                None | Some(OutOfService::Corrupt) => Vec::new(),
+                None | Some(OutOfService::Corrupt) => {
+                    self.shared.node.progress.disk.stall().iter().map(ToString::to_string).collect()
+                }
                 Some(why) => vec![why.to_string()],
             },
         }

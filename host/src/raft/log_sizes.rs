@@ -1,0 +1,57 @@
+//! How many bytes the end of the raft log has, from one sample per mebibyte.
+
+use std::collections::VecDeque;
+
+const SAMPLE_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, Default)]
+pub struct LogSizes {
+    appended_bytes: u64,
+    /// An index, and how many bytes had been appended before that entry. Both ascend.
+    samples: VecDeque<(u64, u64)>,
+}
+
+impl LogSizes {
+    pub fn append(&mut self, index: u64, bytes: u64) {
+        if self.samples.back().is_none_or(|(_, at)| self.appended_bytes - at >= SAMPLE_BYTES) {
+            self.samples.push_back((index, self.appended_bytes));
+        }
+        self.appended_bytes += bytes;
+    }
+
+    pub fn truncate_after(&mut self, index: u64) {
+        while let Some((_, at)) = self.samples.pop_back_if(|(sampled, _)| *sampled > index) {
+            self.appended_bytes = at;
+        }
+    }
+
+    pub fn purge(&mut self, through: u64) {
+        self.samples.drain(..self.first_after(through));
+    }
+
+    /// Too low by about one sample at most.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.samples.get(self.first_after(index)).map_or(0, |(_, at)| self.appended_bytes - at)
+    }
+
+    fn first_after(&self, index: u64) -> usize {
+        self.samples.partition_point(|(sampled, _)| *sampled <= index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_follow_appends_truncations_and_purges() {
+        let mut sizes = LogSizes::default();
+        (1..=40).for_each(|index| sizes.append(index, SAMPLE_BYTES / 4));
+        let mebibytes = |sizes: &LogSizes, index| sizes.bytes_after(index) / SAMPLE_BYTES;
+        assert_eq!([0, 20, 21, 40].map(|index| mebibytes(&sizes, index)), [10, 5, 4, 0]);
+        sizes.truncate_after(32);
+        sizes.purge(8);
+        assert_eq!([8, 20].map(|index| mebibytes(&sizes, index)), [6, 3]);
+        assert_eq!(sizes.samples.len(), 6);
+    }
+}

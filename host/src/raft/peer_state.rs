@@ -1,0 +1,112 @@
+//! What this member knows of one peer, from its responses to heartbeats and vote requests.
+//!
+//! These small messages have a connection of their own, so they show whether the peer is alive however slow its link is. The
+//! connections that carry entries and snapshots go by that, and send no pings that could queue behind their data.
+
+use std::fmt::Display;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+
+/// The last snapshot for a peer, unless its transfer has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SentSnapshot {
+    pub index: u64,
+    pub is_in_flight: bool,
+}
+
+pub struct PeerState {
+    member_id: u64,
+    is_reachable: watch::Sender<bool>,
+    is_log_busy: watch::Sender<bool>,
+    snapshot: Mutex<Option<SentSnapshot>>,
+    append_reset: Notify,
+}
+
+impl PeerState {
+    pub fn new(member_id: u64) -> Self {
+        Self {
+            member_id,
+            is_reachable: watch::Sender::new(true),
+            is_log_busy: watch::Sender::new(false),
+            snapshot: Mutex::default(),
+            append_reset: Notify::new(),
+        }
+    }
+
+    /// Records how a request ended. An outage is logged when it begins and when it ends.
+    pub fn note_response(&self, failure: Option<&impl Display>) {
+        if !set(&self.is_reachable, failure.is_none()) {
+            return;
+        }
+        let peer = format!("{:x}", self.member_id);
+        match failure {
+            Some(error) => tracing::warn!(peer, %error, "the peer does not answer"),
+            None => tracing::info!(peer, "the peer answers again"),
+        }
+    }
+
+    pub fn note_log_busy(&self, is_busy: bool) {
+        set(&self.is_log_busy, is_busy);
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        *self.is_reachable.borrow()
+    }
+
+    pub async fn wait_reachable(&self) {
+        wait_for(&self.is_reachable, true).await;
+    }
+
+    /// Waits until the peer has been unreachable for so long without a break.
+    pub async fn wait_unreachable_for(&self, duration: Duration) {
+        loop {
+            wait_for(&self.is_reachable, false).await;
+            if tokio::time::timeout(duration, self.wait_reachable()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// A peer that needs a snapshot is sent no entries, so its log becomes idle unless its disk hangs.
+    pub fn is_ready_for_snapshot(&self) -> bool {
+        self.is_reachable() && !*self.is_log_busy.borrow()
+    }
+
+    pub async fn wait_ready_for_snapshot(&self) {
+        self.wait_reachable().await;
+        wait_for(&self.is_log_busy, false).await;
+    }
+
+    pub fn snapshot(&self) -> Option<SentSnapshot> {
+        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_snapshot(&self, snapshot: Option<SentSnapshot>) {
+        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
+    }
+
+    /// Ends the stream of entries to this peer, if there is one.
+    pub fn reset_appends(&self) {
+        self.append_reset.notify_waiters();
+    }
+
+    /// Waits until the stream of entries to this peer has to end.
+    pub async fn wait_append_reset(&self) {
+        tokio::select! {
+            () = self.append_reset.notified() => {}
+            () = wait_for(&self.is_reachable, false) => {}
+        }
+    }
+}
+
+/// Whether the value has changed.
+fn set(flag: &watch::Sender<bool>, value: bool) -> bool {
+    flag.send_if_modified(|current| std::mem::replace(current, value) != value)
+}
+
+async fn wait_for(flag: &watch::Sender<bool>, value: bool) {
+    // It fails only when the sender is gone, and that is borrowed here.
+    drop(flag.subscribe().wait_for(|current| *current == value).await);
+}

@@ -1,0 +1,80 @@
+//! A clock that counts only the time in which this member leads with a quorum. Leases expire by it, because their holders
+//! cannot renew them at any other time.
+//!
+//! An outage is known only when it ends, and the clock is then set back by its whole length. So read the clock right after
+//! a quorum has responded before acting on it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+#[derive(Debug)]
+pub struct QuorumClock(Mutex<Contacts>);
+
+#[derive(Debug)]
+struct Contacts {
+    last: Instant,
+    /// The longest of the recent intervals between two contacts. On a slow link this is the round trip.
+    usual_gap: Duration,
+    without_quorum: Duration,
+}
+
+impl QuorumClock {
+    pub fn new(now: Instant) -> Self {
+        let (usual_gap, without_quorum) = (Duration::ZERO, Duration::ZERO);
+        Self(Mutex::new(Contacts { last: now, usual_gap, without_quorum }))
+    }
+
+    /// A quorum has responded to this member as its leader.
+    pub(super) fn contact(&self, now: Instant, election_timeout: Duration) {
+        let mut contacts = self.contacts();
+        let gap = now.saturating_duration_since(contacts.last);
+        if gap > (election_timeout / 2).max(contacts.usual_gap * 2) {
+            contacts.without_quorum += gap;
+        }
+        let faded = contacts.usual_gap - contacts.usual_gap / 8;
+        contacts.usual_gap = gap.min(election_timeout).max(faded);
+        contacts.last = contacts.last.max(now);
+    }
+
+    /// What this clock shows at a time of the monotonic clock.
+    pub fn at(&self, now: Instant) -> Instant {
+        now - self.contacts().without_quorum
+    }
+
+    pub fn now(&self) -> Instant {
+        self.at(Instant::now())
+    }
+
+    fn contacts(&self) -> MutexGuard<'_, Contacts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many milliseconds the clock counts of contacts at these intervals.
+    fn counted_ms(gaps_ms: impl IntoIterator<Item = u64>) -> u128 {
+        let start = Instant::now();
+        let (clock, mut now) = (QuorumClock::new(start), start);
+        for gap_ms in gaps_ms {
+            now += Duration::from_millis(gap_ms);
+            clock.contact(now, Duration::from_secs(1));
+        }
+        (clock.at(now) - start).as_millis()
+    }
+
+    #[test]
+    fn an_outage_does_not_count_at_all() {
+        assert_eq!(counted_ms([100, 100, 100]), 300);
+        assert_eq!(counted_ms([100, 700, 100]), 200);
+        assert_eq!(counted_ms([100, 60_000, 100, 5_000, 100]), 300);
+    }
+
+    #[test]
+    fn a_slow_link_is_no_outage() {
+        assert_eq!(counted_ms([900; 10]), 8_100, "only the first gap is a surprise");
+        assert_eq!(counted_ms([[900, 1]; 10].concat()), 8_110);
+    }
+}
