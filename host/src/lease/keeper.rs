@@ -1,6 +1,6 @@
 //! Keeps the timers while this member leads: follows the leadership, proposes what is due, and answers for the leader.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, mpsc, watch};
@@ -30,6 +30,8 @@ pub struct Keeper {
     /// On top of the time that a lease has when another leader begins: at least that of an election.
     extension: Duration,
     timers: Mutex<Option<Timers>>,
+    /// Has the clock of the timers; set when the keeper begins to run.
+    progress: OnceLock<Arc<Progress>>,
     /// The term of the timers; 0 while there are none.
     term: watch::Sender<u64>,
     /// Told when something may be due earlier than before.
@@ -54,7 +56,7 @@ impl Observer for Keeper {
         }
         let mut timers = self.timers();
         let Some(timers) = timers.as_mut() else { return };
-        let now = Instant::now();
+        let now = self.now();
         for change in changes {
             let id = change.key.as_ref().try_into().map(i64::from_be_bytes);
             match (tables.get(view, &change.key), id) {
@@ -77,6 +79,7 @@ impl Keeper {
             minimum_ttl_s,
             extension,
             timers: Mutex::default(),
+            progress: OnceLock::new(),
             term: watch::Sender::new(0),
             due: Notify::new(),
         }
@@ -86,8 +89,14 @@ impl Keeper {
         self.timers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The time of the timers, which stands still while there is no quorum.
+    fn now(&self) -> Instant {
+        self.progress.get().map_or_else(Instant::now, |progress| progress.quorum_clock.now())
+    }
+
     /// Runs until raft is gone.
     pub async fn run(self: Arc<Self>, links: KeeperLinks, peers: mpsc::Receiver<PeerLeaseRound>) {
+        self.progress.get_or_init(|| links.progress.clone());
         tokio::select! {
             () = self.follow_leadership(&links) => {}
             () = self.propose_due(&links) => {}
@@ -155,7 +164,7 @@ impl Keeper {
         let mut timers = self.timers();
         // While the timers are locked, no further batch is told: what is not in this view will be.
         let rows = tables.all(&views.latest())?;
-        let now = Instant::now();
+        let now = self.now();
         *timers = Some(Timers::begin(term, self.minimum_ttl_s, &rows, now, self.extension));
         tracing::info!(term, leases = rows.len(), "keeping the time of leases");
         Ok(())
@@ -176,7 +185,7 @@ impl Keeper {
         let mut has_to_wait = false;
         loop {
             let began = Instant::now();
-            let done = self.expire(links).await.and(self.checkpoint(links).await);
+            let done = self.propose_once(links).await;
             let had_to_wait = std::mem::replace(&mut has_to_wait, done.is_err());
             match done {
                 Ok(true) => tokio::time::sleep(began.elapsed().min(PAUSE_MAX)).await,
@@ -192,12 +201,25 @@ impl Keeper {
         }
     }
 
+    /// False if nothing was due.
+    async fn propose_once(&self, links: &KeeperLinks) -> Result<bool, RequestError> {
+        let before = self.now();
+        if !self.timers().as_mut().is_some_and(|timers| timers.has_due(before)) {
+            return Ok(false);
+        }
+        // The time that has passed counts only if there was a quorum: its response sets the clock back by any outage.
+        links.shard.read_index().await?;
+        let now = before.min(self.now());
+        let has_expired = self.expire(now, links).await?;
+        Ok(self.checkpoint(now, links).await? || has_expired)
+    }
+
     async fn wait_due(&self) {
         let next = self.timers().as_ref().and_then(Timers::next);
         match next {
             Some(next) => {
                 tokio::select! {
-                    () = tokio::time::sleep_until(next.into()) => {}
+                    () = tokio::time::sleep(next.saturating_duration_since(self.now())) => {}
                     () = self.due.notified() => {}
                 }
             }
@@ -206,11 +228,11 @@ impl Keeper {
     }
 
     /// Revokes leases whose time is over; false if there are none.
-    async fn expire(&self, links: &KeeperLinks) -> Result<bool, RequestError> {
+    async fn expire(&self, now: Instant, links: &KeeperLinks) -> Result<bool, RequestError> {
         let (expired, term) = {
             let mut timers = self.timers();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
-            (timers.take_expired(Instant::now(), limits::LEASES_PER_EXPIRY), timers.term)
+            (timers.take_expired(now, limits::LEASES_PER_EXPIRY), timers.term)
         };
         if expired.is_empty() {
             return Ok(false);
@@ -224,7 +246,7 @@ impl Keeper {
             Err(_) => 0,
         };
         if let Some(timers) = self.timers().as_mut() {
-            timers.put_back(&expired[handled.min(expired.len())..], Instant::now());
+            timers.put_back(&expired[handled.min(expired.len())..], now);
         }
         match outcome.map(|outcome| outcome.response) {
             Ok(Ok(_)) => {
@@ -242,11 +264,11 @@ impl Keeper {
     }
 
     /// Notes what leases have left, of which that was not noted for long; false if there are none.
-    async fn checkpoint(&self, links: &KeeperLinks) -> Result<bool, RequestError> {
+    async fn checkpoint(&self, now: Instant, links: &KeeperLinks) -> Result<bool, RequestError> {
         let submitted = {
             let mut timers = self.timers();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
-            let due = timers.take_checkpoints(Instant::now(), limits::LEASES_PER_CHECKPOINT);
+            let due = timers.take_checkpoints(now, limits::LEASES_PER_CHECKPOINT);
             if due.is_empty() {
                 return Ok(false);
             }
@@ -308,7 +330,7 @@ impl Keeper {
         )>,
     )> {
         let (mut unknown, mut checkpointed, mut renewed) = (Vec::new(), Vec::new(), 0);
-        let now = Instant::now();
+        let now = self.now();
         let mut timers = self.timers();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
         for place in open {

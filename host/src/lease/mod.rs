@@ -14,7 +14,8 @@
 //!   or what the last checkpoint left of it, and the time of an election on top. It never shortens.
 //! - A renewal counts only after a quorum has confirmed that this member leads in the term of its keeper; and when a
 //!   checkpoint may have noted less time, only after the log has taken that back.
-//! - Clocks are monotonic. Whether the wall clock jumps does not matter.
+//! - Time without a quorum does not count (`raft/quorum_clock`): nothing expires or is checkpointed before a quorum has
+//!   responded. The wall clock is never read.
 //!
 //! It writes no state: whatever it decides is a proposal.
 

@@ -114,6 +114,51 @@ fn long_leases_are_checkpointed_when_they_were_quiet() {
     assert_eq!(timers.take_checkpoints(start + s(600), 10), [(1, 400)]);
 }
 
+/// In etcd such a lease lives for ever.
+#[test]
+fn an_unrenewed_lease_expires_although_the_leader_changes_every_five_seconds() {
+    let (start, mut row) = (Instant::now(), lease(1, 10));
+    for second in (0..40).step_by(5) {
+        let mut timers = begin(&[row], start + s(second));
+        // An election takes the rest of the five seconds.
+        for tenth in 0..45 {
+            let now = start + s(second) + 100 * tenth * MS;
+            if !timers.take_expired(now, 1).is_empty() {
+                return assert!(now >= start + s(10), "it expired early");
+            }
+            if let Some((_, remaining_s)) = timers.take_checkpoints(now, 1).pop() {
+                assert!(now + s(remaining_s as u64) >= start + s(10), "it was shortened");
+                row.remaining_s = remaining_s;
+            }
+        }
+    }
+    panic!("it has {} s left", row.remaining_s);
+}
+
+#[test]
+fn an_inherited_lease_that_is_renewed_in_time_needs_no_checkpoint() {
+    let start = Instant::now();
+    let mut timers = begin(&[lease(1, 9)], start);
+    for second in 1..1_000 {
+        let now = start + s(second);
+        assert!(!timers.has_due(now));
+        if second % 3 == 0 {
+            assert_eq!(timers.renew(1, now), Renewal::Renewed(9));
+        }
+    }
+}
+
+/// Its revocation may be in the log.
+#[test]
+fn an_expired_lease_stays_expired_when_the_clock_is_set_back() {
+    let start = Instant::now();
+    let mut timers = begin(&[], start);
+    timers.written(&lease(1, 5), start);
+    let expired = timers.take_expired(start + s(5), 1);
+    timers.put_back(&expired, start + s(5));
+    assert_eq!(timers.renew(1, start + s(4)), Renewal::Expired);
+}
+
 /// A checkpoint in the log would make the next leader shorten a lease that was renewed since.
 #[test]
 fn a_checkpoint_is_taken_back_before_a_lease_is_renewed() {

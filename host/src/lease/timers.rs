@@ -11,6 +11,11 @@ use super::row::LeaseRow;
 
 /// After which time without a renewal what is left of a lease is noted in the log; etcd's checkpoint interval.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+/// A lease that a new leader has inherited is checkpointed once this share of its time has passed without a renewal, so that
+/// it expires however often the leader changes. Clients renew after a third, and so cause no checkpoints.
+const INHERITED_SHARE: f64 = 0.4;
+/// Checkpoints count whole seconds.
+const SHORTEST_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Heap entries of leases that are gone, beyond as many as there are leases: then the heap is made anew.
 const STALE_ENTRIES: usize = 1024;
 
@@ -33,12 +38,26 @@ struct Timer {
     deadline: Instant,
     /// Whether it is being revoked because it is over.
     taken: bool,
-    /// When it was renewed last.
-    renewed: Instant,
+    /// Whether it was ever taken: a proposal to revoke it may be in the log, so it must not be renewed.
+    has_expired: bool,
+    /// When it was renewed last; none if it was inherited from an earlier leader and not renewed since.
+    renewed: Option<Instant>,
     /// Counts the checkpoints that were proposed, the one that the leader began with included.
     checkpoints: u64,
     /// Up to which of them the log has taken them back.
     taken_back: u64,
+}
+
+impl Timer {
+    /// When to note next what is left of it; none if it expires before.
+    fn next_checkpoint(&self, now: Instant, left: Duration) -> Option<Instant> {
+        let interval = match self.renewed {
+            Some(_) => CHECKPOINT_INTERVAL,
+            None => left.min(CHECKPOINT_INTERVAL * 3).mul_f64(INHERITED_SHARE),
+        };
+        let interval = interval.clamp(SHORTEST_CHECKPOINT_INTERVAL, CHECKPOINT_INTERVAL);
+        (left > interval).then(|| later(now, interval))
+    }
 }
 
 type Queue = BinaryHeap<Reverse<(Instant, i64)>>;
@@ -81,37 +100,39 @@ impl Timers {
             checkpoints: Queue::new(),
         };
         for row in rows {
-            timers.insert(row, now, extension);
+            timers.insert(row, now, Some(extension));
         }
         timers
     }
 
-    fn insert(&mut self, row: &LeaseRow, now: Instant, extension: Duration) {
+    /// `extension` is given for a lease that is inherited.
+    fn insert(&mut self, row: &LeaseRow, now: Instant, extension: Option<Duration>) {
         // A member that was started with shorter elections may have granted it.
         let ttl_s = row.ttl_s.max(self.minimum_ttl_s);
         let left_s = if row.remaining_s > 0 { row.remaining_s.min(ttl_s) } else { ttl_s };
-        let deadline = later(now, seconds(left_s) + extension);
+        let deadline = later(now, seconds(left_s) + extension.unwrap_or_default());
         let timer = Timer {
             granted_index: row.granted_index,
             ttl_s,
             deadline,
             taken: false,
-            renewed: now,
+            has_expired: false,
+            renewed: extension.is_none().then_some(now),
             checkpoints: u64::from(row.remaining_s > 0),
             taken_back: 0,
         };
+        if let Some(at) = timer.next_checkpoint(now, seconds(left_s)) {
+            self.checkpoints.push(Reverse((at, row.id)));
+        }
         self.leases.insert(row.id, timer);
         self.deadlines.push(Reverse((deadline, row.id)));
-        if seconds(left_s) > CHECKPOINT_INTERVAL {
-            self.checkpoints.push(Reverse((later(now, CHECKPOINT_INTERVAL), row.id)));
-        }
     }
 
     /// A lease was granted or checkpointed. Only a grant changes anything here.
     pub fn written(&mut self, row: &LeaseRow, now: Instant) {
         let known = self.leases.get(&row.id).map(|timer| timer.granted_index);
         if known != Some(row.granted_index) {
-            self.insert(row, now, Duration::ZERO);
+            self.insert(row, now, None);
         }
     }
 
@@ -133,14 +154,14 @@ impl Timers {
 
     pub fn renew(&mut self, id: i64, now: Instant) -> Renewal {
         let Some(timer) = self.leases.get_mut(&id) else { return Renewal::Unknown };
-        if timer.deadline <= now {
+        if timer.has_expired || timer.deadline <= now {
             return Renewal::Expired;
         }
         if timer.taken_back < timer.checkpoints {
             return Renewal::Checkpointed(timer.checkpoints);
         }
         timer.deadline = later(now, seconds(timer.ttl_s));
-        timer.renewed = now;
+        timer.renewed = Some(now);
         Renewal::Renewed(timer.ttl_s)
     }
 
@@ -159,21 +180,52 @@ impl Timers {
         Some(left as i64 - over as i64)
     }
 
+    /// Whether a lease has expired or needs a checkpoint.
+    pub fn has_due(&mut self, now: Instant) -> bool {
+        self.first_expired(now).or_else(|| self.first_to_checkpoint(now)).is_some()
+    }
+
+    /// Brings the head of the queue up to date until it is a lease that has expired.
+    fn first_expired(&mut self, now: Instant) -> Option<i64> {
+        loop {
+            let Reverse((_, id)) = *self.deadlines.peek().filter(|head| head.0.0 <= now)?;
+            let deadline = self.leases.get(&id).filter(|timer| !timer.taken).map(|it| it.deadline);
+            if deadline.is_some_and(|deadline| deadline <= now) {
+                return Some(id);
+            }
+            self.deadlines.pop();
+            self.deadlines.extend(deadline.map(|deadline| Reverse((deadline, id))));
+        }
+    }
+
+    /// The same for a lease that has not been renewed for long.
+    fn first_to_checkpoint(&mut self, now: Instant) -> Option<i64> {
+        loop {
+            let Reverse((_, id)) = *self.checkpoints.peek().filter(|head| head.0.0 <= now)?;
+            let timer = self.leases.get(&id).filter(|timer| timer.deadline > now);
+            let quiet =
+                |timer: &Timer| timer.renewed.map_or(now, |at| later(at, CHECKPOINT_INTERVAL));
+            let due = timer.map(quiet);
+            if due.is_some_and(|due| due <= now) {
+                return Some(id);
+            }
+            self.checkpoints.pop();
+            self.checkpoints.extend(due.map(|due| Reverse((due, id))));
+        }
+    }
+
     /// Takes leases whose time is over, at most so many: ids, and the index that granted each. They cannot be renewed
     /// any more, and do not come again unless they are put back.
     pub fn take_expired(&mut self, now: Instant, most: usize) -> Vec<(i64, u64)> {
         let mut expired = Vec::new();
         while expired.len() < most
-            && let Some(Reverse((time, id))) = self.deadlines.peek().copied()
-            && time <= now
+            && let Some(id) = self.first_expired(now)
+            && let Some(timer) = self.leases.get_mut(&id)
         {
             self.deadlines.pop();
-            let Some(timer) = self.leases.get_mut(&id) else { continue };
-            if timer.deadline > now {
-                self.deadlines.push(Reverse((timer.deadline, id)));
-            } else if !std::mem::replace(&mut timer.taken, true) {
-                expired.push((id, timer.granted_index));
-            }
+            // The clock may be set back after an outage; the decision stands.
+            (timer.taken, timer.has_expired) = (true, true);
+            expired.push((id, timer.granted_index));
         }
         expired
     }
@@ -195,28 +247,17 @@ impl Timers {
     pub fn take_checkpoints(&mut self, now: Instant, most: usize) -> Vec<(i64, i64)> {
         let mut due = Vec::new();
         while due.len() < most
-            && let Some(Reverse((time, id))) = self.checkpoints.peek().copied()
-            && time <= now
+            && let Some(id) = self.first_to_checkpoint(now)
+            && let Some(timer) = self.leases.get_mut(&id)
         {
             self.checkpoints.pop();
-            let Some(timer) = self.leases.get_mut(&id) else { continue };
-            if timer.deadline <= now {
-                continue;
-            }
-            let quiet = later(timer.renewed, CHECKPOINT_INTERVAL);
-            if quiet > now {
-                self.checkpoints.push(Reverse((quiet, id)));
-                continue;
-            }
             let left = timer.deadline - now;
             let left_s = left.as_secs() as i64 + i64::from(left.subsec_nanos() > 0);
             if left_s < timer.ttl_s {
                 timer.checkpoints += 1;
                 due.push((id, left_s));
             }
-            if left > CHECKPOINT_INTERVAL {
-                self.checkpoints.push(Reverse((later(now, CHECKPOINT_INTERVAL), id)));
-            }
+            self.checkpoints.extend(timer.next_checkpoint(now, left).map(|at| Reverse((at, id))));
         }
         due
     }

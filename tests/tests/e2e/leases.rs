@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use tests::case::{Scene, Verdict};
 use tests::check::leases::{Health, LeaseHistory, Seen, What, judge};
 use tests::client::{Client, prefix, within};
-use tests::cluster::{Cluster, Fault, POLL_EVERY, Plan, Program, READY_WITHIN, etcd_programs};
+use tests::cluster::{Cluster, Fault, Plan, Program, etcd_programs};
 use tests::watching::{Told, Watching, channel};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -353,50 +353,6 @@ pub async fn survive_restarts_and_snapshots(scene: Scene) -> Result<Verdict> {
         ensure!(client.get("one").await?.kvs.is_empty(), "member {at} has kept the key");
         ensure!(client.leases().await?.is_empty(), "member {at} has kept a lease");
     }
-    Ok(Verdict::Passed)
-}
-
-/// Longer than a leader without the others still takes commands in.
-const LONELY_TTL_S: u64 = 4;
-/// How long it is left so, once it has said that the lease has to wait: forty lines were as long.
-const ALONE: Duration = Duration::from_secs(2);
-/// What it says meanwhile of leases that have to wait; more than one line if it has lost and regained its quorum.
-const LINES_MOST: usize = 5;
-
-/// A leader that had lost its quorum said twenty times a second that it cannot revoke a lease, for as long as that lasted: as
-/// much in a night as a disk has room for.
-pub async fn without_a_quorum(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it is about our own log".to_owned()));
-    }
-    let mut cluster = plan(&scene, 3).start().await?;
-    let leader = cluster.leader().await?;
-    let client = cluster.client(leader);
-    client.grant(1, LONELY_TTL_S as i64).await?;
-    let others = [(leader + 1) % 3, (leader + 2) % 3];
-    for at in others {
-        cluster.members[at].pause()?;
-    }
-    let lines = || {
-        let log = cluster.members[leader].log();
-        log.lines().filter(|line| line.contains("due for leases has to wait")).count()
-    };
-    let deadline = Instant::now() + READY_WITHIN;
-    while lines() == 0 {
-        ensure!(Instant::now() < deadline, "it says nothing of the lease");
-        tokio::time::sleep(POLL_EVERY).await;
-    }
-    tokio::time::sleep(ALONE).await;
-    let lines = lines();
-    for at in others {
-        cluster.members[at].resume()?;
-    }
-    ensure!((1..=LINES_MOST).contains(&lines), "it said so {lines} times");
-    let is_gone = async || match client.leases().await?.is_empty() {
-        true => Ok(()),
-        false => Err(Status::failed_precondition("the lease is still there")),
-    };
-    cluster.members[leader].wait_answer(is_gone).await?;
     Ok(Verdict::Passed)
 }
 

@@ -167,7 +167,6 @@ const CASES: &[Case] = &tests::cases![
     leases::ends_are_told_as_by_etcd,
     leases::under_faults,
     leases::survive_restarts_and_snapshots,
-    leases::without_a_quorum,
     leases::a_hundred_thousand_at_once: alone,
     machines::switched_under_load,
     machines::by_command_line,
