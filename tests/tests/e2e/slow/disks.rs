@@ -1,0 +1,120 @@
+//! Disks that are slow, hang, or go back in time.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::case::{Scene, Verdict};
+use tests::cluster::{Fsync, READY_WITHIN};
+use tonic::Code;
+
+use super::{plan, roles, until, with_short_log, write_until_purged};
+use crate::metrics::metric;
+use crate::raw::http;
+
+pub async fn slow_disks_elect_a_leader(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).with_disks().start().await?;
+    let [leader, survivor, _] = roles(&cluster).await?;
+    let client = cluster.client(survivor);
+    let term = client.status().await?.raft_term;
+    for member in &cluster.members {
+        // Longer than the election timeout.
+        member.set_fsync(Fsync::Slow(Duration::from_millis(1_200)))?;
+    }
+    tokio::try_join!(client.put("before", "v"), client.get("before"))?;
+    ensure!(client.status().await?.raft_term == term, "slow disks caused an election");
+
+    cluster.members[leader].kill();
+    cluster.leader().await?;
+    cluster.members[survivor].wait_answer(async || client.get("before").await).await?;
+    client.put("after", "v").await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn a_leader_with_a_hung_disk_steps_aside(scene: Scene) -> Result<Verdict> {
+    let cluster = plan(&scene).with_disks().start().await?;
+    let [hung, other, _] = roles(&cluster).await?;
+    let (member, client) = (&cluster.members[hung], cluster.client(other));
+    let hung_id = client.status().await?.leader;
+    member.set_fsync(Fsync::Hung)?;
+    until("another member leads", async || {
+        client.put("key", "v").await.context("a put failed meanwhile")?;
+        Ok(![0, hung_id].contains(&client.status().await?.leader))
+    })
+    .await?;
+    client.put("key", "last").await?;
+
+    until("it warns", async || Ok(member.log().contains("disk is stalled: a write"))).await?;
+    for path in ["/readyz", "/health"] {
+        let answer = http(&member.address, "GET", path).await?;
+        ensure!(answer.status.contains("503"), "{path}: {} {}", answer.status, answer.body);
+    }
+    ensure!(metric(&member.address, "instar_disk_stalled").await? == 1.0);
+    let refused = member.client().put("key", "lost").await.err().context("it took a put")?;
+    ensure!(refused.code() == Code::Unavailable && refused.message().contains("disk"), "{refused}");
+
+    member.set_fsync(Fsync::Normal)?;
+    let read = member.wait_answer(async || member.client().get("key").await).await?;
+    ensure!(read.kvs[0].value == "last");
+    ensure!(http(&member.address, "GET", "/readyz").await?.status.contains("200"));
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn a_hung_follower_does_not_hold_the_log(scene: Scene) -> Result<Verdict> {
+    let cluster = with_short_log(&scene).with_disks().start().await?;
+    let [leader, hung, _] = roles(&cluster).await?;
+    cluster.members[hung].set_fsync(Fsync::Hung)?;
+    let index = cluster.client(leader).status().await?.raft_index;
+    write_until_purged(&cluster, leader, index + 3_000).await?;
+    let log = cluster.members[leader].log();
+    ensure!(!log.contains("sending a snapshot"), "a snapshot was sent to a disk that hangs");
+    cluster.members[hung].set_fsync(Fsync::Normal)?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+/// A leader commits with its followers' disks, so a crash may leave it with a state that its own log has not reached.
+pub async fn a_state_ahead_of_its_log_can_be_forced(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).start().await?;
+    let log = cluster.members[0].data_directory.join("member/log.wal");
+    let earlier_log = scene.directory.join("log.wal");
+    cluster.members[0].terminate().await?;
+    std::fs::copy(&log, &earlier_log)?;
+    cluster.members[0].start().await?;
+    cluster.client(0).put("key", "acknowledged").await?;
+    cluster.members[0].terminate().await?;
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    std::fs::copy(&earlier_log, &log)?;
+
+    cluster.members[0].flags.push("--force-new-cluster".into());
+    cluster.members[0].start().await?;
+    ensure!(cluster.client(0).get("key").await?.kvs[0].value == "acknowledged");
+    cluster.client(0).put("key", "alone").await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn an_older_copy_of_a_disk_is_refused(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).start().await?;
+    let [leader, follower, other] = roles(&cluster).await?;
+    let (data, copy) =
+        (cluster.members[follower].data_directory.clone(), scene.directory.join("copy"));
+    cluster.members[follower].terminate().await?;
+    ensure!(Command::new("cp").arg("-a").arg(&data).arg(&copy).status()?.success());
+    cluster.members[follower].start().await?;
+    // Without the third member, the put needs this follower's acknowledgement.
+    cluster.members[other].kill();
+    cluster.client(leader).put("key", "v").await?;
+    cluster.members[other].start().await?;
+
+    let member = &mut cluster.members[follower];
+    member.kill();
+    std::fs::remove_dir_all(&data)?;
+    std::fs::rename(&copy, &data)?;
+    member.spawn()?;
+    ensure!(!member.wait_exit(READY_WITHIN).await?.status.success());
+    let log = member.log();
+    ensure!(log.contains("older copy") && log.contains("add it as a new member"), "{log}");
+    cluster.client(other).put("key", "later").await?;
+    Ok(Verdict::Passed)
+}

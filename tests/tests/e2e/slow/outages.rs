@@ -1,0 +1,103 @@
+//! Times without a quorum or without a leader.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use tests::case::{Scene, Verdict};
+use tests::client::within;
+use tests::cluster::Cluster;
+
+use super::{plan, roles, until};
+
+const TTL: Duration = Duration::from_secs(3);
+
+async fn has_key(cluster: &Cluster, at: usize, key: &str) -> Result<bool> {
+    let client = cluster.client(at);
+    Ok(cluster.members[at].wait_answer(async || client.get(key).await).await?.count == 1)
+}
+
+pub async fn leases_outlive_a_lost_quorum(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).start().await?;
+    let [leader, first, second] = roles(&cluster).await?;
+    let client = cluster.client(leader);
+    client.grant(1, TTL.as_secs() as i64).await?;
+    client.put_leased("key", 1).await?;
+    // So that it is due while the leader has not stepped down yet.
+    tokio::time::sleep(TTL / 2).await;
+    cluster.members[first].kill();
+    cluster.members[second].kill();
+    let lines_before = cluster.members[leader].log().lines().count();
+    tokio::time::sleep(TTL * 2).await;
+
+    let log = cluster.members[leader].log();
+    let lines: Vec<&str> = log.lines().skip(lines_before).collect();
+    let about_peers = lines.iter().filter(|line| line.contains("the peer does not answer")).count();
+    ensure!(about_peers == 2 && lines.len() <= 8, "an outage is logged once: {lines:#?}");
+    ensure!(lines.iter().all(|line| line.len() < 400), "no debug dumps: {lines:#?}");
+
+    cluster.members[first].spawn()?;
+    let renewed = cluster.members[leader].wait_answer(async || client.keep_alive(1).await).await?;
+    ensure!(renewed.ttl > 0 && has_key(&cluster, leader, "key").await?, "the lease is gone");
+    until("it expires", async || Ok(!has_key(&cluster, leader, "key").await?)).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn an_unrenewed_lease_expires_while_leaders_change(scene: Scene) -> Result<Verdict> {
+    let ttl = Duration::from_secs(6);
+    let cluster = plan(&scene).start().await?;
+    let granted = Instant::now();
+    cluster.client(0).grant(1, ttl.as_secs() as i64).await?;
+    cluster.client(0).put_leased("key", 1).await?;
+    until("it expires", async || {
+        let [leader, next, _] = roles(&cluster).await?;
+        let next_id = cluster.client(next).status().await?.header.unwrap_or_default().member_id;
+        cluster.client(leader).move_leader(next_id).await?;
+        let moved = Instant::now();
+        while moved.elapsed() < ttl * 2 / 3 {
+            if !has_key(&cluster, next, "key").await? {
+                return Ok(true);
+            }
+            tokio::time::sleep(ttl / 60).await;
+        }
+        Ok(false)
+    })
+    .await?;
+    ensure!(granted.elapsed() >= ttl, "it expired early");
+    Ok(Verdict::Passed)
+}
+
+pub async fn an_abandoned_put_is_not_applied(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).start().await?;
+    let [leader, first, second] = roles(&cluster).await?;
+    let client = cluster.client(leader);
+    cluster.members[first].pause()?;
+    cluster.members[second].pause()?;
+    until("it has no leader", async || Ok(client.status().await?.leader == 0)).await?;
+    ensure!(within(Duration::from_millis(300), client.put("abandoned", "v")).await.is_err());
+    // The same connection: the server has seen the cancellation when it answers this.
+    client.status().await?;
+    cluster.members[first].resume()?;
+    cluster.members[second].resume()?;
+    cluster.members[leader].wait_answer(async || client.put("later", "v").await).await?;
+    ensure!(!has_key(&cluster, leader, "abandoned").await?, "it was applied");
+    Ok(Verdict::Passed)
+}
+
+/// The election timeout is twice as long as the read waits.
+pub async fn a_crashed_leader_is_replaced_without_a_timeout(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).start().await?;
+    for at in 0..3 {
+        let member = &mut cluster.members[at];
+        member.terminate().await?;
+        member.flags.push("--election-timeout=50000".into());
+        member.start().await?;
+    }
+    let [leader, survivor, _] = roles(&cluster).await?;
+    cluster.client(leader).put("key", "before").await?;
+    cluster.wait_equal().await?;
+    cluster.members[leader].kill();
+    let client = cluster.client(survivor);
+    let read = within(Duration::from_secs(25), client.get("key")).await?;
+    ensure!(read.kvs[0].value == "before");
+    Ok(Verdict::Passed)
+}

@@ -1,0 +1,54 @@
+//! Snapshots that take long.
+
+use anyhow::{Result, ensure};
+use rand::distr::{Alphanumeric, SampleString};
+use tests::case::{Scene, Verdict};
+use tests::client::within;
+use tests::cluster::{POLL_EVERY, Shape};
+
+use super::{burst, roles, until, with_short_log, write_until_purged};
+use crate::metrics::metric;
+
+const STATE_MEGABYTES: usize = 6;
+/// A ping waits behind the data for several election timeouts.
+const LINK_BYTES_PER_SECOND: u64 = 800_000;
+
+pub async fn one_is_enough_on_a_slow_link_under_writes(scene: Scene) -> Result<Verdict> {
+    let mut cluster = with_short_log(&scene).with_links().start().await?;
+    let [leader, behind, _] = roles(&cluster).await?;
+    cluster.members[behind].kill();
+    let client = cluster.client(leader);
+    for number in 0..STATE_MEGABYTES {
+        let value = Alphanumeric.sample_string(&mut rand::rng(), 1_000_000);
+        client.put(&format!("large/{number}"), &value).await?;
+    }
+    write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
+
+    cluster.shape_link(leader, behind, Shape::throttled(LINK_BYTES_PER_SECOND))?;
+    cluster.members[behind].spawn()?;
+    let (sender, receiver) = (&cluster.members[leader], &cluster.members[behind]);
+    until("the transfer begins", async || Ok(receiver.log().contains("receiving a snapshot")))
+        .await?;
+    // Enough for several purges.
+    for _ in 0..40 {
+        burst(&cluster, leader).await?;
+    }
+    let reader = receiver.client();
+    until("it serves", async || {
+        client.put("key", "v").await?;
+        Ok(within(POLL_EVERY * 50, reader.get("key")).await.is_ok())
+    })
+    .await?;
+
+    let sent = |name: &'static str| metric(&sender.address, name);
+    ensure!(sent("etcd_network_snapshot_send_success{").await? == 1.0, "one was not enough");
+    ensure!(sent("etcd_network_snapshot_send_inflights_total{").await? == 0.0);
+    let received = metric(&receiver.address, "instar_snapshot_receive_bytes_total{").await?;
+    ensure!(received > STATE_MEGABYTES as f64 * 1e6);
+    ensure!(received == sent("instar_snapshot_send_bytes_total{").await?);
+    ensure!(sender.log().contains("finished sending the snapshot"));
+    // The log is kept no longer.
+    write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
