@@ -123,5 +123,3 @@ pub const SHADOW_DURATION: Duration = Duration::from_secs(60 * 60);
 pub const SHADOW_DRAIN: Duration = Duration::from_secs(10);
 /// Reports of a rehearsal that wait for its client to read.
 pub const SHADOW_REPORTS: usize = 4;
-/// How long a snapshot may take to reach a member; a silent connection is noticed much earlier.
-pub const SNAPSHOT_TRANSFER_MS: u64 = 3_600_000;

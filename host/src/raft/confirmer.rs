@@ -76,7 +76,7 @@ impl Confirmer {
 
     async fn ask_once(&self) -> Option<Confirmed> {
         // Any later heartbeat answers it too, and a leader that steps down ends the wait.
-        let election_timeout = self.peers.timing.election_timeout;
+        let election_timeout = self.peers.election_timeout;
         let option =
             LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(election_timeout * 3);
         match self.raft.get_read_linearizer(option).await {

@@ -47,13 +47,13 @@ pub struct Elections {
 }
 
 impl Elections {
-    pub fn new(raft: Raft, log: LogStore, peers: Arc<Peers>) -> Self {
+    pub fn new(raft: Raft, log: LogStore, peers: Arc<Peers>, timing: Timing) -> Self {
         Self {
             raft,
             log,
             progress: peers.progress.clone(),
-            timing: peers.timing,
-            timer: Mutex::new(ElectionTimer::new(peers.timing, Instant::now())),
+            timing,
+            timer: Mutex::new(ElectionTimer::new(timing, Instant::now())),
             peers,
             leader_vote: Mutex::default(),
             deadline_moved: Notify::new(),

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::progress::Progress;
 use super::types::{LogId, Raft, TypeConfig, Vote};
+use crate::storage::REPLACE_MEMBER;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Heartbeat {
@@ -62,8 +63,7 @@ async fn forward(
             // It may have lost votes too, so it cannot simply be sent the entries again.
             Ok(AppendEntriesResponse::Conflict) => progress.fail(format!(
                 "its raft log lacks entry {}, which it has acknowledged to the leader: the data directory is an older \
-                 copy, or the disk has lost writes. Remove this member from the cluster, delete its data directory, \
-                 and add it as a new member",
+                 copy, or the disk has lost writes; {REPLACE_MEMBER}",
                 heartbeat.acknowledged.map_or(0, |log_id| log_id.index)
             )),
             Ok(_) => {}

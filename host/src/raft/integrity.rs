@@ -13,7 +13,6 @@ use super::digests::{self, Digest, Verdict};
 use super::network::PeerError;
 use super::node::Node;
 use super::state_machine::SnapshotData;
-use crate::limits;
 use crate::logging;
 
 /// How long a peer may take to answer.
@@ -84,10 +83,7 @@ impl Node {
     pub async fn reinstall(&self) -> Result<(), PeerError> {
         let leader_id = self.progress.leader_id().filter(|id| *id != self.own_id);
         let leader_id = leader_id.ok_or(PeerError::NoLeader)?;
-        let transfer = Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS);
-        let received = tokio::time::timeout(transfer, self.peers.fetch_snapshot(leader_id))
-            .await
-            .map_err(|_| PeerError::TimedOut(transfer))??;
+        let received = self.peers.fetch_snapshot(leader_id).await?;
         let SnapshotData::File(file) = received.snapshot.snapshot else {
             return Err(PeerError::Snapshot(std::io::Error::other("what was received is no file")));
         };

@@ -26,7 +26,6 @@ use super::dialling::{self, Dialler};
 use super::dialogues::Dialogues;
 use super::digests::Digest;
 use super::echoes::Echoes;
-use super::election_timer::Timing;
 use super::integrity;
 use super::lease_rounds::{LeaseAsk, LeaseTime, LeaseTimes};
 use super::membership::MembershipChange;
@@ -154,7 +153,7 @@ pub struct Peers {
     pub own: OwnIdentity,
     pub echoes: Echoes,
     pub progress: Arc<Progress>,
-    pub timing: Timing,
+    pub election_timeout: Duration,
     /// Where snapshots lie while they are sent or received.
     pub snapshot_directory: std::path::PathBuf,
     dialler: Arc<Dialler>,
@@ -170,7 +169,7 @@ impl Peers {
     pub fn new(
         own: OwnIdentity,
         progress: Arc<Progress>,
-        timing: Timing,
+        election_timeout: Duration,
         snapshot_directory: std::path::PathBuf,
         dialler: Arc<Dialler>,
     ) -> Self {
@@ -179,7 +178,7 @@ impl Peers {
             echoes: Echoes::new(),
             spare_seats: Arc::new(SpareSeats::new(progress.clone())),
             progress,
-            timing,
+            election_timeout,
             snapshot_directory,
             dialler,
             channels: Mutex::default(),
@@ -332,7 +331,7 @@ impl Peers {
     async fn wait_silent(&self, peer_id: u64) {
         let answered = || async {
             loop {
-                tokio::time::sleep(self.timing.election_timeout).await;
+                tokio::time::sleep(self.election_timeout).await;
                 if self.digests(peer_id, &[]).await.is_ok() {
                     return;
                 }
@@ -416,7 +415,7 @@ impl Peers {
             url: url.to_owned(),
             reason: error.to_string(),
         })?;
-        let election_timeout = self.timing.election_timeout;
+        let election_timeout = self.election_timeout;
         let mut endpoint = endpoint
             .tcp_nodelay(true)
             .tcp_keepalive(Some(limits::TCP_KEEPALIVE))

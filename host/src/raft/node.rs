@@ -216,7 +216,7 @@ impl Node {
             peer_lease_rounds: Mutex::new(queues.peer_lease_rounds.take()),
             request_timeout: options.request_timeout,
         });
-        let elections = node.start_timers(&log, options.kept_entries)?;
+        let elections = node.start_timers(&log, &options)?;
         wiring.serve_peers(&options, &node, &elections, &views, &machines, peer_listeners)?;
         wiring.spawn_proposing(&node, queues);
         let shard = wiring.shards.own();
@@ -243,9 +243,10 @@ impl Node {
 
     /// Starts what drives elections, purges the log and watches the disk. The node keeps none of it: the log thread has to
     /// end with the runtime.
-    fn start_timers(&self, log: &LogStore, kept_entries: u64) -> io::Result<Arc<Elections>> {
-        let (raft, peers) = (&self.raft, &self.peers);
-        let elections = Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone()));
+    fn start_timers(&self, log: &LogStore, options: &NodeOptions) -> io::Result<Arc<Elections>> {
+        let (raft, peers, kept_entries) = (&self.raft, &self.peers, options.kept_entries);
+        let elections =
+            Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
         tokio::spawn(elections.clone().run(self.membership.clone()));
         tokio::spawn(Retention::new(raft.clone(), log.clone(), peers.clone(), kept_entries).run());
         disk_health::watch(&self.shards, self.progress.clone())?;

@@ -406,7 +406,7 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let doorkeeper = self.doorkeeper();
         let (progress, proposals) = (self.progress.clone(), self.proposals.clone());
-        let election_timeout = self.peers.timing.election_timeout;
+        let election_timeout = self.peers.election_timeout;
         let answers = request.into_inner().and_then(move |message| {
             let patience = doorkeeper
                 .admit(message.identity.as_ref())

@@ -111,7 +111,7 @@ impl Retention {
                     peer.set_snapshot(None);
                 }
             } else if follower.index + 1 >= first
-                && follower.holds_log(sent.is_some(), self.peers.timing.election_timeout / 2, now)
+                && follower.holds_log(sent.is_some(), self.peers.election_timeout / 2, now)
                 && self.log.bytes_after(follower.index) <= limits::LOG_HELD_BYTES
             {
                 through = through.min(follower.index);

@@ -100,7 +100,7 @@ impl Wiring {
         let peers = Peers::new(
             options.own.clone(),
             progress.clone(),
-            options.timing(),
+            options.election_timeout(),
             options.snapshot_directory.clone(),
             options.dialler.clone(),
         );

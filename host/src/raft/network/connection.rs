@@ -116,7 +116,7 @@ impl Connection {
     ) -> Result<StreamAppendResult<TypeConfig>, PeerError> {
         let label = member_label(self.target);
         let to = [label.as_str()];
-        let election_timeout = self.peers.timing.election_timeout;
+        let election_timeout = self.peers.election_timeout;
         let sent = Instant::now();
         // openraft sends no other heartbeat until this one is answered, but the follower has to keep hearing from its leader
         // however long the round trip is. A copy is younger than the original, so its answer proves as much.
@@ -275,7 +275,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let election_timeout = self.peers.timing.election_timeout;
+        let election_timeout = self.peers.election_timeout;
         let sending = async {
             if !self.state.is_ready_for_snapshot() {
                 // openraft comes back with a newer snapshot; this one would keep old pages of the state meanwhile.

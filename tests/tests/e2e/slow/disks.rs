@@ -114,7 +114,7 @@ pub async fn an_older_copy_of_a_disk_is_refused(scene: Scene) -> Result<Verdict>
     member.spawn()?;
     ensure!(!member.wait_exit(READY_WITHIN).await?.status.success());
     let log = member.log();
-    ensure!(log.contains("older copy") && log.contains("add it as a new member"), "{log}");
+    ensure!(log.contains("older copy") && log.contains("replace this member"), "{log}");
     cluster.client(other).put("key", "later").await?;
     Ok(Verdict::Passed)
 }
