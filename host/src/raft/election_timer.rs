@@ -24,7 +24,7 @@ pub struct Timing {
 pub struct ElectionTimer {
     timing: Timing,
     leader_heard: Option<Instant>,
-    leader_crashed: Option<Instant>,
+    hurried: Option<Instant>,
     /// The random part of the timeout, drawn again for each campaign.
     jitter: Duration,
     not_before: Instant,
@@ -32,23 +32,28 @@ pub struct ElectionTimer {
 
 impl ElectionTimer {
     pub fn new(timing: Timing, now: Instant) -> Self {
-        let (leader_heard, leader_crashed, jitter) = (None, None, Duration::ZERO);
-        let mut timer = Self { timing, leader_heard, leader_crashed, jitter, not_before: now };
+        let (leader_heard, hurried, jitter) = (None, None, Duration::ZERO);
+        let mut timer = Self { timing, leader_heard, hurried, jitter, not_before: now };
         timer.campaigned(now);
         timer
     }
 
     pub fn heard_leader(&mut self, now: Instant) {
         self.leader_heard = Some(now);
-        self.leader_crashed = None;
+        self.hurried = None;
     }
 
     /// The leader's process is gone. Members campaign in the order of their `rank`, so that as a rule only one has to.
     pub fn leader_crashed(&mut self, rank: u32, now: Instant) {
         if self.leader_heard.take().is_some() {
-            self.leader_crashed = Some(now);
-            self.not_before = now + self.timing.heartbeat_interval / 2 * rank;
+            self.hurry(now, self.timing.heartbeat_interval / 2 * rank);
         }
+    }
+
+    /// There is known to be no leader: campaigns after `delay`, and retries quickly for one timeout.
+    pub fn hurry(&mut self, now: Instant, delay: Duration) {
+        self.hurried = Some(now);
+        self.not_before = now + delay;
     }
 
     pub fn has_leader(&self, now: Instant) -> bool {
@@ -70,8 +75,8 @@ impl ElectionTimer {
     pub fn campaigned(&mut self, now: Instant) {
         let half = self.timing.election_timeout / 2;
         self.jitter = half.mul_f64(rand::rng().random());
-        // Right after a crash, a pre-vote may fail only because the others have not noticed the crash yet.
-        let pause = match self.is_recent(self.leader_crashed, now) {
+        // A hurried pre-vote may fail only because the others have not noticed the crash, or have not started, yet.
+        let pause = match self.is_recent(self.hurried, now) {
             true => self.timing.heartbeat_interval * 2,
             false => half + self.jitter,
         };

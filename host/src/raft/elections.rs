@@ -42,6 +42,8 @@ pub struct Elections {
     timer: Mutex<ElectionTimer>,
     /// The vote of the newest leader that was heard from. It may not be on disk yet.
     leader_vote: Mutex<Option<Vote>>,
+    /// The last vote that another member has asked for and was granted.
+    granted_vote: Mutex<Option<Vote>>,
     deadline_moved: Notify,
     stream_closed: Notify,
 }
@@ -56,6 +58,7 @@ impl Elections {
             timer: Mutex::new(ElectionTimer::new(timing, Instant::now())),
             peers,
             leader_vote: Mutex::default(),
+            granted_vote: Mutex::default(),
             deadline_moved: Notify::new(),
             stream_closed: Notify::new(),
         }
@@ -92,7 +95,7 @@ impl Elections {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, Stopped> {
-        if self.timer().rejects_pre_vote(self.log.voted_at(), Instant::now()) || !self.can_vote() {
+        if self.timer().rejects_pre_vote(self.voted_at(), Instant::now()) || !self.can_vote() {
             return Ok(self.rejection(&request));
         }
         self.forget_leader().await?;
@@ -116,7 +119,17 @@ impl Elections {
             }
             self.forget_leader().await?;
         }
-        self.raft.vote(request).await
+        let response = self.raft.vote(request).await?;
+        if response.vote_granted {
+            *lock(&self.granted_vote) = Some(response.vote);
+        }
+        Ok(response)
+    }
+
+    /// When this member last voted in an election. openraft also stores votes that it only learns of from a rejection.
+    fn voted_at(&self) -> Option<Instant> {
+        let (own_id, granted) = (self.peers.own_id(), *lock(&self.granted_vote));
+        self.log.voted_at(|vote| vote.leader_id.node_id == own_id || Some(vote) == granted)
     }
 
     /// openraft does nothing else until a vote is on disk, so it is given none while the disk is stalled.
@@ -157,20 +170,23 @@ impl Elections {
         let mut changes = self.raft.server_metrics();
         if self.is_only_voter() {
             self.raft.trigger().elect(false).await?;
+        } else if self.log.vote().is_none() {
+            // A new cluster has no leader to wait for.
+            self.timer().hurry(Instant::now(), Duration::ZERO);
         }
         loop {
             if let Some(vote) = self.leading_vote() {
                 return Ok(vote);
             }
             let now = Instant::now();
-            if now >= self.timer().deadline(self.log.voted_at()) {
+            if now >= self.timer().deadline(self.voted_at()) {
                 self.timer().campaigned(now);
                 if self.can_vote() {
                     self.forget_leader().await?;
                     self.raft.trigger().elect(true).await?;
                 }
             }
-            let deadline = self.timer().deadline(self.log.voted_at());
+            let deadline = self.timer().deadline(self.voted_at());
             let wake_at = deadline.min(now + self.timing.election_timeout / 2);
             tokio::select! {
                 () = tokio::time::sleep_until(wake_at.into()) => {}

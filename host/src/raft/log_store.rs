@@ -123,11 +123,12 @@ impl LogStore {
         self.tail().vote
     }
 
-    /// When a vote for a candidate that has not won yet reached the disk; now, while it is being written.
-    pub fn voted_at(&self) -> Option<Instant> {
-        match self.tail().vote_write {
+    /// When a vote for a candidate that has not won yet reached the disk, if it `counts`; now, while any is being written.
+    pub fn voted_at(&self, counts: impl FnOnce(Vote) -> bool) -> Option<Instant> {
+        let tail = self.tail();
+        match tail.vote_write {
             VoteWrite::InFlight => Some(Instant::now()),
-            VoteWrite::Stored(at) => Some(at),
+            VoteWrite::Stored(at) => tail.vote.is_some_and(counts).then_some(at),
             VoteWrite::Settled | VoteWrite::Deferred => None,
         }
     }

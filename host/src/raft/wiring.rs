@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use openraft::errors::{InitializeError, RaftError};
+use openraft::entry::EntryPayload;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::mpsc;
 
@@ -40,10 +40,10 @@ use super::running::{Replica, Running};
 use super::shadow::Shadows;
 use super::shard::{ShardLinks, Shards};
 use super::state_machine::{StateMachine, applied_state};
-use super::types::{self, DecodeError, Member, MemberAttributes, Raft};
+use super::types::{self, DecodeError, Entry, LeaderId, LogId, Member, MemberAttributes, Raft};
 use crate::limits;
 use crate::runtime::Machines;
-use crate::storage::{Log, LogState, Views};
+use crate::storage::{Log, LogBatch, LogState, Views};
 
 /// What the parts of a member share.
 pub struct Wiring {
@@ -139,6 +139,11 @@ impl Wiring {
             let own_id = options.own.member_id;
             recovered = force_new_cluster(&mut log, recovered, own_id, applied, membership)?;
         }
+        let is_new = recovered.vote.is_none() && recovered.last.is_none();
+        if is_new && views.latest().mark().applied.is_none() && !options.initial_members.is_empty()
+        {
+            recovered = begin_log(&mut log, options)?;
+        }
         Ok((log, recovered))
     }
 
@@ -197,13 +202,9 @@ impl Wiring {
     ) -> Result<Raft, StartError> {
         let config = configuration(options)?;
         let network = Network { peers: self.peers.clone(), flushes: self.flushes.clone() };
-        let raft = Raft::new(options.own.member_id, config, network, log_store, state_machine)
+        Raft::new(options.own.member_id, config, network, log_store, state_machine)
             .await
-            .map_err(|error| StartError::Raft(error.to_string()))?;
-        if !options.initial_members.is_empty() {
-            initialize(&raft, options).await?;
-        }
-        Ok(raft)
+            .map_err(|error| StartError::Raft(error.to_string()))
     }
 
     pub fn keeper(&self, options: &NodeOptions, raft: Raft) -> Arc<MembershipKeeper> {
@@ -336,17 +337,20 @@ fn recover(log: &Log, state: &LogState) -> Result<Recovered, StartError> {
 }
 
 /// Gives a new cluster its first membership. Every member does it, with the same members.
-async fn initialize(raft: &Raft, options: &NodeOptions) -> Result<(), StartError> {
+///
+/// `Raft::initialize` writes the same entry, but then campaigns without a pre-vote: a member that starts last would depose the
+/// leader of the others.
+fn begin_log(log: &mut Log, options: &NodeOptions) -> Result<Recovered, StartError> {
     let member = |(id, (name, peer_urls)): (&u64, &(String, Vec<String>))| {
         (*id, Member::initial(name.clone(), peer_urls.clone()))
     };
     let members: BTreeMap<u64, Member> = options.initial_members.iter().map(member).collect();
-    match raft.initialize(members).await {
-        Ok(()) => Ok(()),
-        // There is a log or a vote already: the cluster has begun before.
-        Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-        Err(error) => Err(StartError::Raft(error.to_string())),
-    }
+    let log_id =
+        LogId { leader_id: LeaderId { term: 0, node_id: options.own.member_id }, index: 0 };
+    let entry = Entry { log_id, payload: EntryPayload::Membership(members.into()) };
+    let batch = LogBatch { entries: vec![(0, types::entry_to_row(&entry))], ..LogBatch::default() };
+    log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
+    Ok(Recovered { last: Some(log_id), ..Recovered::default() })
 }
 
 pub fn own_record(options: &NodeOptions) -> Member {
