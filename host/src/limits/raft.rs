@@ -19,7 +19,7 @@ pub const LOG_QUICK_ENTRIES: usize = 2;
 pub const THRIFT_PATIENCE: Duration = Duration::from_millis(2);
 /// Writes after which a spare follower is sent one at once again: it may be the quicker one by then.
 pub const THRIFT_WRITES: u32 = 256;
-/// How long a spare follower keeps entries from its disk that a quorum has on theirs, if no heartbeat comes before.
+/// How long a spare follower keeps entries from its disk that a quorum has on theirs.
 pub const LOG_UNHURRIED_TIME: Duration = Duration::from_millis(100);
 /// Appends that it keeps so. With 64 unanswered ones openraft would read no more.
 pub const LOG_UNHURRIED_TASKS: u64 = 32;

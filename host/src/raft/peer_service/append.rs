@@ -66,7 +66,7 @@ impl PeerService {
                 return Err(Status::unavailable(stall.as_str()));
             }
             let response =
-                pb::AppendResponse { log_busy: !log_pace.is_idle(), ..append_response(result) };
+                pb::AppendResponse { log_busy: log_pace.queued() > 0, ..append_response(result) };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);
             Ok(response)
         }))
