@@ -1,5 +1,5 @@
 //! A table of the module's own, which no client sees. All members have it, and so have those that join. A backup
-//! (`instarctl snapshot save`) has not: it holds what etcd would.
+//! (`instarctl snapshot save`) holds it too.
 
 use serde::{Serialize, de::DeserializeOwned};
 

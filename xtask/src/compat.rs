@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::{released, setup};
 
-/// `INSTAR_CAMPAIGN` of the long form, unless that is set: more load at each step, and more rounds.
+/// `INSTAR_CAMPAIGN` of the long form, unless that is set: the load at each step lasts this many times as long.
 const LONG_CAMPAIGN: &str = "4";
 
 /// Builds what is missing, and runs the cases whose names contain one of the words; all without words.

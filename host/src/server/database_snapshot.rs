@@ -78,12 +78,7 @@ impl From<bolt::WriteError> for SnapshotError {
 /// Rows of a bucket that are added to those of a table, or replace them.
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Writes a view to a file in this directory.
-pub fn write(view: &View, directory: &Path) -> Result<SnapshotFile, SnapshotError> {
-    write_backup(view, None, directory)
-}
-
-/// The same with the component that the cluster's log begins with, if that is known.
+/// Writes a view to a file in this directory. `first_machine` is the component that the cluster's log begins with, if known.
 pub fn write_backup(
     view: &View,
     first_machine: Option<&[u8]>,
@@ -306,7 +301,8 @@ mod tests {
         let mut state = State::open(directory.path(), &files(), &[]).expect("a state");
         let view = state.commit(state.overlay().into_writes(), mark).expect("a commit");
 
-        let SnapshotFile { file, size_bytes } = write(&view, directory.path()).expect("written");
+        let SnapshotFile { file, size_bytes } =
+            write_backup(&view, None, directory.path()).expect("written");
         assert_eq!(file.metadata().expect("a file").len(), size_bytes);
         let database = bolt::Database::open(file).expect("a database");
         database.verify().expect("sound");
@@ -332,7 +328,7 @@ mod tests {
         let mark = Mark { membership, ..Mark::default() };
         let view = state.commit(overlay.into_writes(), mark).expect("a commit");
 
-        let file = write(&view, directory.path()).expect("written").file;
+        let file = write_backup(&view, None, directory.path()).expect("written").file;
         let database = bolt::Database::open(file).expect("a database");
         let keys = |bucket: &str| {
             let mut rows = database.rows(bucket.as_bytes()).expect("rows").expect("a bucket");
@@ -372,7 +368,7 @@ mod tests {
         let view = state.commit(overlay.into_writes(), mark).expect("a commit");
 
         let mut bytes = Vec::new();
-        let mut file = write(&view, directory.path()).expect("written").file;
+        let mut file = write_backup(&view, None, directory.path()).expect("written").file;
         io::copy(&mut file, &mut bytes).expect("read");
         assert!(!bytes.windows(10).any(|window| window == b"the secret"));
         let database = bolt::Database::open(bytes).expect("a database");

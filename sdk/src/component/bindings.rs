@@ -1067,7 +1067,7 @@ pub mod instar {
                 }
             }
         }
-        /// A table of the module's own: no client sees it. All members have it, backups have not. It stays when the module is
+        /// A table of the module's own: no client sees it. All members and backups have it. It stays when the module is
         /// replaced by another version of the same name.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod store {
