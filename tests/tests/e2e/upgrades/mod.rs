@@ -13,7 +13,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{Case, Scene, Verdict};
+use tests::client::Client;
 use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
+use tokio::task::JoinSet;
 
 use self::clients::old_clients_and_guests_work;
 use self::load::Load;
@@ -183,7 +185,10 @@ async fn leave_behind(cluster: &Cluster, leader: usize, behind: usize) -> Result
     let client = cluster.client(leader);
     let last_index = client.status().await?.raft_index;
     let write = async || loop {
-        client.put("filler", "").await?;
+        // Many at once: the log is purged a thousand entries at a time.
+        let put = |client: Client| async move { client.put("filler", "").await };
+        let puts: JoinSet<_> = std::iter::repeat_n(client.clone(), 64).map(put).collect();
+        puts.join_all().await.into_iter().try_for_each(|put| put.map(drop))?;
     };
     tokio::select! {
         failed = write() => failed,

@@ -88,8 +88,11 @@ pub fn plan(scene: &Scene, members: usize, name: &str) -> Plan {
 /// Starts a released cluster, and has the released `instarctl` fill it with the fixture and the hostile module.
 pub async fn released_cluster(scene: &Scene, plan: &Plan) -> Result<(Cluster, Populated)> {
     static COMPILED: OnceCell<()> = OnceCell::const_new();
-    // One member fills the cache first: many that compile at once can exceed their time limit on a busy machine.
-    let compile = async || start_released(&self::plan(scene, 1, "compiler")).await.map(drop);
+    // One member fills the caches of both versions first: many that compile at once exceed time limits on a busy machine.
+    let compile = async || {
+        let (mut alone, _) = start_released(&self::plan(scene, 1, "compiler")).await?;
+        Version::Current.restart(&mut alone.members[0]).await
+    };
     COMPILED.get_or_try_init(compile).await?;
     start_released(plan).await
 }
