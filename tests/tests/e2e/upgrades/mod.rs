@@ -54,8 +54,9 @@ async fn member_by_member_under_load(scene: Scene) -> Result<Verdict> {
     let said = doctor().await?;
     ensure!(!said.contains("upgrade finalise"), "doctor still asks for it: {said}");
     // The switch must survive a restart.
-    load.restart(&mut cluster, 1, Current).await?;
-    ensure!(is_finalised(&cluster.members[1]).await?, "it is not finalised");
+    let follower = (cluster.leader().await? + 1) % 3;
+    load.restart(&mut cluster, follower, Current).await?;
+    ensure!(is_finalised(&cluster.members[follower]).await?, "it is not finalised");
     load.progress(scene.campaign).await?;
     scene.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
     fixture::must_behave(&cluster.members[2], populated).await?;
@@ -64,7 +65,8 @@ async fn member_by_member_under_load(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Replaces all members by a version. A member of each version leads meanwhile.
+/// Replaces all members by a version. A member of each version leads meanwhile. Leadership is moved before the leader stops:
+/// a stopping leader can drop requests that followers have just forwarded to it.
 async fn roll(scene: &Scene, cluster: &mut Cluster, load: &mut Load, to: Version) -> Result<()> {
     let leader = cluster.leader().await?;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
