@@ -195,7 +195,11 @@ impl MembershipKeeper {
         let is_uniform = membership.membership().get_joint_config().len() == 1;
         let applied = self.progress.applied_index();
         let is_applied = membership.log_id().is_some_and(|log_id| log_id.index <= applied);
-        let settled = self.raft.is_leader() && is_uniform && is_applied && is_committed(metrics);
+        // A new leader refuses until a quorum has responded, and a refused removal looks like one that is half done.
+        let is_accepted =
+            metrics.last_quorum_acked.is_some() || membership.voter_ids().count() == 1;
+        let leads = self.raft.is_leader() && is_accepted;
+        let settled = leads && is_uniform && is_applied && is_committed(metrics);
         settled.then_some(membership)
     }
 
