@@ -9,6 +9,8 @@ use std::time::Duration;
 pub const STOP_CLIENTS: Duration = Duration::from_millis(200);
 /// How long another member may take to lead in its place.
 pub const STOP_TRANSFER: Duration = Duration::from_millis(900);
+/// How long it may then take to forward the proposals that it holds to that member.
+pub const STOP_PROPOSALS: Duration = Duration::from_millis(200);
 /// How long work may take that cannot be interrupted, such as looking up a name. Nobody needs what comes of it.
 pub const STOP_WORK: Duration = Duration::from_millis(100);
 

@@ -63,6 +63,11 @@ impl Gathering {
         })
     }
 
+    /// Whether nothing waits here, and no batch is in flight.
+    pub fn is_empty(&self) -> bool {
+        self.proposals.is_empty() && self.batches.proposals.load(Ordering::Acquire) == 0
+    }
+
     /// Counts a batch of so many proposals.
     pub fn sent(&self, proposals: usize) -> UnderWay {
         self.batches.proposals.fetch_add(proposals, Ordering::AcqRel);

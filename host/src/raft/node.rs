@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use thiserror::Error;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::RequestError;
 use super::apply::ApplyThread;
@@ -162,6 +162,8 @@ pub struct Node {
     pub shadows: Arc<Shadows>,
     pub upgrade: Arc<Upgrade>,
     shards: Arc<Shards>,
+    /// Asks the proposer to say when it holds nothing.
+    drains: mpsc::Sender<oneshot::Sender<()>>,
     /// Told once this member has published itself.
     published: Notify,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -209,6 +211,7 @@ impl Node {
             shadows: wiring.shadows.clone(),
             upgrade,
             shards: wiring.shards.clone(),
+            drains: wiring.drains.clone(),
             published: Notify::new(),
             threads: Mutex::new(vec![log_handle, apply_handle]),
             election_timeout: options.election_timeout(),
@@ -444,12 +447,25 @@ impl Node {
     pub async fn stop(&self) {
         if self.raft.is_leader()
             && let Some(successor) = self.membership.successor()
-            && !self.membership.transfer(successor, limits::STOP_TRANSFER).await
         {
-            tracing::warn!("nobody took the leadership over in time; an election will");
+            match self.membership.transfer(successor, limits::STOP_TRANSFER).await {
+                true => self.drain_proposals().await,
+                false => {
+                    tracing::warn!("nobody took the leadership over in time; an election will")
+                }
+            }
         }
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(error = %error, "raft did not stop in order");
+        }
+    }
+
+    /// Proposals that followers forwarded during a transfer wait here for the new leader, and nobody else would retry them.
+    async fn drain_proposals(&self) {
+        let (request, drained) = oneshot::channel();
+        let draining = async { self.drains.send(request).await.is_ok() && drained.await.is_ok() };
+        if tokio::time::timeout(limits::STOP_PROPOSALS, draining).await != Ok(true) {
+            tracing::warn!("stopping with proposals in flight; their clients may time out");
         }
     }
 

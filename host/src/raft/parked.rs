@@ -50,6 +50,10 @@ impl Parked {
         refused
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.proposals.is_empty()
+    }
+
     /// All of them, to be tried again.
     pub fn take(&mut self) -> Vec<Proposal> {
         std::mem::take(self).proposals

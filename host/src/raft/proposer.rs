@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::RequestError;
 use super::clock::ReplicatedClock;
@@ -23,6 +23,9 @@ use super::progress::Progress;
 use super::shard::Shards;
 use super::types::{Command, Raft, TypeConfig};
 use crate::limits;
+
+/// How often a member that is stopping checks whether it still holds proposals.
+const DRAIN_POLL: Duration = Duration::from_millis(2);
 
 /// A command on its way to the log.
 #[derive(Debug)]
@@ -64,15 +67,30 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Runs until every sender of proposals is gone.
-    pub async fn run(self, mut proposals: mpsc::Receiver<Vec<Proposal>>) {
+    /// Runs until every sender of proposals is gone. A request on `drains` is answered once no proposal is held here.
+    pub async fn run(
+        self,
+        mut proposals: mpsc::Receiver<Vec<Proposal>>,
+        mut drains: mpsc::Receiver<oneshot::Sender<()>>,
+    ) {
         // Each is a command that somebody waits for, here or where it was forwarded from: of each client runtime of the
         // cluster there are no more than `limits::PROPOSALS_PER_SHARD`.
         let (failures, mut failed) = mpsc::unbounded_channel();
         let forwards = Arc::new(Semaphore::new(limits::FORWARDED_BATCHES));
         let mut parked = Parked::default();
         let mut gathering = Gathering::default();
+        let mut drain: Option<oneshot::Sender<()>> = None;
         loop {
+            let is_drained = |_: &mut _| {
+                proposals.is_empty()
+                    && failed.is_empty()
+                    && parked.is_empty()
+                    && gathering.is_empty()
+            };
+            if let Some(drained) = drain.take_if(is_drained) {
+                // The caller may have timed out.
+                let _ = drained.send(());
+            }
             let (mut received, mut failures_now) = (Vec::new(), Vec::new());
             tokio::select! {
                 proposed = proposals.recv() => match proposed {
@@ -85,6 +103,8 @@ impl Proposer {
                     received.retain(|proposal| !self.shards.forget_if_abandoned(proposal.command.origin));
                 }
                 () = gathering.changed() => {}
+                Some(request) = drains.recv() => drain = Some(request),
+                () = async { tokio::time::sleep(DRAIN_POLL).await }, if drain.is_some() => {}
             }
             while let Ok(more) = proposals.try_recv() {
                 received.extend(more);

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::{Config, SnapshotPolicy};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::apply::{Applier, ApplyThread};
 use super::arrivals::Arrivals;
@@ -61,11 +61,13 @@ pub struct Wiring {
     log_pace: Arc<LogPace>,
     pub flushes: Arc<Flushes>,
     proposal_sender: mpsc::Sender<Vec<Proposal>>,
+    pub drains: mpsc::Sender<oneshot::Sender<()>>,
 }
 
 /// The ends that tasks take.
 pub struct Queues {
     proposals: mpsc::Receiver<Vec<Proposal>>,
+    drains: mpsc::Receiver<oneshot::Sender<()>>,
     rounds: mpsc::Receiver<ReadRound>,
     lease_rounds: mpsc::Receiver<LeaseRound>,
     /// For whoever keeps the leases' time.
@@ -85,6 +87,8 @@ impl Wiring {
             return Err(StartError::Removed);
         }
         let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
+        // A member stops once.
+        let (drain_sender, drains) = mpsc::channel(1);
         let (read_rounds, rounds) = mpsc::channel(limits::READ_ROUNDS);
         let (lease_sender, lease_rounds) = mpsc::channel(limits::READ_ROUNDS);
         let (peer_lease_sender, peer_lease_rounds) = mpsc::channel(limits::PEER_LEASE_ROUNDS);
@@ -121,8 +125,9 @@ impl Wiring {
             flushes: Arc::default(),
             progress,
             proposal_sender,
+            drains: drain_sender,
         };
-        Ok((wiring, Queues { proposals, rounds, lease_rounds, peer_lease_rounds }))
+        Ok((wiring, Queues { proposals, drains, rounds, lease_rounds, peer_lease_rounds }))
     }
 
     /// What raft left in the log, or what it is made to have left.
@@ -262,7 +267,7 @@ impl Wiring {
             shards: self.shards.clone(),
             leader_patience: node.election_timeout * 2,
         };
-        tokio::spawn(proposer.run(queues.proposals));
+        tokio::spawn(proposer.run(queues.proposals, queues.drains));
         let leader = Leader {
             raft: node.raft.clone(),
             confirmer: node.confirmer.clone(),

@@ -359,8 +359,10 @@ pub async fn the_ready_line(scene: Scene) -> Result<Verdict> {
 pub async fn slow_requests_are_told_of(scene: Scene) -> Result<Verdict> {
     let slow = ["warning-unary-request-duration", "warning-apply-duration"];
     let plan = Plan::new(scene.subject, 1, &scene.directory);
-    let cluster = plan.flag(slow[0], "1ns").flag(slow[1], "1ns").start().await?;
+    let mut cluster = plan.flag(slow[0], "1ns").flag(slow[1], "1ns").start().await?;
     cluster.client(0).put("key", "value").await?;
+    // A thread of its own writes the log, which is complete once the member has exited.
+    cluster.members[0].terminate().await?;
     let log = cluster.members[0].log();
     for message in ["request stats", "apply request took too long"] {
         ensure!(log.contains(&format!("\"msg\":\"{message}\"")), "no {message}: {log}");

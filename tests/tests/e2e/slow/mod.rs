@@ -26,6 +26,7 @@ pub const CASES: &[Case] = &tests::cases![
     outages::an_unrenewed_lease_expires_while_leaders_change,
     outages::an_abandoned_put_is_not_applied,
     outages::a_crashed_leader_is_replaced_without_a_timeout,
+    outages::a_leader_that_stops_passes_forwarded_puts_on: alone,
 ];
 
 fn plan(scene: &Scene) -> Plan {

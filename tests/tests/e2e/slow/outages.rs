@@ -1,11 +1,15 @@
 //! Times without a quorum or without a leader.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use tests::case::{Scene, Verdict};
 use tests::client::within;
 use tests::cluster::Cluster;
+use tokio::task::JoinSet;
+use tonic::Status;
 
 use super::{plan, roles, until};
 
@@ -99,5 +103,30 @@ pub async fn a_crashed_leader_is_replaced_without_a_timeout(scene: Scene) -> Res
     let client = cluster.client(survivor);
     let read = within(Duration::from_secs(25), client.get("key")).await?;
     ensure!(read.kvs[0].value == "before");
+    Ok(Verdict::Passed)
+}
+
+/// Puts that a follower forwards during the transfer reach a leader that refuses them, and is about to exit.
+pub async fn a_leader_that_stops_passes_forwarded_puts_on(scene: Scene) -> Result<Verdict> {
+    let mut cluster = plan(&scene).start().await?;
+    for _ in 0..3 {
+        let [leader, follower, _] = roles(&cluster).await?;
+        let stop = Arc::new(AtomicBool::new(false));
+        let mut writers = JoinSet::new();
+        for _ in 0..4 {
+            let (client, stop) = (cluster.client(follower), stop.clone());
+            client.put("key", "v").await?;
+            writers.spawn(async move {
+                while !stop.load(Ordering::Relaxed) {
+                    client.put("key", "v").await?;
+                }
+                Ok::<_, Status>(())
+            });
+        }
+        cluster.members[leader].terminate().await?;
+        stop.store(true, Ordering::Relaxed);
+        writers.join_all().await.into_iter().collect::<Result<(), _>>()?;
+        cluster.members[leader].start().await?;
+    }
     Ok(Verdict::Passed)
 }
