@@ -102,6 +102,8 @@ pub async fn two_of_five_killed(scene: Scene) -> Result<Verdict> {
 /// Puts at once into a minority, and their values: 48 MiB, which are over before the next ones come.
 const LATE_PUTS: usize = 1_024;
 const LATE_VALUE_BYTES: usize = 48 << 10;
+/// Together they stay below the limit on waiting proposals, which would hide a leak.
+const LATE_ROUNDS: usize = 4;
 
 /// One of three refuses writes and linearizable reads, serves serializable ones, and is of use again
 /// when another is back. What it has refused is over then: it once kept every such write, and applied them all.
@@ -128,18 +130,21 @@ pub async fn a_minority_refuses(scene: Scene) -> Result<Verdict> {
         "a serializable read: {stale:?}"
     );
 
-    // Peaks are compared. This failed once in many runs, of what the process has just then: the allocator gives memory back
-    // some time after it is free, here before the first look and there after the second.
     let unproposed = refuses_many(&client).await?;
     ensure!(unproposed > 0, "no client is told that it may try again");
-    let before = cluster.members[alone].peak_resident_bytes()?;
-    for _ in 0..2 {
+    // Puts that are kept would raise the peak in every round. Fragmentation raises it in some.
+    let mut is_flat = !scene.is_instar();
+    for _ in 0..LATE_ROUNDS {
+        let before = cluster.members[alone].peak_resident_bytes()?;
         refuses_many(&client).await?;
+        let grown = cluster.members[alone].peak_resident_bytes()?.saturating_sub(before);
+        scene.note(format!("{} MiB more after {LATE_PUTS} more refused puts", grown >> 20));
+        is_flat |= grown < (LATE_PUTS * LATE_VALUE_BYTES / 2) as u64;
+        if is_flat {
+            break;
+        }
     }
-    let grown = cluster.members[alone].peak_resident_bytes()?.saturating_sub(before);
-    scene.note(format!("{} MiB more after twice {LATE_PUTS} more refused puts", grown >> 20));
-    let flat = grown < (LATE_PUTS * LATE_VALUE_BYTES) as u64;
-    ensure!(flat || !scene.is_instar(), "refused puts are kept: {grown} bytes");
+    ensure!(is_flat, "refused puts are kept in memory");
 
     cluster.members[others[0]].start().await?;
     let put = cluster.members[alone].wait_answer(async || client.put("k", "after").await);
