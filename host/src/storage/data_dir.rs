@@ -100,7 +100,7 @@ pub struct DataDir {
     /// Whether the directory was made just now.
     is_new: bool,
     /// Keeps others out as long as it is open.
-    _lock: File,
+    _lock: Lock,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -514,15 +514,28 @@ fn make_and_rename(
     sync_directory(&member).map_err(failed)
 }
 
+/// The lock of a data directory.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing is not enough: a child that another thread has just forked shares the descriptor until its exec.
+    fn drop(&mut self) {
+        if let Err(error) = self.0.unlock() {
+            tracing::warn!(%error, "cannot unlock the data directory; closing it will");
+        }
+    }
+}
+
 /// Locks the directory itself, so that nothing has to be made for it.
-fn lock(path: &Path) -> Result<File, DataDirError> {
+fn lock(path: &Path) -> Result<Lock, DataDirError> {
     let failed = |error| DataDirError::Io { path: path.to_owned(), error };
     if !path.is_dir() {
         return Err(failed(io::ErrorKind::NotADirectory.into()));
     }
     let directory = File::open(path).map_err(failed)?;
     match directory.try_lock() {
-        Ok(()) => Ok(directory),
+        Ok(()) => Ok(Lock(directory)),
         Err(TryLockError::WouldBlock) => Err(DataDirError::InUse(path.to_owned())),
         Err(TryLockError::Error(error)) => Err(failed(error)),
     }
