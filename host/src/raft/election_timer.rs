@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_loyal_for_one_timeout_and_campaigns_soon_after() {
+    fn a_follower_rejects_votes_for_one_timeout_and_campaigns_soon_after() {
         let start = Instant::now();
         let timer = following(start);
         assert!(timer.rejects_pre_vote(None, start + T - BEAT));

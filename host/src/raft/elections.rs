@@ -142,7 +142,7 @@ impl Elections {
         VoteResponse { vote, vote_granted: false, last_log_id: self.log.last_log_id() }
     }
 
-    /// Ends openraft's own, long, loyalty to the last leader. A transfer to nobody does that and nothing else.
+    /// Ends openraft's leader lease, during which it would reject votes. A transfer to nobody does that and nothing else.
     async fn forget_leader(&self) -> Result<(), Stopped> {
         let Some(vote) = self.log.vote().filter(|vote| vote.committed) else { return Ok(()) };
         let transfer = TransferLeaderRequest::new(vote, NOBODY, None);
