@@ -133,6 +133,11 @@ impl LogStore {
         }
     }
 
+    /// Up to which entry the state on disk covers the log.
+    pub fn durable_applied_index(&self) -> u64 {
+        self.shared.durable_applied_index.load(Ordering::Acquire)
+    }
+
     pub fn last_log_id(&self) -> Option<LogId> {
         self.tail().last
     }
@@ -432,7 +437,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        let durable = self.shared.durable_applied_index.load(Ordering::Acquire);
+        let durable = self.durable_applied_index();
         if log_id.index > durable {
             return Err(io::Error::other(format!(
                 "refusing to purge the raft log through {}: the state on disk ends at {durable}",

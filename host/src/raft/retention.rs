@@ -90,7 +90,9 @@ impl Retention {
         let first = metrics.purged.map_or(0, |purged| purged.index + 1);
         let last = metrics.last_log_index.unwrap_or(0);
         let snapshot = metrics.snapshot.map_or(0, |snapshot| snapshot.index);
-        let wanted = snapshot.saturating_sub(self.kept_entries);
+        // After a start, openraft's snapshot includes entries that were applied again and are not on disk yet.
+        let wanted =
+            snapshot.min(self.log.durable_applied_index()).saturating_sub(self.kept_entries);
         let mut replication = metrics.replication.unwrap_or_default();
         replication.remove(&self.peers.own_id());
         self.followers.retain(|id, _| replication.contains_key(id));

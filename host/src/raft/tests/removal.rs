@@ -12,6 +12,12 @@ fn a_removed_voter_learns_of_it_at_once() {
     let cluster = TestCluster::new(3);
     let leader = cluster.leader();
     let running = |number: usize| cluster.members[number].running.as_ref().expect("it runs");
+    // A follower that has not caught up may be removed before it gets the entry that announces it.
+    wait_until("all have published themselves", || {
+        cluster.node(leader).members().iter().all(|member| !member.client_urls.is_empty())
+    });
+    cluster.propose(leader, put("a", "0"));
+    cluster.expect_equal_states();
     // The leader by itself: it hands over, and follows then.
     for removed in [(leader + 1) % 3, leader] {
         let change = MembershipChange::Remove { id: removed as u64 + 1 };

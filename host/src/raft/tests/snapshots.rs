@@ -94,3 +94,35 @@ fn a_snapshot_comes_while_another_is_installed_18055() {
     let left = std::fs::read_dir(directory.join("snapshot")).expect("a directory");
     assert_eq!(left.count(), 0);
 }
+
+/// A start applies entries again, which openraft takes for a snapshot. Purging up to it before the state was on disk ended the
+/// member.
+#[test]
+fn a_restart_purges_only_what_the_state_on_disk_covers() {
+    let mut cluster = TestCluster::new(1);
+    cluster.propose(cluster.leader(), put("a", "before"));
+    cluster.crash(0);
+    let state = cluster.members[0].directory.path().join("member/state.redb");
+    let earlier_state = std::fs::read(&state).expect("a state");
+
+    let options = std::mem::replace(&mut cluster.members[0].options, Box::new(|| unreachable!()));
+    let kept_entries = std::rc::Rc::new(std::cell::Cell::new(u64::MAX));
+    let kept = kept_entries.clone();
+    cluster.members[0].options =
+        Box::new(move || NodeOptions { kept_entries: kept.get(), ..options() });
+    cluster.start(0, &files());
+    let running = cluster.running(cluster.leader());
+    let shard = running.shard();
+    let puts = (0..MISSED_PUTS).map(|_| shard.propose(put("a", "after")));
+    assert!(running.runtime.block_on(join_all(puts)).iter().all(Result::is_ok));
+    drop(shard);
+    cluster.crash(0);
+
+    std::fs::write(&state, earlier_state).expect("a state");
+    kept_entries.set(100);
+    cluster.start(0, &files());
+    wait_until("the log is purged", || {
+        cluster.node(0).raft.metrics().borrow_watched().purged.is_some()
+    });
+    assert_eq!(cluster.get(0, "a").unwrap(), "after");
+}
