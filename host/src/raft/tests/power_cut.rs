@@ -15,6 +15,8 @@ const WRITERS: usize = 64;
 const PUTS: u64 = 64;
 /// How many of the moments at which something is brought to disk are tried out.
 const SHARE_OF_SYNCS: f64 = 0.15;
+/// Writing continues until this many cuts have a purged log.
+const PURGED_CUTS: usize = 3;
 
 /// What was left of both files, and the number that each writer had been told of by then.
 struct Cut {
@@ -68,14 +70,21 @@ fn key(writer: usize) -> String {
     format!("writer/{writer}")
 }
 
-/// Writes until each writer is done. The log is shortened many times meanwhile.
+fn is_purged(cut: &Cut) -> bool {
+    let disk = Disk::holding(cut.log.clone());
+    let (_, found) = Log::open(Path::new(""), &disk.backends()).expect("the log opens");
+    found.purged.is_some()
+}
+
+/// Has every writer put its next `PUTS` numbers.
 fn write(cluster: &TestCluster, disks: &Disks) {
     let running = cluster.running(0);
     let shard = running.shard();
     let writers = (0..WRITERS).map(|writer| {
         let (shard, acknowledged) = (shard.clone(), disks.acknowledged.clone());
         running.runtime.spawn(async move {
-            for number in 1..=PUTS {
+            let last = acknowledged[writer].load(Ordering::SeqCst);
+            for number in last + 1..=last + PUTS {
                 let put = put(&key(writer), &number.to_string());
                 shard.propose(put).await.expect("it is applied");
                 acknowledged[writer].store(number, Ordering::SeqCst);
@@ -98,19 +107,21 @@ fn what_was_acknowledged_is_in_the_log_or_in_the_state() {
     cluster.leader();
     disks.cut_at_syncs(seed, true);
     disks.cut_at_syncs(seed.wrapping_add(1), false);
-    write(&cluster, &disks);
+    // The purge runs on a timer, so no fixed number of writes is sure to outlast it.
+    let mut cuts = Vec::new();
+    wait_until("a cut is made after a purge", || {
+        write(&cluster, &disks);
+        cuts.append(&mut disks.cuts.lock().unwrap());
+        cuts.iter().rev().take(PURGED_CUTS).filter(|cut| is_purged(cut)).count() == PURGED_CUTS
+    });
     cluster.crash(0);
 
-    let cuts = std::mem::take(&mut *disks.cuts.lock().unwrap());
-    let mut purged = 0;
     for (number, Cut { log, state, acknowledged }) in cuts.iter().enumerate() {
         let left = Disks {
             log: Disk::holding(log.clone()),
             state: Disk::holding(state.clone()),
             ..Disks::default()
         };
-        let (_, found) = Log::open(Path::new(""), &left.backends()).expect("the log opens");
-        purged += usize::from(found.purged.is_some());
         cluster.start(0, &left.backends());
         let running = cluster.running(0);
         running.runtime.block_on(running.node.raft.trigger().elect(false)).expect("raft runs");
@@ -122,6 +133,5 @@ fn what_was_acknowledged_is_in_the_log_or_in_the_state() {
         }
         cluster.crash(0);
     }
-    println!("{} power cuts, {purged} of them with a log that had been shortened", cuts.len());
-    assert!(purged > 0, "no cut was made after the log was shortened");
+    println!("{} power cuts", cuts.len());
 }
