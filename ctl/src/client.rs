@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use host::discovery::Tls;
 use hyper_util::rt::TokioIo;
+use instar_net::discovery::Tls;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::auth_client::AuthClient;

@@ -2,8 +2,8 @@
 
 use std::error::Error;
 
-use host::discovery::TlsError;
-use host::logging::one_line;
+use instar_config::logging::one_line;
+use instar_net::discovery::TlsError;
 use tonic::{Code, Status};
 
 use crate::go;

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use host::config::DurationError;
+use instar_config::DurationError;
 
 /// `strconv.ParseInt` and `ParseUint`, with their words for what is wrong.
 pub fn parse_signed(text: &str, base: u32) -> Result<i64, String> {
@@ -45,7 +45,7 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
 /// `time.ParseDuration`. What is below zero comes out as zero: it is over at once either way.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let quoted = quote(text.as_bytes());
-    let nanoseconds = host::config::parse_duration(text).map_err(|error| match error {
+    let nanoseconds = instar_config::parse_duration(text).map_err(|error| match error {
         DurationError::Invalid => format!("time: invalid duration {quoted}"),
         DurationError::MissingUnit => format!("time: missing unit in duration {quoted}"),
         DurationError::UnknownUnit { unit } => {

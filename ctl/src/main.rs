@@ -61,7 +61,7 @@ fn run(root: &'static Command, words: impl Iterator<Item = OsString>) -> Result<
             .with_hint("only keys and values may have any bytes"));
     }
     match parsed {
-        Ok(Parsed::Help(path)) => output::write_out(commands::help::text(&path).as_bytes()),
+        Ok(Parsed::Help(path)) => output::write_out(commands::shell::help::text(&path).as_bytes()),
         Ok(Parsed::Run(invocation)) => {
             let Some(run) = invocation.command.run else { return Ok(()) };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

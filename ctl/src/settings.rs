@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use host::config::ClientTls;
-use host::discovery::{Tls, client_endpoints};
+use instar_config::ClientTls;
+use instar_net::discovery::{Tls, client_endpoints};
 
 use crate::command_line::{Invocation, Value};
 use crate::failure::{self, Failure};

@@ -8,17 +8,12 @@
 //! A module may use what stands to its right, never what stands to its left.
 
 pub mod api;
-pub mod config;
-pub mod discovery;
-pub mod dns;
+pub mod apply;
 pub mod lease;
-pub mod limits;
-pub mod logging;
 pub mod metrics;
+pub mod node;
 pub mod panics;
 pub mod raft;
 pub mod runtime;
 pub mod server;
-pub mod storage;
-pub mod tls;
 pub mod watch;

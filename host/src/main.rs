@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use host::config::{Config, Invocation};
-use host::{logging, panics, server};
+use host::{panics, server};
+use instar_config::{Config, Invocation, logging};
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;

@@ -6,11 +6,10 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::panic;
 use std::pin::pin;
-use std::process;
+use std::{panic, process};
 
-use crate::logging::Flusher;
+use instar_config::logging::Flusher;
 
 const EXIT_CODE: i32 = 1;
 
@@ -76,8 +75,8 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput};
-    use crate::logging;
+    use instar_config::logging;
+    use instar_config::{LogConfig, LogFormat, LogLevel, LogOutput};
 
     /// What the process is to do that this test starts: itself, since a process can end only once.
     const PART: &str = "INSTAR_TEST_PANICS";

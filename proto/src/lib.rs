@@ -3,6 +3,14 @@
 //! `protos/etcd` is etcd's API as upstream publishes it (v3.7.1; without its OpenAPI annotations), `protos/instar` is
 //! our own. Nothing but generated code lives here.
 
+mod alarm;
+mod keys;
+mod upgrade;
+
+pub use alarm::{Alarm, AlarmKind};
+pub use keys::prefix_end;
+pub use upgrade::{member_label, upload_disagreement};
+
 /// The descriptors of everything below, with the HTTP annotations of etcd's services: a `FileDescriptorSet`.
 pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

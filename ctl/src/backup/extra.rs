@@ -7,12 +7,11 @@ use std::slice;
 
 use bolt::{Database, Rows, Source};
 use guest_kv::tables::{DESCRIPTIONS, LEASE_GRANT, Table, TableKind};
-use host::raft::{HOST_TABLE, SLOTS_ROW, machine_name, with_host_tables};
-use host::runtime::component_digest;
-use host::server::database_snapshot::extra_buckets::{
+use instar_storage::backup::extra_buckets::{
     self, BUCKET, FIRST_MACHINE, FORMAT, MANIFEST, Manifest, TableRecord,
 };
-use host::storage::{self, TableSpec};
+use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, name_of, with_host_tables};
+use instar_storage::{TableSpec, component_digest};
 use prost::Message;
 use proto::instar::log::Slots;
 
@@ -59,7 +58,7 @@ impl Extra {
         let failed = |fault| BackupError::Extra { bucket: BUCKET.to_owned(), fault };
         let manifest = manifest.map_err(failed)?;
         check_tables(&manifest.tables).map_err(failed)?;
-        let digest = first_machine.as_ref().map(|it| machine_name(&component_digest(it)));
+        let digest = first_machine.as_ref().map(|it| name_of(&component_digest(it)));
         if digest.is_some_and(|digest| digest != manifest.machine) {
             return Err(failed(ExtraFault::FirstMachine));
         }
@@ -88,7 +87,7 @@ impl Extra {
     /// The tables that the restored state needs in addition to those of the built-in machine.
     pub fn added_tables(&self) -> impl Iterator<Item = TableSpec> {
         let is_added = |table: &&TableRecord| DESCRIPTIONS.iter().all(|it| it.table != table.id);
-        let kind = storage::TableKind::Durable;
+        let kind = instar_storage::TableKind::Durable;
         let spec = move |it: &TableRecord| TableSpec { id: it.id, name: it.name.clone(), kind };
         self.manifest.tables.iter().filter(is_added).map(spec)
     }
@@ -115,9 +114,9 @@ fn check_tables(tables: &[TableRecord]) -> Result<(), ExtraFault> {
                 && !(known_id == *id && known_name == name && is_durable)
         });
         let is_repeated = tables[..at].iter().any(|it| it.id >= *id || it.name == *name);
-        let fits = at < host::limits::STATE_TABLES
+        let fits = at < instar_config::limits::STATE_TABLES
             && *id <= HOST_TABLE
-            && name.len() <= host::limits::MACHINE_NAME_BYTES;
+            && name.len() <= instar_config::limits::MACHINE_NAME_BYTES;
         if collides || is_repeated || !fits || !extra_buckets::has_bucket(name) {
             return Err(ExtraFault::Table { id: *id, name: name.clone() });
         }

@@ -4,15 +4,14 @@ use std::borrow::Cow;
 
 use bolt::{Audit, Database, Source};
 use guest_kv::tables::{DESCRIPTIONS, KEY, META, Table, TableDescription, TableKind};
-use host::server::database_snapshot::extra_buckets;
-use host::server::{AUTH_BUCKETS, meta_key, place_of};
+use instar_storage::backup::{AUTH_BUCKETS, extra_buckets, meta_key, place_of};
 
 use super::error::{BackupError, Fault};
 use super::extra::{Extra, ExtraRows};
 use super::history::{History, Loose};
 use super::revision::Revision;
-use super::rows::{self, FINISHED_COMPACTION, SCHEDULED_COMPACTION};
-use super::{Boxed, Take, rows::Meta};
+use super::rows::{self, FINISHED_COMPACTION, Meta, SCHEDULED_COMPACTION};
+use super::{Boxed, Take};
 
 /// What every server's database has, as soon as it was started once.
 const REQUIRED: [&str; 2] = ["key", "meta"];

@@ -10,9 +10,10 @@ use indicatif::ProgressBar;
 use proto::etcdserverpb as pb;
 use tokio::task::LocalSet;
 
-use super::get::range;
-use super::interrupts::interrupted;
-use super::{ask, plain_http};
+use super::ask;
+use super::kv::get::range;
+use super::support::interrupts::interrupted;
+use super::support::plain_http;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};

@@ -15,13 +15,14 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use host::logging::one_line;
+use instar_config::logging::one_line;
 use proto::etcdserverpb as pb;
 use tokio::net::TcpStream;
 
 use self::judgement::Judgement;
 use self::ports::Port;
-use super::{ask, endpoint};
+use super::ask;
+use super::cluster::endpoint;
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};
 use crate::go;
@@ -115,7 +116,7 @@ fn look_at_disk(directory: &Path, findings: &mut Findings) -> Result<(), Failure
         Err(error) => return findings.take(judgement::unwritable(directory, &error)),
         Ok(took) => findings.take(judgement::disk(directory, took))?,
     }
-    match host::storage::free_bytes(directory) {
+    match instar_storage::free_bytes(directory) {
         Ok(free) => findings.take(judgement::room(&directory.display().to_string(), free, 0)),
         Err(_) => Ok(()),
     }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use host::logging::one_line;
+use instar_config::logging::one_line;
 use proto::instar::v1 as pb;
 
-use super::progress::{connect_patiently, of_component, telling};
+use super::support::progress::{connect_patiently, of_component, telling};
 use super::{ask, connect, no_arguments};
 use crate::client::Client;
 use crate::command_line::Invocation;

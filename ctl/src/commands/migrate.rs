@@ -23,13 +23,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use host::server::NewMember;
+use instar_storage::NewMember;
 use proto::etcdserverpb as pb;
 use tokio::sync::watch;
 
-use super::interrupts::Interrupts;
-use super::restore::Kept;
-use super::{ask, restore, snapshot};
+use super::offline::restore::{self, Kept};
+use super::support::interrupts::Interrupts;
+use super::{ask, snapshot};
 use crate::backup::Wanted;
 use crate::client::Client;
 use crate::command_line::Invocation;

@@ -21,10 +21,9 @@ use crate::backup::Revision;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};
-use crate::go;
-use crate::logging;
 use crate::output::{Answer, Format, Output, SnapshotStatus, line};
 use crate::settings::Settings;
+use crate::{go, logging};
 
 /// The SHA-256 of a snapshot is appended to it.
 pub const CHECKSUM_BYTES: usize = 32;

@@ -200,7 +200,7 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Joins lines that may hold text from a machine or a module, which must not add lines of its own.
 pub fn joined(lines: &[String]) -> String {
-    lines.iter().map(|line| host::logging::one_line(line)).collect::<Vec<_>>().join("\n")
+    lines.iter().map(|line| instar_config::logging::one_line(line)).collect::<Vec<_>>().join("\n")
 }
 
 /// Writes a line to standard output.

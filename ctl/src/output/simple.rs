@@ -1,12 +1,11 @@
 //! The format for people: what matters, a line for each thing.
 
-use host::api::prefix_end;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
-use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
+use proto::{etcdserverpb as pb, prefix_end};
 
 use super::{Answer, Output, digest_name, table};
 

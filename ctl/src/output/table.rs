@@ -1,8 +1,7 @@
 //! Tables with borders; and the rows that `simple` prints as well, separated by commas.
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent};
-use host::api::AlarmKind;
-use proto::etcdserverpb as pb;
+use proto::{AlarmKind, etcdserverpb as pb};
 use unicode_width::UnicodeWidthStr;
 
 use super::{Answer, Failure, Format, Health};

@@ -1,11 +1,12 @@
 //! etcdctl's commands.
 
 use crate::command_line::{Command, Flag, Kind, flag};
-use crate::commands::{
-    alarm, auth, check, compaction, completion, defrag, delete, downgrade, elect, endpoint, get,
-    help, lease, lock, make_mirror, member, move_leader, options, put, role, snapshot, txn, user,
-    version, watch,
-};
+use crate::commands::auth::{enable, role, user};
+use crate::commands::cluster::{alarm, defrag, downgrade, endpoint, member, move_leader};
+use crate::commands::concurrency::{elect, lock};
+use crate::commands::kv::{compaction, delete, get, make_mirror, put, txn, watch};
+use crate::commands::shell::{completion, help, options, version};
+use crate::commands::{check, lease, snapshot};
 
 pub const KV: &str = "Key-value commands";
 pub const MAINTENANCE: &str = "Cluster maintenance commands";
@@ -406,11 +407,11 @@ const AUTH: Command = Command::new("auth", "<enable or disable>", "Authenticatio
     .group(AUTHENTICATION)
     .children(&[
         Command::new("enable", "", "Turns authentication on")
-            .run(|invocation| Box::pin(auth::enable(invocation))),
+            .run(|invocation| Box::pin(enable::enable(invocation))),
         Command::new("disable", "", "Turns authentication off")
-            .run(|invocation| Box::pin(auth::disable(invocation))),
+            .run(|invocation| Box::pin(enable::disable(invocation))),
         Command::new("status", "", "Says whether authentication is on")
-            .run(|invocation| Box::pin(auth::status(invocation))),
+            .run(|invocation| Box::pin(enable::status(invocation))),
     ]);
 
 const INTERACTIVE: Flag = flag(

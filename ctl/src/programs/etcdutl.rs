@@ -2,7 +2,8 @@
 
 use super::etcdctl;
 use crate::command_line::{Command, Flag, Kind, flag};
-use crate::commands::{data_directory, file_hash, restore, snapshot};
+use crate::commands::offline::{data_directory, file_hash, restore};
+use crate::commands::snapshot;
 
 pub static ROOT: Command =
     Command::new("etcdutl", "", "Looks after etcd's files, without a server.")

@@ -2,9 +2,9 @@
 
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
-use crate::commands::{
-    doctor, machine, migrate, module, module_bench, module_project, module_work, upgrade,
-};
+use crate::commands::cluster::upgrade;
+use crate::commands::module::{self, bench, develop, project};
+use crate::commands::{doctor, machine, migrate};
 
 pub static ROOT: Command =
     Command::new("instarctl", "", "Reads, writes and looks after an Instar or etcd cluster.")
@@ -160,12 +160,12 @@ const MODULE: Command = Command::new(
             flag("template", Kind::Text, "call", "what it serves: call, admit or react"),
             flag("sdk", Kind::Text, "", "Instar's SDK elsewhere, instead of a copy in <name>/sdk"),
         ])
-        .run(|invocation| Box::pin(async move { module_project::new(&invocation) })),
+        .run(|invocation| Box::pin(async move { project::new(&invocation) })),
     Command::new("test", "[options]", "Runs the tests of the module in this directory")
         .flags(&[SERVER])
-        .run(|invocation| Box::pin(async move { module_project::test(&invocation) })),
+        .run(|invocation| Box::pin(async move { project::test(&invocation) })),
     Command::new("build", "", "Makes a component of the module in this directory")
-        .run(|invocation| Box::pin(async move { module_project::build(&invocation) })),
+        .run(|invocation| Box::pin(async move { project::build(&invocation) })),
     Command::new("bench", "[file] [options]", "Measures a module, on a server of its own")
         .flags(&[
             flag("prefix", Kind::Text, "/bench/", "the prefix that it is granted"),
@@ -176,19 +176,19 @@ const MODULE: Command = Command::new(
             flag("time", Kind::Duration, "3s", "how long each load lasts"),
             SERVER,
         ])
-        .run(|invocation| Box::pin(module_bench::bench(invocation))),
+        .run(|invocation| Box::pin(bench::bench(invocation))),
     Command::new("logs", "<name> [options]", "Shows what a module logs on the member")
         .flags(&[
             flag("follow", Kind::Bool, "", "go on until interrupted").short('f'),
             flag("tail", Kind::Integer, "0", "begin with so many lines; 0: with all"),
         ])
-        .run(|invocation| Box::pin(module_work::logs(invocation))),
+        .run(|invocation| Box::pin(develop::logs(invocation))),
     Command::new("top", "[options]", "Shows what modules cost on the member")
         .flags(&[
             flag("interval", Kind::Duration, "1s", "how often"),
             flag("count", Kind::Integer, "0", "how many times; 0: until interrupted"),
         ])
-        .run(|invocation| Box::pin(module_work::top(invocation))),
+        .run(|invocation| Box::pin(develop::top(invocation))),
     Command::new("list", "", "Lists the modules that the cluster has")
         .run(|invocation| Box::pin(module::list(invocation))),
     Command::new("put", "<file> [options]", "Brings a component into the cluster")

@@ -9,63 +9,26 @@
 //! - It does not decode requests that the state machine answers; it wraps them, and puts a header before responses.
 //! - Whatever bytes a client sends: an error or back-pressure, never a panic, never memory without a limit.
 
-mod authentication;
-mod browsers;
-mod call;
-mod client_stream;
-mod cluster;
-mod concurrency;
-mod connection;
-mod coordinator;
-mod debug;
-mod descriptors;
-mod doorbell;
-mod election;
-mod gateway;
+pub(crate) mod auth;
+mod backend;
 mod grpc;
-mod grpc_health;
-mod health;
-mod http1;
-mod identity;
-mod interruption;
-mod joined_writes;
-mod keepalive;
-mod kv;
-mod lease;
-mod listener;
-mod loan;
-mod lock;
-mod machine;
-mod maintenance;
-mod module;
-mod pages;
-mod passwords;
-mod prefixed;
-mod quota;
-mod request_body;
-mod serve;
-mod spans;
-mod status;
-mod streams;
+mod http;
+pub(crate) mod net;
+pub(crate) mod services;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod unread;
-mod watch;
-mod window;
-mod wire;
 
-pub use concurrency::prefix_end;
-pub use coordinator::{
-    Alarm, AlarmKind, Answered, Coordinator, MachineRequest, MemberInfo, ModuleRequest, NodeStatus,
-    Proposed, RequestError, SnapshotFile, Standing,
+pub use auth::tokens::{TokenError, check as check_tokens};
+pub use backend::{
+    Answered, Coordinator, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, Proposed,
+    RequestError, SnapshotFile, Standing,
 };
-pub use listener::{BindError, Listeners, Purpose};
-pub use serve::{ServeError, Server, serve};
-pub use tokens::{TokenError, check as check_tokens};
+pub use net::listener::{BindError, Listeners, Purpose};
+pub use net::workers::{ServeError, Server, serve};
 
-use crate::config::{AuthConfig, GrpcConfig, HttpConfig};
 use std::time::Duration;
+
+use instar_config::{AuthConfig, GrpcConfig, HttpConfig};
 
 /// What the API has to know of this member beside what its coordinator tells.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,13 +19,13 @@
 //!
 //! It writes no state: whatever it decides is a proposal.
 
+mod client;
 mod command;
-mod keeper;
-mod leases;
+mod lessor;
 mod row;
 #[cfg(test)]
 mod tests;
 mod timers;
 
-pub use keeper::{Keeper, KeeperLinks};
-pub use leases::Leases;
+pub use client::Leases;
+pub use lessor::{Keeper, KeeperLinks};

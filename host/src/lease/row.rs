@@ -1,8 +1,7 @@
 //! The rows of leases, which are etcd's, and where they are.
 
+use instar_storage::{StorageError, TableId, TableSpec, Tables, View};
 use prost::Message;
-
-use crate::storage::{StorageError, TableId, TableSpec, Tables, View};
 
 /// leasepb.Lease, which is in no .proto of etcd's API.
 #[derive(Clone, PartialEq, Message)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use instar_storage::{State, TableKind, TableSpec, files};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::keeper::Keeper;
+use super::lessor::Keeper;
 use super::row::{LeaseRow, LeaseTables};
 use super::timers::{CHECKPOINT_INTERVAL, Renewal, Timers};
-use crate::storage::{State, TableKind, TableSpec, files};
 
 const EXTENSION: Duration = Duration::from_secs(1);
 const MINIMUM_TTL_S: i64 = 2;

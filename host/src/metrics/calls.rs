@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use instar_config::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
 use super::registrar::Registrar;
-use crate::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
 
 /// gRPC's codes by their numbers, as Go names them.
 pub const METHOD_CODES: [&str; 17] = [

@@ -6,7 +6,7 @@
 //! - What only has to be looked up is set when it is asked for (`Figures`), and costs nothing before.
 
 mod calls;
-mod figures;
+mod gauges;
 mod guest;
 mod missing;
 mod modules;
@@ -24,8 +24,8 @@ use prometheus::{
 };
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
-use figures::FigureGauges;
-pub use figures::{Figures, MachineFigure};
+use gauges::FigureGauges;
+pub use gauges::{Figures, MachineFigure};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;

@@ -1,9 +1,10 @@
 //! Makes metrics, registers them, and notes what they are for the documents.
 
 use prometheus::core::Collector;
+use prometheus::process_collector::ProcessCollector;
 use prometheus::{
     CounterVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
-    IntGaugeVec, Opts, Registry, exponential_buckets, process_collector::ProcessCollector,
+    IntGaugeVec, Opts, Registry, exponential_buckets,
 };
 
 use super::Buckets;

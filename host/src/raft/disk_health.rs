@@ -12,10 +12,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use instar_config::limits;
 
-use super::progress::Progress;
-use super::shard::Shards;
-use crate::limits;
+use super::handle::Shards;
+use super::status::Progress;
 use crate::metrics::metrics;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -69,12 +69,15 @@ impl Wait {
 }
 
 /// Starts the thread, which ends with the member.
-pub fn watch(shards: &Arc<Shards>, progress: Arc<Progress>) -> io::Result<()> {
+pub fn watch<R: Send + 'static>(
+    shards: &Arc<Shards<R>>,
+    progress: Arc<Progress>,
+) -> io::Result<()> {
     let shards = Arc::downgrade(shards);
     std::thread::Builder::new().name("disk".into()).spawn(move || run(&shards, &progress)).map(drop)
 }
 
-fn run(shards: &Weak<Shards>, progress: &Progress) {
+fn run<R: Send + 'static>(shards: &Weak<Shards<R>>, progress: &Progress) {
     let disk = &progress.disk;
     let (mut log, mut state) = (Wait::default(), Wait::default());
     loop {

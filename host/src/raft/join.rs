@@ -8,14 +8,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use instar_config::{InitialCluster, Unsupported, Url, limits};
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
 
-use super::dialling::Dialler;
-use super::environment::{self, Unsupported};
-use crate::config::{InitialCluster, Url};
-use crate::limits;
+use super::transport::connector::Dialler;
 
 /// How long a member of a running cluster may take to tell who the members are; etcd's figure.
 const ASK_WITHIN: Duration = Duration::from_secs(10);
@@ -181,7 +179,7 @@ fn find(
     if running.members.len() != flags.members.len() {
         return Err(JoinError::Count { running: listed() });
     }
-    environment::check_support(&running.environment, &running.architecture)?;
+    instar_config::check_support(&running.environment, &running.architecture)?;
     let mut own = None;
     for member in &running.members {
         let flag = flags.members.iter().find(|flag| has_urls(&flag.peer_urls, &member.peer_urls));
@@ -222,7 +220,7 @@ mod tests {
     use proto::instar::log::Member;
 
     use super::*;
-    use crate::runtime::{ARCHITECTURE, Environment};
+    use instar_config::{ARCHITECTURE, Environment};
 
     fn member(id: u64, name: &str, url: &str, is_learner: bool, data: &'static [u8]) -> Member {
         Member {

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
+use instar_storage::Mark;
 use prost::Message;
 use thiserror::Error;
 
 use super::types::{self, DecodeError, Member, MemberAttributes, Membership, StoredMembership};
-use crate::storage::Mark;
 
 /// How much of the leader's log a learner must have to be promoted: etcd's `readyPercentThreshold`.
 const READY_PERCENT: u64 = 90;

@@ -12,21 +12,20 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use instar_config::{Url, limits};
+use instar_storage::{Log, LogBatch, LogState, Mark, State, StorageError};
 use openraft::entry::EntryPayload;
 use thiserror::Error;
 
-use super::dialling::Dialler;
+use super::consensus::Consensus;
 use super::join;
 use super::membership::recorded_members;
-use super::network::{OwnIdentity, Peers};
-use super::node::Node;
-use super::progress::Progress;
-use super::snapshot_stream::TemporaryFile;
 use super::state_machine::SnapshotData;
+use super::status::Progress;
+use super::temporary_file::TemporaryFile;
+use super::transport::client::{OwnIdentity, Peers};
+use super::transport::connector::Dialler;
 use super::types::{self, LogId, Membership, StoredMembership, Vote};
-use crate::config::Url;
-use crate::limits;
-use crate::storage::{Log, LogBatch, LogState, Mark, State, StorageError};
 
 /// How often a member looks whether its log has reached the snapshot that it has fetched.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,12 +82,12 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
     Err(if ids.is_empty() { RepairError::Alone } else { RepairError::NoPeer(failures.join("; ")) })
 }
 
-impl Node {
-    /// Replaces this member's damaged state. It serves again once it has applied what was written meanwhile.
+impl Consensus {
+    /// Fetches a peer's state that can replace this member's damaged one.
     ///
     /// # Errors
     /// All but `Alone` are worth a retry.
-    pub async fn repair(&self) -> Result<(), RepairError> {
+    pub async fn fetch_replacement(&self) -> Result<TemporaryFile, RepairError> {
         let membership = self.progress.membership();
         let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.own_id);
         let mut others: Vec<u64> = others.collect();
@@ -105,7 +104,7 @@ impl Node {
         if tokio::time::timeout(limits::REPAIR_LOG_WAIT, log_catches_up).await.is_err() {
             return Err(RepairError::NoPeer(format!("no leader has sent entry {}", last.index)));
         }
-        Ok(self.apply()?.reinstall(file).await?)
+        Ok(file)
     }
 }
 
@@ -249,7 +248,7 @@ fn align_log(log: &mut Log, held: &LogState, last: LogId) -> Result<(), RepairEr
 mod tests {
     use super::*;
     use crate::raft::types::{Entry, LeaderId};
-    use crate::storage::disk::Disk;
+    use instar_storage::testing::disk::Disk;
 
     fn id(term: u64, index: u64) -> LogId {
         LogId { leader_id: LeaderId { term, node_id: 1 }, index }

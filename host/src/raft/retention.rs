@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use instar_config::limits;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::log_store::LogStore;
-use super::network::Peers;
-use super::peer_state::SentSnapshot;
-use super::types::Raft;
-use crate::limits;
+use super::log::store::LogStore;
+use super::state_machine::Raft;
+use super::transport::client::Peers;
+use super::transport::peer_state::SentSnapshot;
 
 /// The progress of one follower.
 #[derive(Debug)]

@@ -6,20 +6,34 @@
 use std::io;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
+use instar_config::limits;
+use instar_storage::{Mark, View, Views};
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::oneshot;
 
-use super::apply::{ApplyThread, stopped};
 use super::membership::AppliedMembership;
-use super::progress::Progress;
-use super::snapshot_stream::TemporaryFile;
+use super::status::Progress;
+use super::temporary_file::TemporaryFile;
 use super::types::{Entry, LeaderId, LogId, StoredMembership, TypeConfig};
-use crate::limits;
-use crate::storage::{Mark, View, Views};
 
+/// What consensus needs from the state machine. It makes one call per batch.
+pub trait Apply: Send + Sync + 'static {
+    /// Queues committed entries without waiting. The receiver resolves when they are applied.
+    fn apply(&self, entries: Vec<Entry>) -> io::Result<oneshot::Receiver<io::Result<()>>>;
+
+    /// Persists all applied entries and returns the view that is now on disk, or `None` while
+    /// the state is damaged.
+    fn checkpoint(&self) -> BoxFuture<'_, io::Result<Option<Arc<View>>>>;
+
+    /// Replaces the state with a snapshot.
+    fn install(&self, snapshot: TemporaryFile) -> BoxFuture<'_, io::Result<()>>;
+}
+
+pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -37,7 +51,7 @@ pub enum SnapshotData {
 /// openraft takes entries for applied as soon as they are handed over: nobody asks it how far they are (`progress` knows), and
 /// its thread would wake for nothing else after every put. It waits where it hands over the next ones.
 pub struct StateMachine {
-    apply: ApplyThread,
+    apply: Arc<dyn Apply>,
     views: Views,
     progress: Arc<Progress>,
     /// What was handed over last, until it is known to be applied.
@@ -45,14 +59,16 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    pub fn new(apply: ApplyThread, views: Views, progress: Arc<Progress>) -> Self {
+    pub fn new(apply: Arc<dyn Apply>, views: Views, progress: Arc<Progress>) -> Self {
         Self { apply, views, progress, under_way: None }
     }
 
     /// Waits until all that was handed over is applied.
     async fn settle(&mut self) -> io::Result<()> {
         match self.under_way.take() {
-            Some(applied) => applied.await.map_err(|_| stopped())?,
+            Some(applied) => {
+                applied.await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?
+            }
             None => Ok(()),
         }
     }
@@ -152,7 +168,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 /// Makes the state durable; see the module's description.
 pub struct SnapshotBuilder {
-    apply: ApplyThread,
+    apply: Arc<dyn Apply>,
     views: Views,
 }
 
@@ -163,7 +179,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     /// without a last entry, which openraft passes over. An error would end the member. The same while the state is damaged:
     /// it cannot be made durable, so the log must not be purged.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        match self.apply.make_durable().await? {
+        match self.apply.checkpoint().await? {
             Some(view) => any_snapshot_of(view),
             None => Ok(Snapshot {
                 meta: SnapshotMeta::default(),

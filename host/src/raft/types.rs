@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
+use instar_config::Environment;
 use openraft::entry::EntryPayload;
 use openraft::impls::leader_id_adv;
 use openraft::raft::AppendEntriesRequest;
@@ -49,7 +51,6 @@ pub type Vote = openraft::Vote<LeaderId>;
 pub type Membership = openraft::Membership<u64, Member>;
 pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, Member>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-pub type Raft = openraft::Raft<TypeConfig, super::state_machine::StateMachine>;
 
 /// Names the waiter of a command: a request of one incarnation of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -76,6 +77,14 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command of {} bytes at {} ms", self.request.len(), self.time_ms)
     }
+}
+
+/// A command on its way to the log.
+#[derive(Debug)]
+pub struct Proposal {
+    pub command: Command,
+    /// When its waiter gives up; after that it must not be proposed any more.
+    pub deadline: Instant,
 }
 
 /// What the membership says of a member. Shared, because openraft copies it with every metrics update.
@@ -105,7 +114,7 @@ impl Member {
     /// As a new cluster begins with it. Until it publishes itself it is presumed to run this binary, so that the cluster can
     /// settle its execution environment with a majority. An older binary that starts later stalls at that entry.
     pub fn initial(name: String, peer_urls: Vec<String>) -> Self {
-        let environments = super::environment::published();
+        let environments = Environment::supported_names();
         Self::new(MemberAttributes { name, peer_urls, environments, ..MemberAttributes::default() })
     }
 
@@ -123,6 +132,27 @@ pub enum DecodeError {
     Missing(&'static str),
     #[error("has an impossible membership: {0}")]
     Membership(String),
+}
+
+/// The entry's command, unless it is a blank entry or a membership change.
+pub fn command(entry: &Entry) -> Option<&Command> {
+    match &entry.payload {
+        EntryPayload::Normal(command) => Some(command),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    }
+}
+
+/// The entry's membership, if it is a membership change.
+pub fn membership(entry: &Entry) -> Option<&Membership> {
+    match &entry.payload {
+        EntryPayload::Membership(membership) => Some(membership),
+        EntryPayload::Blank | EntryPayload::Normal(_) => None,
+    }
+}
+
+/// An entry that carries a command.
+pub fn command_entry(log_id: LogId, command: Command) -> Entry {
+    Entry { log_id, payload: EntryPayload::Normal(command) }
 }
 
 /// The last entry of a request, or the one that it follows if it has none.

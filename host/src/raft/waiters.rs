@@ -8,38 +8,41 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use instar_config::limits;
 use tokio::sync::oneshot;
 
-use super::RequestError;
-use crate::limits;
-use crate::runtime::Outcome;
+use super::error::RequestError;
 
 /// What became of a command.
-pub type Completion = Result<Outcome, RequestError>;
+pub type Completion<R> = Result<R, RequestError>;
 
 /// The waiters of one client runtime.
-#[derive(Default)]
-pub struct Waiters {
-    ring: Mutex<Ring>,
+pub struct Waiters<R> {
+    ring: Mutex<Ring<R>>,
 }
 
-#[derive(Default)]
-struct Ring {
+struct Ring<R> {
     /// The number of the first slot.
     first: u64,
-    slots: VecDeque<Option<Waiter>>,
+    slots: VecDeque<Option<Waiter<R>>>,
     /// The requests of those that still wait.
     request_bytes: usize,
 }
 
-struct Waiter {
+struct Waiter<R> {
     deadline: Instant,
     request_bytes: usize,
-    completion: oneshot::Sender<Completion>,
+    completion: oneshot::Sender<Completion<R>>,
 }
 
-impl Waiters {
-    fn ring(&self) -> MutexGuard<'_, Ring> {
+impl<R> Default for Waiters<R> {
+    fn default() -> Self {
+        Self { ring: Mutex::new(Ring { first: 0, slots: VecDeque::new(), request_bytes: 0 }) }
+    }
+}
+
+impl<R> Waiters<R> {
+    fn ring(&self) -> MutexGuard<'_, Ring<R>> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -48,7 +51,7 @@ impl Waiters {
         &self,
         deadline: Instant,
         request_bytes: usize,
-    ) -> (u64, oneshot::Receiver<Completion>) {
+    ) -> (u64, oneshot::Receiver<Completion<R>>) {
         let (completion, receiver) = oneshot::channel();
         let mut ring = self.ring();
         ring.request_bytes += request_bytes;
@@ -69,7 +72,7 @@ impl Waiters {
     }
 
     /// Completes the waiters named; one that has expired, or was answered before, is passed over.
-    pub fn complete(&self, completions: Vec<(u64, Completion)>) {
+    pub fn complete(&self, completions: Vec<(u64, Completion<R>)>) {
         let mut ring = self.ring();
         for (number, completion) in completions {
             ring.complete(number, completion);
@@ -105,8 +108,8 @@ impl Waiters {
     }
 }
 
-impl Ring {
-    fn complete(&mut self, number: u64, completion: Completion) {
+impl<R> Ring<R> {
+    fn complete(&mut self, number: u64, completion: Completion<R>) {
         let slot = number.checked_sub(self.first).and_then(|at| self.slots.get_mut(at as usize));
         if let Some(waiter) = slot.and_then(Option::take) {
             self.request_bytes -= waiter.request_bytes;
@@ -129,15 +132,8 @@ mod tests {
 
     use super::*;
 
-    fn outcome(revision: u64) -> Completion {
-        Ok(Outcome {
-            fault: None,
-            response: Ok(bytes::Bytes::new()),
-            revision,
-            events: Vec::new(),
-            task_pending: false,
-            digest: 0,
-        })
+    fn outcome(revision: u64) -> Completion<u64> {
+        Ok(revision)
     }
 
     #[test]
@@ -148,11 +144,11 @@ mod tests {
         let (second, mut second_receiver) = waiters.register(deadline, 0);
 
         waiters.complete(vec![(second, outcome(2))]);
-        assert_eq!(second_receiver.try_recv().unwrap().unwrap().revision, 2);
+        assert_eq!(second_receiver.try_recv().unwrap().unwrap(), 2);
         assert_eq!(waiters.len(), 2, "the first slot still waits");
 
         waiters.complete(vec![(first, outcome(1)), (first, outcome(9)), (77, outcome(9))]);
-        assert_eq!(first_receiver.try_recv().unwrap().unwrap().revision, 1);
+        assert_eq!(first_receiver.try_recv().unwrap().unwrap(), 1);
         assert_eq!(waiters.len(), 0);
     }
 
@@ -168,7 +164,7 @@ mod tests {
         assert!(late.try_recv().is_err());
 
         waiters.complete(vec![(late_number, outcome(3))]);
-        assert_eq!(late.try_recv().unwrap().unwrap().revision, 3);
+        assert_eq!(late.try_recv().unwrap().unwrap(), 3);
     }
 
     /// Requests were counted, and not weighed: a hundred thousand of 64 KiB would have had room.

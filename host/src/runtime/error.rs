@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use super::Environment;
-use crate::storage::StorageError;
+use instar_config::Environment;
+use instar_storage::StorageError;
 
 /// The machine trapped, exceeded a limit, or broke a rule of the contract. Its kind is the same on every replica. So is its
 /// text, which must not be reworded while an environment without [`Environment::has_stable_codes`] is supported.
@@ -180,12 +180,12 @@ pub enum RuntimeError {
     Engine(String),
     #[error(
         "the component has {bytes} bytes, more than the {} that are allowed",
-        crate::limits::COMPONENT_BYTES
+        instar_config::limits::COMPONENT_BYTES
     )]
     TooLarge { bytes: usize },
     #[error(
         "the component has {functions} functions, more than the {} that are allowed",
-        crate::limits::COMPONENT_FUNCTIONS
+        instar_config::limits::COMPONENT_FUNCTIONS
     )]
     TooManyFunctions { functions: u64 },
     #[error(

@@ -11,58 +11,35 @@
 
 #![cfg_attr(feature = "native-guest", allow(dead_code, reason = "the component is not run"))]
 
-mod abi;
-mod apply;
-mod applying;
-mod cache;
-mod compiler;
-mod component;
-mod contract;
-mod digest;
 mod engine;
-mod environment;
 mod error;
-mod fuel;
-mod host_state;
-mod imports;
-mod instance;
 mod machine;
-mod machines;
-mod modules;
-#[cfg(any(feature = "native-guest", test))]
-#[cfg_attr(not(feature = "native-guest"), allow(dead_code, reason = "tests need a part of it"))]
-mod native;
-mod outcome;
-mod packed;
-mod reader;
+mod module;
+mod registry;
 #[cfg(test)]
 mod tests;
 mod types;
-mod upkeep;
-mod work;
 
-pub use apply::Spent;
-pub use digest::component_digest;
-pub use environment::{ARCHITECTURE, Environment};
+pub use engine::fuel::{Budget, Budgets};
 pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, RuntimeError, UpkeepError,
 };
-pub use fuel::{Budget, Budgets};
+pub use machine::apply::Spent;
+#[cfg(feature = "native-guest")]
+pub use machine::native::{Machine, Reader, Runtime};
+#[cfg(not(feature = "native-guest"))]
+pub use machine::query::Reader;
+pub use machine::steps::{Commit, Migrated, Rehearsal};
 #[cfg(not(feature = "native-guest"))]
 pub use machine::{Machine, Runtime};
-pub use machines::{ActiveReader, Machines};
-pub use modules::{
+pub use module::{
     Access, Export, Journal, KeyValue, Keys, Line, Module, ModuleDescription, Moment, Operation,
     Page, Serves, TouchedKey, Work, Written,
 };
-#[cfg(feature = "native-guest")]
-pub use native::{Machine, Reader, Runtime};
-#[cfg(not(feature = "native-guest"))]
-pub use reader::Reader;
+pub use registry::{ActiveReader, Machines};
 pub use types::{
     Admission, Answer, Applied, Cost, Description, Entry, Outcome, Rejection, Route, RowRef,
 };
-pub use upkeep::{Commit, Migrated, Rehearsal};
 
 /// The KV machine, as built with this host.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use instar_storage::{Overlay, TableId, TableSpec};
 
 use super::{Fault, Spent};
-use crate::storage::{Overlay, TableId, TableSpec};
 
 /// What a machine says of itself. Checked: see [`super::Runtime::load`].
 #[derive(Debug, Clone, PartialEq, Eq)]

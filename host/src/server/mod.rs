@@ -4,25 +4,11 @@
 //! nothing on disk (but for certificates that the member makes for itself); then the machine, the state, raft, and clients
 //! last. The end goes the other way round.
 
-mod auth_buckets;
-mod auto_compaction;
-mod coordinator;
-pub mod database_snapshot;
-mod hash_checks;
-mod integrity;
-mod machine_requests;
-mod machine_service;
-mod module_service;
-mod module_trial;
-mod offline;
-mod own_replica;
-mod query_pool;
-mod repair;
-mod restore;
-mod scrub;
-mod shadow_service;
-mod stall_alarm;
-mod stop_signals;
+mod backend;
+mod module_test;
+mod open_state;
+pub(crate) mod repair;
+mod signals;
 mod systemd;
 
 use std::collections::BTreeMap;
@@ -36,34 +22,33 @@ use proto::instar::v1::Uploads;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot};
 
-pub use self::auth_buckets::{AUTH_BUCKETS, meta_key, place_of};
-use self::coordinator::{ClientCoordinator, Shared};
-use self::hash_checks::HashChecks;
-pub use self::module_trial::{TrialError, test_module};
-pub use self::offline::{OfflineError, OfflineState};
-use self::query_pool::QueryPool;
-use self::repair::Repair;
-pub use self::restore::{NewMember, RestoreError, restore};
-use self::stop_signals::StopSignals;
-use crate::api::{self, BindError, Listeners, Purpose, ServeError, TokenError};
-use crate::config::{
-    AutoCompaction, ClusterState, Config, Discovery, HashChecksConfig, InitialCluster, Url,
+use self::backend::{ClientCoordinator, Shared};
+pub use self::module_test::{TrialError, test_module};
+use crate::metrics::metrics;
+use crate::node::integrity::hash_checks::HashChecks;
+use crate::raft::RaftOptions;
+use instar_config::{
+    AutoCompaction, ClusterState, Config, Discovery, HashChecksConfig, InitialCluster, Url, limits,
 };
-use crate::discovery::{self, DiscoveryError};
-use crate::lease::{Keeper, KeeperLinks, Leases};
-use crate::limits;
-use crate::panics;
-use crate::raft::{
-    self, ChangePolicy, Dialler, Ended, JoinError, LocalQueries, Node, NodeOptions, OwnIdentity,
-    RepairError, Replica, StartError,
-};
-use crate::runtime::{BUILT_IN, Machine, Machines, RuntimeError};
-use crate::storage::{
+use instar_net::discovery::{self, DiscoveryError};
+use instar_net::tls::CertificateError;
+use instar_storage::{
     DataDir, DataDirError, Identity, Log, LogState, REPLACE_MEMBER, Scrub, State, StorageError,
     Views, files, unsynced_files,
 };
-use crate::tls::CertificateError;
+
+use self::backend::query_pool::QueryPool;
+use self::signals::StopSignals;
+use crate::api::{self, BindError, Listeners, Purpose, ServeError, TokenError};
+use crate::apply::Replica;
+use crate::lease::{Keeper, KeeperLinks, Leases};
+use crate::node::{LocalQueries, Node, NodeOptions};
+use crate::panics;
+use crate::raft::error::{Ended, StartError};
+use crate::raft::{self, ChangePolicy, Dialler, JoinError, OwnIdentity, RepairError};
+use crate::runtime::{BUILT_IN, Machine, Machines, RuntimeError};
 use crate::watch::{Hub, Past};
+use repair::Repair;
 
 /// How long a member that was removed goes on, so that whoever asked it for that is answered.
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
@@ -146,7 +131,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
 
     let shards = std::thread::available_parallelism().map_or(1, usize::from);
     let options = node_options(&config, &data, shards, dialler);
-    let request_timeout = options.request_timeout;
+    let request_timeout = options.raft.request_timeout;
     let keeper = Arc::new(lease_keeper(&config, &machines.active()));
     let start = RaftStart {
         options,
@@ -385,9 +370,11 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
             "the log does not wait for the disk (--unsafe-no-fsync): a power cut may lose what was \
              acknowledged"
         );
-        return Ok(Log::open(data.files(), &unsynced_files())?);
     }
-    Ok(Log::open(data.files(), &files())?)
+    let opener = if config.unsafe_no_fsync { unsynced_files() } else { files() };
+    let (log, state) = Log::open(data.files(), &opener)?;
+    metrics().works.damage.log_bits_corrected.inc_by(log.corrected_bits() as u64);
+    Ok((log, state))
 }
 
 /// Flags need not say whose data it is, and a member may be given another name, as in etcd: but not that of another one,
@@ -443,7 +430,7 @@ fn node_options(
         })
         .collect();
     let election_timeout_ms = u64::from(config.election_timeout_ms);
-    NodeOptions {
+    let raft = RaftOptions {
         own: own_identity(data),
         name: config.name.clone(),
         client_urls: urls(&config.advertise_client_urls),
@@ -452,7 +439,6 @@ fn node_options(
         election_timeout_ms,
         snapshot_entries: config.snapshot_count,
         kept_entries: config.upkeep.kept_entries,
-        slow_apply: config.upkeep.slow_apply,
         snapshot_directory: data.snapshots(),
         shards,
         // etcd's: time for a slow disk, and for an election on top.
@@ -464,7 +450,8 @@ fn node_options(
         },
         force_new_cluster: config.force_new_cluster && !data.is_new(),
         dialler,
-    }
+    };
+    NodeOptions { raft, slow_apply: config.upkeep.slow_apply }
 }
 
 /// As in etcd: three halves of the time of an election, in whole seconds.
@@ -559,7 +546,7 @@ fn wait_for_end(
         };
         let end = tokio::select! {
             () = told_to_stop => End::Asked,
-            ended = node.ended() => match ended {
+            ended = node.raft.ended() => match ended {
                 Ended::Failed(reason) => End::Failed(reason),
                 Ended::Removed => End::Removed,
             },
@@ -640,18 +627,29 @@ impl RaftThread {
                 // The starting thread waits for exactly this one message.
                 drop(started.send(node));
                 if let Some(node) = running {
-                    tokio::spawn(integrity::watch(node.clone(), views.clone(), reader));
+                    tokio::spawn(crate::node::integrity::monitor::watch(
+                        node.clone(),
+                        views.clone(),
+                        reader,
+                    ));
                     tokio::spawn(repair::run(node.clone()));
-                    tokio::spawn(scrub::run(start.scrub, node.progress.clone()));
+                    tokio::spawn(crate::node::integrity::scrub::run(
+                        start.scrub,
+                        node.progress.clone(),
+                    ));
                     if let Some(bytes) = start.defragment_from_bytes {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
                     }
                     if let Some(compaction) = start.auto_compaction {
-                        tokio::spawn(auto_compaction::run(compaction, node.clone(), views));
+                        tokio::spawn(crate::node::auto_compaction::run(
+                            compaction,
+                            node.clone(),
+                            views,
+                        ));
                     }
                     // A dropped sender means that the process ends without asking.
                     drop(stopping.await);
-                    node.stop().await;
+                    node.raft.stop().await;
                 }
             });
             // The name of a peer that is gone may be looked up for as long as the resolver likes.
@@ -695,7 +693,7 @@ mod tests {
     use std::ffi::OsString;
 
     use super::*;
-    use crate::config::Invocation;
+    use instar_config::Invocation;
 
     #[test]
     fn machines_are_replaced_on_public_addresses_only_if_the_operator_says_so() {

@@ -6,13 +6,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::stop_signals::StopSignals;
-use super::{ServerError, own_identity, own_replica};
-use crate::config::Config;
-use crate::limits;
+use instar_config::{Config, limits};
+use instar_storage::{DataDir, Log, LogState, Mark, State, StorageError, files};
+
+use super::signals::StopSignals;
+use super::{ServerError, open_state, own_identity};
+use crate::apply::Replica;
 use crate::metrics::metrics;
-use crate::raft::{self, Dialler, Node, RepairError, Replica, StartRepair};
-use crate::storage::{DataDir, Log, LogState, Mark, State, StorageError, files};
+use crate::node::Node;
+use crate::raft::{Dialler, RepairError, StartRepair};
 
 const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";
 const FAILED: &str = "the damaged state is not repaired yet; retrying";
@@ -35,7 +37,7 @@ pub async fn run(node: Arc<Node>) {
     loop {
         let damage = node.progress.wait_damaged().await;
         tracing::error!(error = %damage, "{DETECTED}");
-        node.hand_over().await;
+        node.raft.hand_over().await;
         let mut backoff = Backoff(Backoff::FIRST);
         while node.progress.is_damaged() {
             let repaired = tokio::select! {
@@ -82,13 +84,17 @@ impl Repair<'_> {
             loaded => return loaded.map(Some),
         };
         // Only for the peers' addresses, which the log or the flags may have too.
-        let state = State::open(self.data.files(), &files(), &raft::with_host_tables(&[]));
+        let state = State::open(
+            self.data.files(),
+            &files(),
+            &instar_storage::host_table::with_host_tables(&[]),
+        );
         let mark = state.ok().map(|state| state.view().mark().clone());
         self.replace(damage, log, mark.as_ref())?.map(|()| self.load(&log.1)).transpose()
     }
 
     fn load(&self, log: &LogState) -> Result<Replica, ServerError> {
-        let replica = own_replica::open(self.data, self.config.machine_cache_dir.clone())?;
+        let replica = open_state::open(self.data, self.config.machine_cache_dir.clone())?;
         let applied = replica.state.view().mark().applied.map(|applied| applied.index);
         // One bit of redb's header says which of two commits counts, and no checksum covers it.
         match log.purged {

@@ -8,19 +8,19 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use instar_config::limits;
 use prost::Message;
 use proto::instar::kv;
 use tokio::sync::Notify;
 
+use super::delivery::Telling;
+use super::history_cache::Page;
 use super::hub::{HashMap, History, Hub, State};
-use super::interest::Interest;
 use super::outbox::WatchMessage;
-use super::pace::Pace;
-use super::past::Page;
-use super::telling::Telling;
+use super::throttle::Pace;
 use super::watcher::{Standing, WatcherKey};
-use crate::limits;
-use crate::raft::WatchEvent;
+use super::watcher_index::Interest;
+use crate::apply::WatchEvent;
 
 /// Watchers that are caught up from memory before others get their turn on the runtime.
 const WATCHERS_AT_ONCE: usize = 256;

@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use bytes::Bytes;
+use instar_config::limits;
 use tokio::sync::Notify;
 
-use super::interest::Interest;
+use super::history_cache::Past;
 use super::outbox::{Outbox, Shortcut, WatchMessage};
-use super::past::Past;
 use super::stream::Stream;
 use super::watcher::{Standing, WatchRequest, Watcher, WatcherKey};
-use crate::limits;
+use super::watcher_index::Interest;
+use crate::apply::{Attention, EventBatch, EventFeed, WatchEvent};
 use crate::metrics::metrics;
-use crate::raft::{Attention, EventBatch, EventFeed, WatchEvent};
 
 /// The id of a watcher that is none, and of all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;

@@ -21,19 +21,19 @@
 //! It must not hold up the apply thread, and knows nothing of gRPC.
 
 mod catch_up;
+mod delivery;
+mod history_cache;
 mod hub;
-mod interest;
 mod intervals;
 mod outbox;
-mod pace;
-mod past;
 mod stream;
-mod telling;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod watcher;
+mod watcher_index;
 
+pub use history_cache::Past;
 pub use hub::{History, HistoryError, Hub, WatchStream};
 pub use outbox::{Shortcut, WatchMessage};
-pub use past::Past;
 pub use watcher::WatchRequest;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use crate::limits;
+use instar_config::limits;
+
+use crate::apply::WatchEvent;
 use crate::metrics::metrics;
-use crate::raft::WatchEvent;
 
 /// One WatchResponse.
 #[derive(Debug, Clone)]

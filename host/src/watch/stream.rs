@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use instar_config::limits;
+
 use super::outbox::Outbox;
 use super::watcher::{Watcher, WatcherKey};
-use crate::limits;
 
 #[derive(Debug, Default)]
 pub struct Stream {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use instar_config::limits;
 use prost::Message;
 use proto::instar::kv;
 use proto::mvccpb::KeyValue;
@@ -12,10 +13,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::telling::Telling;
+use super::delivery::Telling;
 use super::*;
-use crate::limits;
-use crate::raft::{EventFeed, WatchEvent};
+use crate::apply::{EventFeed, WatchEvent};
 
 /// The rows of a store, as the machine would answer for them.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::intervals::End;
-use crate::raft::WatchEvent;
+use crate::apply::WatchEvent;
 
 /// Names a watcher of a hub.
 pub type WatcherKey = u64;

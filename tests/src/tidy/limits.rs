@@ -2,14 +2,14 @@
 
 use std::fmt::Display;
 
-use host::limits::{
+use host::runtime::{Budget, Budgets};
+use instar_config::limits::{
     ANSWER_BYTES, COMPONENT_BYTES, COMPONENT_FUNCTIONS, CONTINUATION_BYTES, ENTRY_EVENTS,
     ENTRY_WRITE_BYTES, ENTRY_WRITES, HOST_TABLES_FROM, LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES,
     MACHINE_NAME_BYTES, MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_FUEL, MODULE_MEMORY_BYTES,
     MODULE_RESULT_BYTES, MODULE_WRITE_BYTES, MODULE_WRITES, REJECTION_MESSAGE_BYTES,
     RESPONSE_BYTES, ROW_KEY_BYTES, ROW_VALUE_BYTES,
 };
-use host::runtime::{Budget, Budgets};
 
 /// What a contract says before its first item, in one line.
 pub fn preface(contract: &str) -> String {

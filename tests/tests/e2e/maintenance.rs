@@ -422,7 +422,7 @@ pub async fn etcdctl_maintains(scene: Scene) -> Result<Verdict> {
 
 /// Writes other versions into the rows of a member that does not run, as a bad disk might.
 pub fn corrupt(directory: &Path) -> Result<()> {
-    use host::storage::{State, TableKind, TableSpec, Tables, files};
+    use instar_storage::{State, TableKind, TableSpec, Tables, files};
     use prost::Message;
     // The one table that has to be known: the others keep what they have.
     const KEY: u32 = 1;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use host::config::ClientTls;
-use host::discovery::Tls;
+use instar_config::ClientTls;
+use instar_net::discovery::Tls;
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use rcgen::date_time_ymd;

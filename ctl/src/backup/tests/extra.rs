@@ -1,8 +1,8 @@
 //! Extra buckets are merged with etcd's, recognised as stale, and refused when they are invalid.
 
 use guest_kv::tables::{DIRECTORY, LEASE_GRANT, META};
-use host::raft::{HOST_TABLE, SLOTS_ROW, TOKEN_KEY_ROW};
-use host::server::database_snapshot::extra_buckets::{FORMAT, Manifest, TableRecord, pack};
+use instar_storage::backup::extra_buckets::{FORMAT, Manifest, TableRecord, pack};
+use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, TOKEN_KEY_ROW};
 use prost::Message;
 use proto::instar::log::Slots;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::super::plain_http;
+use crate::commands::support::plain_http;
 
 /// More than the headers of an answer take.
 const ANSWER_BYTES_MAX: usize = 8192;

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use host::api::AlarmKind;
+use proto::AlarmKind;
 
 use super::clock::Difference;
 use crate::go;

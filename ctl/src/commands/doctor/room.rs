@@ -1,6 +1,6 @@
 //! How much room there is on a server's disk, by its metrics.
 
-use super::super::plain_http;
+use crate::commands::support::plain_http;
 
 /// More than a server's metrics take.
 const METRICS_BYTES_MAX: usize = 4 << 20;

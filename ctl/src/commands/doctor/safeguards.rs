@@ -1,8 +1,8 @@
 //! What `doctor` checks of an Instar cluster alone: the upgrade, the members' upload settings, and the modules.
 
-use host::limits::MODULE_FAILURES;
-use host::raft::{member_label, upload_disagreement};
+use instar_config::limits::MODULE_FAILURES;
 use proto::instar::v1 as pb;
+use proto::{member_label, upload_disagreement};
 use tonic::{Code, Response, Status};
 
 use super::judgement::Judgement;

@@ -13,7 +13,7 @@ use proto::mvccpb::event::EventType;
 
 use super::{BEGIN_ANEW, Migration};
 use crate::commands::ask;
-use crate::commands::watching::Watching;
+use crate::commands::kv::watching::Watching;
 use crate::failure::Failure;
 
 /// The operations that a server allows a transaction by default. Each level of nesting takes from them.

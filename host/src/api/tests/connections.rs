@@ -2,8 +2,8 @@
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::super::connection::HTTP2_PREFACE;
 use super::*;
+use crate::api::net::connection::HTTP2_PREFACE;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 

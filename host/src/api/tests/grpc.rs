@@ -1,6 +1,6 @@
 //! gRPC as its clients see it: statuses, headers, limits and deadlines.
 
-use ::http::HeaderValue;
+use http::HeaderValue;
 use proto::instar::v1::{CallModuleRequest, ListRequest, PutRequest};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest};
 
@@ -81,7 +81,7 @@ async fn hashes_status_and_members_are_told() {
 
     running.fake.has_no_leader.store(true, Ordering::SeqCst);
     *running.fake.alarm.lock().unwrap() =
-        Some(Alarm { member_id: 5, kind: super::super::AlarmKind::NoSpace });
+        Some(Alarm { member_id: 5, kind: proto::AlarmKind::NoSpace });
     let status: pb::StatusResponse =
         call(running.address, path, &pb::StatusRequest {}).await.message();
     assert_eq!(status.errors, ["etcdserver: no leader", "memberID:5 alarm:NOSPACE "]);

@@ -1,8 +1,8 @@
 //! HTTP/1.1, byte for byte. The expected texts are what etcd 3.7.1 answered.
 
+use proto::AlarmKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::super::AlarmKind;
 use super::*;
 
 /// Status line, headers without those that say when and how long, and body.

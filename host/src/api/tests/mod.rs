@@ -1,15 +1,15 @@
 //! The whole API over real sockets, against a coordinator that makes its answers up.
 
-mod authentication;
+mod auth;
+mod bad_clients;
+mod bench;
 mod connections;
-mod cost;
+mod direct_send;
 mod gateway;
 mod grpc;
-mod hostile;
 mod http1;
-mod loans;
-mod streams;
-mod unchanged_clients;
+mod streaming;
+mod tonic_clients;
 mod windows;
 
 use std::net::SocketAddr;
@@ -17,24 +17,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::http::{HeaderMap, Method, Request, StatusCode};
 use bytes::{BufMut, Bytes, BytesMut};
+use http::{HeaderMap, Method, Request, StatusCode};
+use instar_config::{AuthConfig, AuthToken, GrpcConfig, HttpConfig, Url};
 use prost::Message;
-use proto::etcdserverpb as pb;
 use proto::instar::kv;
 use proto::instar::v1::Machines;
+use proto::{Alarm, etcdserverpb as pb};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 
-use self::authentication::FakeUsers;
-use super::coordinator::MachineRequest;
+use self::auth::FakeUsers;
+use super::backend::MachineRequest;
 use super::{
-    Alarm, Answered, Coordinator, Listeners, MemberInfo, NodeStatus, Proposed, RequestError,
-    Server, Settings, SnapshotFile, Standing, serve,
+    Answered, Coordinator, Listeners, MemberInfo, NodeStatus, Proposed, RequestError, Server,
+    Settings, SnapshotFile, Standing, serve,
 };
-use crate::config::{AuthConfig, AuthToken, GrpcConfig, HttpConfig, Url};
+use crate::apply::{EventFeed, TokenKey, WatchEvent};
 use crate::metrics::Calls;
-use crate::raft::{ChangeRefused, EventFeed, MembershipChange, TokenKey, WatchEvent};
+use crate::raft::{ChangeRefused, MembershipChange};
 use crate::runtime::{Admission, Rejection, Route};
 use crate::watch::Hub;
 

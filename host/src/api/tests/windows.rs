@@ -1,7 +1,8 @@
 //! Receive windows, as a client sees them: how much of a request it may send without waiting for a round trip.
 
+use instar_config::limits;
+
 use super::*;
-use crate::limits;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 

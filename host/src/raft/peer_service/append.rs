@@ -12,7 +12,7 @@ use tonic::{Status, Streaming};
 
 use super::{Answers, PeerService, invalid, stopped};
 use crate::metrics::metrics;
-use crate::raft::elections::Elections;
+use crate::raft::election::driver::Elections;
 use crate::raft::types::{self, DecodeError, TypeConfig};
 
 /// Reports the end of a stream, whichever way it ends.

@@ -1,18 +1,20 @@
 //! The KV machine as a component: it is what the model of etcd's rules is, what the same code is natively, and it does
 //! not depend on how entries are divided into batches.
 
-use std::{cell::RefCell, rc::Rc};
+use std::cell::RefCell;
+use std::rc::Rc;
 
-use guest_kv::{
-    Admission, Answered, Entry, Outcome, Rejection, RequestLimits, model, model::Subject,
-};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use guest_kv::model::{self, Subject};
+use guest_kv::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits};
+use instar_storage::{Mark, TableKind};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
-use super::{Replica, costs::put_of, kv, runtime};
-use crate::{
-    runtime::{self, Machine, Migrated, QueryError, native, reader::Reader},
-    storage::{Mark, TableKind},
-};
+use super::bench::put_of;
+use super::{Replica, kv, runtime};
+use crate::runtime::machine::native;
+use crate::runtime::machine::query::Reader;
+use crate::runtime::{self, Machine, Migrated, QueryError};
 
 /// The seed of a campaign, printed so that it can be repeated: `INSTAR_SEED`, or a new one.
 fn seed() -> u64 {

@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use super::{Budgets, Replica, costs::put, runtime};
-use crate::{
-    limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS},
-    runtime::{
-        BUILT_IN, RuntimeError, component::check_functions, imports::put_varint, machine::Machine,
-        machine::Runtime,
-    },
-};
+use instar_config::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
+
+use super::bench::put;
+use super::{Budgets, Replica, runtime};
+use crate::runtime::engine::validate::check_functions;
+use crate::runtime::machine::imports::put_varint;
+use crate::runtime::machine::{Machine, Runtime};
+use crate::runtime::{BUILT_IN, RuntimeError};
 
 /// The hostile machine with one string of its bytes replaced by another of the same length.
 fn patched(from: &str, to: &str) -> Vec<u8> {
@@ -35,7 +35,7 @@ fn the_built_in_machine_is_the_kv_machine() {
     let linked = guest_kv::describe();
     assert_eq!(machine.description().schema_version, linked.schema_version);
     assert_eq!(machine.description().tables.len(), linked.tables.len());
-    assert_eq!(machine.digest(), crate::runtime::component_digest(BUILT_IN));
+    assert_eq!(machine.digest(), instar_storage::component_digest(BUILT_IN));
 }
 
 #[test]

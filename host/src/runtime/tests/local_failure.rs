@@ -1,17 +1,17 @@
 //! What fails on this member alone is never an answer.
 
+use instar_config::limits::MACHINE_INSTANCES;
+use instar_storage::State;
+
 use super::{Budgets, Replica, hostile};
-use crate::{
-    limits::MACHINE_INSTANCES,
-    runtime::{CallError, LocalFailure, QueryError, machine::Runtime},
-    storage::{self, State},
-};
+use crate::runtime::machine::Runtime;
+use crate::runtime::{CallError, LocalFailure, QueryError};
 
 #[test]
 fn a_storage_that_fails_stops_applying() {
     let directory = tempfile::tempdir().expect("a directory");
     // It lacks the tables that the machine declares.
-    let state = State::open(directory.path(), &storage::files(), &[]).expect("a state");
+    let state = State::open(directory.path(), &instar_storage::files(), &[]).expect("a state");
     let entry = Replica::new(hostile()).entry(7, b"pkey");
     let failed = hostile().apply(state.overlay(), 0, &[entry]).err().expect("a failure");
     assert_eq!(failed.index, 7);

@@ -1,22 +1,21 @@
 //! The runtime with machines of both kinds: the real one, and one that breaks the contract.
 
-mod costs;
-mod hostile;
+mod bench;
+mod faulty_machine;
 mod kv;
 mod load;
 mod local_failure;
-mod reader;
-mod upkeep;
+mod query;
+mod steps;
 
-use std::{
-    ops::ControlFlow,
-    sync::{Arc, OnceLock},
-};
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock};
 
+use instar_storage::{Mark, State, StorageError, Tables, View};
 use tempfile::TempDir;
 
-use super::{Budgets, Entry, Outcome, UpkeepError, machine::Machine, machine::Runtime};
-use crate::storage::{self, Mark, State, StorageError, Tables, View};
+use super::machine::{Machine, Runtime};
+use super::{Budgets, Entry, Outcome, UpkeepError};
 
 fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -46,12 +45,13 @@ struct Replica<'a> {
 
 impl<'a> Replica<'a> {
     fn new(machine: &'a Machine) -> Self {
-        Self::within(storage::scratch(), machine)
+        Self::within(instar_storage::testing::scratch(), machine)
     }
 
     fn within(directory: TempDir, machine: &'a Machine) -> Self {
         let tables = &machine.description().tables;
-        let state = State::open(directory.path(), &storage::files(), tables).expect("a state");
+        let state =
+            State::open(directory.path(), &instar_storage::files(), tables).expect("a state");
         Replica { machine, state, revision: 0, index: 0, _directory: directory }
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use host::server::OfflineState;
+use instar_storage::OfflineState;
 use serde_json::json;
 use tests::case::{Case, Scene, Verdict};
 use tests::cluster::{Cluster, Plan, Program, etcd_programs, instarctl};
@@ -83,7 +83,7 @@ async fn a_restored_cluster_behaves_the_same(scene: Scene) -> Result<Verdict> {
     let old_token = original.members[0].token.clone().context("a token")?;
     original.members[0].terminate().await?;
     let state = OfflineState::open(&original.members[0].data_directory, &[])?;
-    let key = host::raft::token_key(&*state.view())?.context("the cluster has a token key")?;
+    let key = host::apply::token_key(&*state.view())?.context("the cluster has a token key")?;
     ensure!(!fs::read(&backup)?.windows(key.len()).any(|it| it == key), "the key is in the backup");
 
     let (mut cluster, log) = restore(plan(&scene, 3, "restored"), &backup, &[]).await?;
@@ -229,10 +229,14 @@ async fn machines_keep_their_slots(scene: Scene) -> Result<Verdict> {
     // The same member anew, as a server with another machine built in would have begun it.
     let member = &mut original.members[0];
     member.terminate().await?;
-    let nobody = host::storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
-    let identity = *host::storage::DataDir::open(&member.data_directory, nobody)?.identity();
+    let nobody = instar_storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
+    let identity = *instar_storage::DataDir::open(&member.data_directory, nobody)?.identity();
     fs::remove_dir_all(&member.data_directory)?;
-    drop(host::storage::DataDir::begin(&member.data_directory, identity, machines::OF_CONTRACT_1)?);
+    drop(instar_storage::DataDir::begin(
+        &member.data_directory,
+        identity,
+        machines::OF_CONTRACT_1,
+    )?);
     member.start().await?;
     original.client(0).put("key", "").await?;
     let first = machines(&original).await?.0;

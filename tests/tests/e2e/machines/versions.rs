@@ -4,9 +4,9 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use host::config::InitialCluster;
 use host::runtime::BUILT_IN;
-use host::storage::{DataDir, Identity};
+use instar_config::InitialCluster;
+use instar_storage::{DataDir, Identity};
 use proto::etcdserverpb::{AlarmMember, AlarmRequest};
 use proto::instar::v1 as pb;
 use sha2::{Digest, Sha256};

@@ -1,8 +1,8 @@
 //! Components that are no modules, or not this contract's.
 
 use anyhow::{Context, Result, ensure};
-use host::limits::COMPONENT_BYTES;
 use host::runtime::BUILT_IN;
+use instar_config::limits::COMPONENT_BYTES;
 use proto::instar::v1 as module_pb;
 use tests::case::{Scene, Verdict};
 use tests::cluster::Plan;

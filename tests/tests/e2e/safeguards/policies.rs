@@ -1,7 +1,7 @@
 //! A module that fails, as clients and the operator see it.
 
 use anyhow::{Result, ensure};
-use host::limits::MODULE_FAILURES;
+use instar_config::limits::MODULE_FAILURES;
 use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Plan};
 

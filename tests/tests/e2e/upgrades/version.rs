@@ -4,8 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use host::server::OfflineState;
-use host::storage::Mark;
+use instar_storage::{Mark, OfflineState};
 use proto::etcdserverpb as pb;
 use tests::case::Scene;
 use tests::cluster::{Cluster, Member, Plan, Program, instarctl};

@@ -1,0 +1,5 @@
+//! HEADER
+
+pub mod enable;
+pub mod role;
+pub mod user;

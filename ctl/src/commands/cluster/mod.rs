@@ -1,0 +1,9 @@
+//! HEADER
+
+pub mod alarm;
+pub mod defrag;
+pub mod downgrade;
+pub mod endpoint;
+pub mod member;
+pub mod move_leader;
+pub mod upgrade;

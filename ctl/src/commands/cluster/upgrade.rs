@@ -1,0 +1,84 @@
+//! `upgrade`: whether all members run the new binary, and ending the time in which it can be rolled back.
+
+use proto::instar::v1 as pb;
+use proto::member_label;
+
+use crate::command_line::Invocation;
+use crate::commands::{ask, connect, no_arguments};
+use crate::failure::Failure;
+use crate::output::{Format, Object, array, joined, line};
+
+pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
+    no_arguments(&invocation)?;
+    let (client, output) = connect(&mut invocation).await?;
+    let render = renderer(output.format)?;
+    line(render(&ask!(client, Reading, upgrade.status(pb::UpgradeStatusRequest {}))?))
+}
+
+pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
+    no_arguments(&invocation)?;
+    let (client, output) = connect(&mut invocation).await?;
+    // Before the request, which cannot be undone.
+    let render = renderer(output.format)?;
+    line(render(&ask!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?))
+}
+
+fn renderer(format: Format) -> Result<fn(&pb::UpgradeStatus) -> String, Failure> {
+    match format {
+        Format::Simple => Ok(text),
+        Format::Json => Ok(json),
+        other => Err(other.unsupported()),
+    }
+}
+
+fn uploads(member: &pb::UpgradeMember) -> &'static str {
+    match member.uploads() {
+        pb::Uploads::Unknown => "unknown",
+        pb::Uploads::Denied => "denied",
+        pb::Uploads::Loopback => "loopback",
+        pb::Uploads::Allowed => "allowed",
+    }
+}
+
+fn text(status: &pb::UpgradeStatus) -> String {
+    let pb::UpgradeStatus { environment, newest, finalised, members, .. } = status;
+    let mut lines = vec![match finalised {
+        true => format!("environment: {environment}, finalised"),
+        false => format!("environment: {environment}, not finalised (newest: {newest})"),
+    }];
+    for member in members {
+        let state = match member.obstacle.as_str() {
+            "" => format!("has {newest}, on {}, uploads {}", member.architecture, uploads(member)),
+            obstacle => obstacle.to_owned(),
+        };
+        lines.push(format!("  {} {state}", member_label(member)));
+    }
+    if !finalised && members.iter().all(|member| member.obstacle.is_empty()) {
+        let next = "Next: instarctl upgrade finalise  # after it, the previous binary cannot run this cluster";
+        lines.push(next.to_owned());
+    }
+    joined(&lines)
+}
+
+fn json(status: &pb::UpgradeStatus) -> String {
+    let member = |member: &pb::UpgradeMember| {
+        let names =
+            member.environments.iter().map(|name| serde_json::Value::from(&**name).to_string());
+        Object::new()
+            .raw("id", member.id)
+            .quoted("name", &member.name)
+            .raw("reachable", member.reachable)
+            .raw("environments", array(names.collect()))
+            .quoted("architecture", &member.architecture)
+            .quoted("uploads", uploads(member))
+            .quoted("obstacle", &member.obstacle)
+            .end()
+    };
+    Object::new()
+        .quoted("environment", &status.environment)
+        .quoted("newest", &status.newest)
+        .raw("finalised", status.finalised)
+        .quoted("architecture", &status.architecture)
+        .raw("members", array(status.members.iter().map(member).collect()))
+        .end()
+}

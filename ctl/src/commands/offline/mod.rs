@@ -1,0 +1,5 @@
+//! HEADER
+
+pub mod data_directory;
+pub mod file_hash;
+pub mod restore;

@@ -1,0 +1,6 @@
+//! HEADER
+
+pub mod completion;
+pub mod help;
+pub mod options;
+pub mod version;

@@ -1,0 +1,99 @@
+//! Execution environments: the versions of everything that decides the result of applying an entry.
+//!
+//! An environment covers the engine and its settings, fuel costs, limits, the host's own commands, what the digest hashes, and
+//! the formats that members write. The replicated state names the one that the cluster runs in (`raft/environment`).
+//!
+//! - A released environment never changes. New behaviour gets a new variant, and a method here that callers test.
+//! - A release supports the environment of the release before it, so that members can be upgraded one at a time.
+
+use std::fmt;
+
+/// The CPU architecture of this binary. The sizes of stack frames depend on it, and so does the depth at which a guest overflows
+/// its stack.
+pub const ARCHITECTURE: &str = std::env::consts::ARCH;
+
+/// An execution environment that this binary supports. Later ones compare greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Environment {
+    V3,
+    V4,
+}
+
+impl Environment {
+    /// The oldest first.
+    pub const ALL: [Self; 2] = [Self::V3, Self::V4];
+    /// Also that of a state that names none.
+    pub const OLDEST: Self = Self::ALL[0];
+    pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
+
+    /// Its name in the log and in the state.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V3 => "wasmtime-48/3",
+            Self::V4 => "wasmtime-48/4",
+        }
+    }
+
+    /// The names that this binary publishes in its membership record.
+    pub fn supported_names() -> Vec<String> {
+        Self::ALL.iter().map(ToString::to_string).collect()
+    }
+
+    /// None if this binary does not support it.
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|environment| environment.name() == name)
+    }
+
+    /// Whether digests and rows hold the codes of rejections and faults instead of their texts.
+    pub fn has_stable_codes(self) -> bool {
+        self >= Self::V4
+    }
+
+    /// Whether a module is activated with a failure policy.
+    pub fn has_failure_policies(self) -> bool {
+        self >= Self::V4
+    }
+
+    /// Whether all members must have the [`ARCHITECTURE`] that the state names.
+    pub fn pins_architecture(self) -> bool {
+        self >= Self::V4
+    }
+
+    /// Whether a member that allows uploads only because it listens on loopback defers to members that deny them.
+    pub fn shares_upload_denial(self) -> bool {
+        self >= Self::V4
+    }
+}
+
+impl fmt::Display for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Why this binary cannot run a cluster's state.
+#[derive(Debug, thiserror::Error)]
+pub enum Unsupported {
+    #[error(
+        "the cluster runs its machines in the execution environment {0}, and this Instar has only {own}: start the \
+         version that the other members run",
+        own = Environment::supported_names().join(", ")
+    )]
+    Environment(String),
+    #[error(
+        "the cluster runs on {0} CPUs and this member on {ARCHITECTURE}, where a machine or module could overflow its \
+         stack at another depth: run this member on {0}, or restore a backup to move the whole cluster"
+    )]
+    Architecture(String),
+}
+
+/// Both are empty as long as the cluster has not settled them.
+pub fn check_support(environment: &str, architecture: &str) -> Result<(), Unsupported> {
+    if !environment.is_empty() && Environment::parse(environment).is_none() {
+        return Err(Unsupported::Environment(environment.to_owned()));
+    }
+    if !architecture.is_empty() && architecture != ARCHITECTURE {
+        return Err(Unsupported::Architecture(architecture.to_owned()));
+    }
+    Ok(())
+}

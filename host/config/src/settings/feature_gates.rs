@@ -1,0 +1,189 @@
+//! What `--feature-gates` may carry. Three gates are a choice here: what the others switch is either always so, or part
+//! of a storage that is not this one.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::error::ConfigError;
+use super::parse::{Given, Notice};
+use super::url::Url;
+use super::{duration, text};
+
+const GATES: [&str; 11] = [
+    "AllAlpha",
+    "AllBeta",
+    "CompactHashCheck",
+    "FastLeaseKeepAlive",
+    "InitialCorruptCheck",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
+    "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+];
+
+/// Has a member connect to the others from the address that they know it by.
+const SET_LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
+
+const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
+const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
+const CHOICES: [&str; 3] = [SET_LOCAL_ADDRESS, INITIAL_CORRUPT_CHECK, COMPACT_HASH_CHECK];
+
+const NO_CHOICE: &str = "what all gates but SetMemberLocalAddr, InitialCorruptCheck and CompactHashCheck switch is always \
+                         so here, or does not apply";
+
+/// Which of etcd's corruption checks are on, and at what intervals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HashChecksConfig {
+    pub at_start: bool,
+    pub periodic: Option<Duration>,
+    pub after_compaction: Option<Duration>,
+}
+
+pub(super) fn hash_checks(given: &Given) -> HashChecksConfig {
+    let gates = text(given, "feature-gates");
+    let interval = |flag| Some(duration(given, flag)).filter(|interval| !interval.is_zero());
+    HashChecksConfig {
+        at_start: is_on(&gates, INITIAL_CORRUPT_CHECK),
+        periodic: interval("corrupt-check-time"),
+        after_compaction: interval("compact-hash-check-time")
+            .filter(|_| is_on(&gates, COMPACT_HASH_CHECK)),
+    }
+}
+
+/// Where connections to peers are to come from; none: the system decides. It is the first of the `advertised` addresses
+/// that others could know this member by.
+///
+/// # Errors
+/// Gates that etcd does not take together.
+pub(super) fn local_address(
+    given: &Given,
+    advertised: &[Url],
+    notices: &mut Vec<Notice>,
+) -> Result<Option<IpAddr>, ConfigError> {
+    let text = text(given, "feature-gates");
+    if is_on(&text, "LeaseCheckpointPersist") && !is_on(&text, "LeaseCheckpoint") {
+        return Err(ConfigError::LeaseCheckpointPersist);
+    }
+    if pairs(&text).any(|(name, _)| !CHOICES.contains(&name)) {
+        notices.push(Notice::WithoutEffect { flag: "feature-gates", reason: NO_CHOICE });
+    }
+    if !is_on(&text, SET_LOCAL_ADDRESS) {
+        return Ok(None);
+    }
+    let addresses = advertised.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
+    let address = addresses
+        .map(|address| address.to_canonical())
+        .find(|address| !address.is_loopback() && !address.is_unspecified());
+    notices.push(Notice::LocalAddress { address });
+    Ok(address)
+}
+
+/// Whether a gate is on that is alpha, as etcd calls those that are off until they are asked for.
+fn is_on(text: &str, gate: &str) -> bool {
+    let last = |name: &str| pairs(text).filter(|(other, _)| *other == name).last();
+    last(gate).or_else(|| last("AllAlpha")).is_some_and(|(_, value)| TRUE.contains(&value))
+}
+
+/// Names and values in a text that is known to be good.
+fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.trim(), value.trim()))
+}
+
+const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
+const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
+
+/// # Errors
+/// What is wrong with `text`, in the words of etcd's featuregate package.
+pub(super) fn check(text: &str) -> Result<(), String> {
+    for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+        let Some((name, value)) = pair.split_once('=') else {
+            return Err(format!("missing bool value for {pair}"));
+        };
+        let (name, value) = (name.trim(), value.trim());
+        if !TRUE.contains(&value) && !FALSE.contains(&value) {
+            return Err(format!(
+                "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
+            ));
+        }
+        if !GATES.contains(&name) {
+            return Err(format!("unrecognized feature gate: {name}"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{parse, url};
+
+    #[test]
+    fn gates_are_known_or_refused() {
+        assert_eq!(check(""), Ok(()));
+        assert_eq!(check("InitialCorruptCheck=true, PriorityRequest=0,"), Ok(()));
+        assert_eq!(check("Foo=true"), Err("unrecognized feature gate: Foo".to_owned()));
+        assert_eq!(check("AllBeta"), Err("missing bool value for AllBeta".to_owned()));
+        assert!(check("AllBeta=maybe").is_err());
+    }
+
+    /// `--feature-gates=SetMemberLocalAddr=true` had no effect. The cases are those of etcd's `TestInferLocalAddr`, and an
+    /// IPv6 address that is an IPv4 one.
+    #[test]
+    fn the_first_address_that_others_can_reach_is_the_members_own() {
+        let chosen = |gates: &str, advertised: &str| {
+            let flag = format!("--feature-gates={gates}");
+            let (given, _) = parse::arguments([flag.into()]).expect("the gates are good");
+            let advertised = url::parse_list(advertised).expect("URLs");
+            let address = local_address(&given, &advertised, &mut Vec::new());
+            address.map(|address| address.map(|address| address.to_string()))
+        };
+        for (advertised, address) in [
+            ("http://localhost:2380", None),
+            ("https://0.0.0.0:2380,https://[::]:2380", None),
+            ("https://127.0.0.1:2380,https://[::1]:2380", None),
+            ("https://123-host-3.corp.internal:2380", None),
+            (
+                "https://123-host-3.corp.internal:2380,https://192.168.100.110:2380",
+                Some("192.168.100.110"),
+            ),
+            ("https://[2001:db8::7334]:2380,https://192.168.100.110:2380", Some("192.168.100.110")),
+            ("https://[2001:db8::7334]:2380,https://host:2380", Some("2001:db8::7334")),
+            ("https://[::ffff:10.0.0.1]:2380", Some("10.0.0.1")),
+        ] {
+            let address = address.map(str::to_owned);
+            assert_eq!(chosen("SetMemberLocalAddr=true", advertised), Ok(address), "{advertised}");
+            assert_eq!(chosen("SetMemberLocalAddr=false", advertised), Ok(None), "{advertised}");
+        }
+        let refused = chosen("LeaseCheckpointPersist=true", "http://localhost:2380");
+        assert_eq!(refused, Err(ConfigError::LeaseCheckpointPersist));
+    }
+
+    #[test]
+    fn hash_checks_are_off_until_they_are_asked_for() {
+        let checks = |flags: &[&str]| {
+            let (given, _) = parse::arguments(flags.iter().map(Into::into)).expect("good flags");
+            let HashChecksConfig { at_start, periodic, after_compaction } = hash_checks(&given);
+            (at_start, periodic.map(|it| it.as_secs()), after_compaction.map(|it| it.as_secs()))
+        };
+        assert_eq!(checks(&[]), (false, None, None));
+        assert_eq!(
+            checks(&["--corrupt-check-time=3s", "--compact-hash-check-time=5s"]),
+            (false, Some(3), None)
+        );
+        assert_eq!(checks(&["--feature-gates=AllAlpha=true"]), (true, None, Some(60)));
+    }
+
+    #[test]
+    fn a_gate_is_on_by_its_own_name_or_with_all_of_its_kind() {
+        let is_on = |text| is_on(text, SET_LOCAL_ADDRESS);
+        assert!(is_on("SetMemberLocalAddr=true"));
+        assert!(is_on("AllAlpha=1"));
+        assert!(is_on("SetMemberLocalAddr=false, SetMemberLocalAddr = T"));
+        assert!(!is_on("SetMemberLocalAddr=false,AllAlpha=true"));
+        assert!(!is_on("AllBeta=true"));
+        assert!(!is_on(""));
+    }
+}

@@ -1,0 +1,72 @@
+//! etcd's flags that do nothing here, each with the reason. They are accepted with a warning.
+
+use Kind::{Boolean, Choice, Duration, Signed64, Text, Unsigned64};
+use Section::{Clustering, Features, Member, Monitoring, Security};
+
+use super::{Effect, Flag, Kind, Section, flag};
+
+const OWN_STORAGE: &str = "it is about files and memory of etcd's storage, and this one has others";
+const OWN_RAFT: &str = "it is about etcd's raft, and this one has no such choice";
+const SOCKETS: &str = "addresses are always reused";
+const FALLBACK: &str = "there is nothing that a member could fall back to";
+const V2: &str = "it is deprecated and scheduled for removal, and there never was a v2 store here";
+const OWN_CLIENT: &str =
+    "etcd's gateway shows it to etcd, and this one needs no connection to reach its own server";
+const PROFILES: &str = "profiles are taken from outside, with perf";
+const COMPACTION: &str = "the steps of a compaction are entries of the log, and of one size";
+const DOWNGRADE: &str = "there is nothing to downgrade to";
+const V2_PHASES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+
+const fn without_effect(
+    name: &'static str,
+    section: Section,
+    kind: Kind,
+    default: &'static str,
+    reason: &'static str,
+) -> Flag {
+    Flag { effect: Effect::None(reason), ..flag(name, section, kind, default, "") }
+}
+
+pub(super) static FLAGS: &[Flag] = &[
+    without_effect("initial-election-tick-advance", Member, Boolean, "true", OWN_RAFT),
+    without_effect("max-snapshots", Member, Unsigned64, "5", OWN_STORAGE),
+    without_effect("max-wals", Member, Unsigned64, "5", OWN_STORAGE),
+    without_effect(
+        "backend-bbolt-freelist-type",
+        Member,
+        Choice(&["map", "array"]),
+        "map",
+        OWN_STORAGE,
+    ),
+    without_effect("backend-batch-interval", Member, Duration, "0s", OWN_STORAGE),
+    without_effect("backend-batch-limit", Member, Signed64, "0", OWN_STORAGE),
+    without_effect("socket-reuse-address", Member, Boolean, "false", SOCKETS),
+    without_effect("raft-read-timeout", Member, Duration, "5s", OWN_RAFT),
+    without_effect("raft-write-timeout", Member, Duration, "5s", OWN_RAFT),
+    without_effect("discovery-fallback", Clustering, Choice(&["exit"]), "exit", FALLBACK),
+    without_effect("pre-vote", Clustering, Boolean, "true", OWN_RAFT),
+    without_effect("v2-deprecation", Clustering, Choice(V2_PHASES), "write-only", V2),
+    without_effect("client-cert-file", Security, Text, "", OWN_CLIENT),
+    without_effect("client-key-file", Security, Text, "", OWN_CLIENT),
+    without_effect("enable-pprof", Monitoring, Boolean, "false", PROFILES),
+    without_effect("compaction-batch-limit", Features, Signed64, "1000", COMPACTION),
+    without_effect("compaction-sleep-interval", Features, Duration, "10ms", COMPACTION),
+    without_effect("downgrade-check-time", Features, Duration, "5s", DOWNGRADE),
+];
+
+/// Flags of etcd 2, which etcd still takes and ignores. They need no value.
+pub(super) const IGNORED: [&str; 13] = [
+    "cluster-active-size",
+    "cluster-remove-delay",
+    "cluster-sync-interval",
+    "config",
+    "force",
+    "max-result-buffer",
+    "max-retry-attempts",
+    "peer-heartbeat-interval",
+    "peer-election-timeout",
+    "retry-interval",
+    "snapshot",
+    "v",
+    "vv",
+];

@@ -1,0 +1,780 @@
+//! The command line, the environment and the help.
+
+use super::*;
+
+fn read(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
+    Config::from_args_and_environment(
+        arguments.iter().map(OsString::from),
+        environment.iter().map(|(name, value)| (OsString::from(name), OsString::from(value))),
+    )
+}
+
+fn config(arguments: &[&str]) -> Config {
+    match read(arguments, &[]) {
+        Ok(Invocation::Serve(config)) => *config,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn refusal(arguments: &[&str]) -> (String, u8) {
+    let error = read(arguments, &[]).expect_err("this should be refused");
+    (error.to_string(), error.exit_code())
+}
+
+#[test]
+fn defaults_are_those_of_etcd() {
+    let config = config(&[]);
+    assert_eq!(config.name, "default");
+    assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
+    assert_eq!(url::join(&config.listen_client_urls), "http://localhost:2379");
+    assert_eq!(url::join(&config.listen_peer_urls), "http://localhost:2380");
+    assert_eq!(url::join(&config.advertise_client_urls), "http://localhost:2379");
+    assert_eq!(config.member_id, 0x8e9e_05c5_2164_694d);
+    assert_eq!((config.snapshot_count, config.quota_backend_bytes), (10_000, 0));
+    assert_eq!(super::tests::config(&["--snapshot-count=0"]).snapshot_count, 10_000);
+    assert_eq!((config.heartbeat_interval_ms, config.election_timeout_ms), (100, 1000));
+    assert_eq!((config.max_request_bytes, config.max_txn_ops), (1_572_864, 128));
+    assert_eq!(config.initial_cluster_state, ClusterState::New);
+    assert_eq!(
+        config.log,
+        LogConfig {
+            level: LogLevel::Info,
+            format: LogFormat::Json,
+            outputs: vec![LogOutput::Stderr],
+            rotation: None,
+        }
+    );
+    assert_eq!(config.upkeep.kept_entries, 5_000);
+    assert_eq!(config.upkeep.slow_apply, Duration::from_millis(100));
+    assert_eq!(config.upkeep.defragment_from_bytes, None);
+}
+
+#[test]
+fn log_files_are_put_aside_as_etcds() {
+    let rotated = |arguments: &[&str]| {
+        config(&[&["--enable-log-rotation", "--log-outputs=a.log"], arguments].concat())
+            .log
+            .rotation
+            .unwrap()
+    };
+    let mebibytes = |number: u64| number << 20;
+    let expected =
+        LogRotation { most_bytes: mebibytes(100), most_days: 0, most_files: 0, compresses: false };
+    assert_eq!(rotated(&[]), expected);
+    let given =
+        r#"--log-rotation-config-json={"maxsize":1,"maxage":2,"maxbackups":3,"compress":true}"#;
+    let expected =
+        LogRotation { most_bytes: mebibytes(1), most_days: 2, most_files: 3, compresses: true };
+    assert_eq!(rotated(&[given]), expected);
+    for (arguments, message) in [
+        (
+            &["--enable-log-rotation"][..],
+            "--enable-log-rotation needs a file, and one only, in --log-outputs",
+        ),
+        (
+            &[
+                "--enable-log-rotation",
+                "--log-outputs=a",
+                r#"--log-rotation-config-json={"maxsize":-1}"#,
+            ],
+            "invalid --log-rotation-config-json: maxsize is no number from 0 on",
+        ),
+    ] {
+        assert_eq!(refusal(arguments).0, message);
+    }
+}
+
+#[test]
+fn the_raft_log_is_where_and_as_safe_as_flags_say() {
+    let defaults = config(&[]);
+    assert!(defaults.wal_dir.is_none() && !defaults.unsafe_no_fsync);
+    let given = config(&["--wal-dir=w", "--unsafe-no-fsync"]);
+    assert!(given.wal_dir == Some(PathBuf::from("w")) && given.unsafe_no_fsync);
+    assert!(given.notices.is_empty(), "{:?}", given.notices);
+}
+
+#[test]
+fn requests_are_traced_as_the_flags_say() {
+    let rate = "--distributed-tracing-sampling-rate";
+    // Without the first flag nobody looks at the others.
+    assert_eq!(config(&[&format!("{rate}=-1")]).grpc.tracing, None);
+    let traced = |samples: &str| {
+        config(&["--enable-distributed-tracing", &format!("{rate}={samples}")]).grpc.tracing
+    };
+    let expected = DistributedTracing {
+        address: "localhost:4317".into(),
+        service_name: "etcd".into(),
+        instance_id: String::new(),
+        samples_per_million: 1_000_000,
+    };
+    assert_eq!(traced("1000000"), Some(expected));
+    for samples in ["-1", "1000001"] {
+        let flags = ["--enable-distributed-tracing", &format!("{rate}={samples}")];
+        let message = format!("{rate}[{samples}] has to be from 0 to 1000000");
+        assert_eq!(refusal(&flags), (message, 1));
+    }
+}
+
+/// The flags of etcd 3.7.1 (server/embed/config.go, server/etcdmain/config.go).
+const ETCD_FLAGS: &str = "\
+    advertise-client-urls auth-token auth-token-ttl auto-compaction-mode \
+    auto-compaction-retention auto-tls backend-batch-interval backend-batch-limit \
+    backend-bbolt-freelist-type bcrypt-cost bootstrap-defrag-threshold-megabytes \
+    cert-file cipher-suites client-cert-allowed-hostname client-cert-auth \
+    client-cert-file client-crl-file client-key-file compact-hash-check-time \
+    compaction-batch-limit compaction-sleep-interval config-file corrupt-check-time cors \
+    data-dir discovery-cacert discovery-cert discovery-dial-timeout discovery-endpoints \
+    discovery-fallback discovery-insecure-skip-tls-verify discovery-insecure-transport \
+    discovery-keepalive-time discovery-keepalive-timeout discovery-key \
+    discovery-password discovery-request-timeout discovery-srv discovery-srv-name \
+    discovery-token discovery-user distributed-tracing-address \
+    distributed-tracing-instance-id distributed-tracing-sampling-rate \
+    distributed-tracing-service-name downgrade-check-time election-timeout \
+    enable-distributed-tracing enable-grpc-gateway enable-log-rotation enable-pprof \
+    feature-gates force-new-cluster grpc-keepalive-interval grpc-keepalive-min-time \
+    grpc-keepalive-timeout heartbeat-interval host-whitelist initial-advertise-peer-urls \
+    initial-cluster initial-cluster-state initial-cluster-token \
+    initial-election-tick-advance key-file listen-client-http-urls listen-client-urls \
+    listen-metrics-urls listen-peer-urls log-format log-level log-outputs \
+    log-rotation-config-json logger max-concurrent-streams max-learners \
+    max-request-bytes max-snapshots max-txn-ops max-wals memory-mlock metrics name \
+    peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname peer-cert-file \
+    peer-client-cert-auth peer-client-cert-file peer-client-key-file peer-crl-file \
+    peer-key-file peer-skip-client-san-verification peer-trusted-ca-file pre-vote \
+    quota-backend-bytes raft-read-timeout raft-write-timeout self-signed-cert-validity \
+    snapshot-catchup-entries snapshot-count socket-reuse-address socket-reuse-port \
+    strict-reconfig-check tls-max-version tls-min-version trusted-ca-file \
+    unsafe-no-fsync v2-deprecation version wal-dir warning-apply-duration \
+    warning-unary-request-duration watch-progress-notify-interval";
+
+#[test]
+fn every_flag_of_etcd_is_in_the_table() {
+    for name in ETCD_FLAGS.split_whitespace() {
+        assert!(flags::find(name).is_some(), "{name}");
+    }
+}
+
+/// A default that its own kind cannot read would be taken for a missing one.
+#[test]
+fn every_default_has_its_flags_kind() {
+    for flag in flags::all().filter(|flag| !flag.default.is_empty()) {
+        assert!(flag.parse(flag.default).is_ok(), "{}", flag.name);
+    }
+    let mut names: Vec<_> = flags::all().map(|flag| flag.name).collect();
+    names.sort_unstable();
+    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "a flag stands in the table twice");
+}
+
+#[test]
+fn the_syntax_is_that_of_go() {
+    for arguments in [
+        &["-name", "x"][..],
+        &["--name", "x"],
+        &["-name=x"],
+        &["--name=x"],
+        &["--name=y", "--name", "x"],
+        &["--version=false", "--name=x", "--"],
+    ] {
+        assert_eq!(config(arguments).name, "x", "{arguments:?}");
+    }
+    // A value may look like a flag, and may contain the sign that separates it.
+    assert_eq!(config(&["--name", "--x"]).name, "--x");
+    assert_eq!(config(&["--data-dir=a=b"]).data_dir, PathBuf::from("a=b"));
+}
+
+#[test]
+fn a_command_line_that_cannot_be_read_is_refused() {
+    for (arguments, message, exit_code) in [
+        (
+            &["-x"][..],
+            "flag provided but not defined: -x; `instar --help` lists the flags there are",
+            2,
+        ),
+        (&["--name"], "flag needs an argument: -name; write --name=value", 2),
+        (&["---x"], "bad flag syntax: ---x; write --name=value", 2),
+        (&["-=x"], "bad flag syntax: -=x; write --name=value", 2),
+        (
+            &["foo"],
+            "\"foo\" is not a valid flag; flags begin with a dash, and nothing else is expected",
+            1,
+        ),
+        (
+            &["--", "-x"],
+            "\"-x\" is not a valid flag; flags begin with a dash, and nothing else is expected",
+            1,
+        ),
+        (
+            &["--heartbeat-interval=abc"],
+            "invalid value \"abc\" for flag -heartbeat-interval: parse error; write a whole number from 0 to 4294967295",
+            2,
+        ),
+        (
+            &["--heartbeat-interval=-1"],
+            "invalid value \"-1\" for flag -heartbeat-interval: parse error; write a whole number from 0 to 4294967295",
+            2,
+        ),
+        (
+            &["--snapshot-count=99999999999999999999"],
+            "invalid value \"99999999999999999999\" for flag -snapshot-count: value out of range; \
+             write a whole number from 0 to 18446744073709551615",
+            2,
+        ),
+        (
+            &["--grpc-keepalive-timeout=5"],
+            "invalid value \"5\" for flag -grpc-keepalive-timeout: parse error; \
+             write numbers with their units, like 300ms or 1m30s",
+            2,
+        ),
+        (
+            &["--version=maybe"],
+            "invalid boolean value \"maybe\" for -version: parse error; write true or false",
+            2,
+        ),
+        (
+            &["--listen-client-urls=ftp://x"],
+            "invalid value \"ftp://x\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: ftp://x",
+            2,
+        ),
+        (
+            &["--initial-cluster-state=foo"],
+            "invalid value \"foo\" for flag -initial-cluster-state: invalid value, the choices are new, existing",
+            2,
+        ),
+    ] {
+        assert_eq!(refusal(arguments), (message.to_owned(), exit_code), "{arguments:?}");
+    }
+}
+
+#[test]
+fn what_etcd_has_or_had_and_is_not_here_is_answered_with_what_there_is() {
+    for (arguments, message, exit_code) in [
+        (
+            &["--experimental-watch-progress-notify-interval=5s"][..],
+            "flag provided but not defined: -experimental-watch-progress-notify-interval; \
+             it is called -watch-progress-notify-interval now",
+            2,
+        ),
+        (
+            &["grpc-proxy", "start"],
+            "\"grpc-proxy\" is no command of this program; what spreads gRPC or TCP over servers (Envoy, HAProxy, \
+             a service of Kubernetes') does the same, or the members themselves as endpoints",
+            1,
+        ),
+    ] {
+        assert_eq!(refusal(arguments), (message.to_owned(), exit_code), "{arguments:?}");
+    }
+}
+
+#[test]
+fn a_configuration_that_cannot_work_is_refused() {
+    for (arguments, message) in [
+        (
+            &["--listen-client-urls=http://127.0.0.1:1"][..],
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+        ),
+        (
+            &["--listen-client-urls=http://foo:1", "--advertise-client-urls=http://foo:1"],
+            "expected IP in URL for binding (http://foo:1): give --listen-client-urls an IP address or localhost",
+        ),
+        (
+            &["--initial-advertise-peer-urls=http://:2380"],
+            "--initial-advertise-peer-urls \"http://:2380\" must be \"host:port\" (unexpected empty host (http://:2380))",
+        ),
+        (
+            &["--election-timeout=400"],
+            "--election-timeout[400ms] should be at least as 5 times as --heartbeat-interval[100ms]",
+        ),
+        (
+            &["--election-timeout=60000"],
+            "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
+        ),
+        (&["--heartbeat-interval=0"], "--heartbeat-interval must be >0 (set to 0ms)"),
+        (&["--name="], "--name is empty; give the member a name"),
+        (
+            &["--initial-cluster=b=http://localhost:2380"],
+            "couldn't find local name \"default\" in the initial cluster configuration; \
+             --initial-cluster has to name this member as --name does",
+        ),
+        (
+            &["--initial-cluster=default=http://localhost:1"],
+            "--initial-cluster has http://localhost:1 for \"default\", but --initial-advertise-peer-urls is \
+             http://localhost:2380; they have to be the same",
+        ),
+        (
+            &["--initial-cluster="],
+            "--initial-cluster names no members; write them as name=http://host:port, separated by commas",
+        ),
+        (
+            &["--log-outputs=default,stdout"],
+            "--log-outputs has `default` beside others; `default` has to stand alone",
+        ),
+        (
+            &["--max-request-bytes=4294967295"],
+            "--max-request-bytes[4294967295] is too large; it can be at most 66060288",
+        ),
+    ] {
+        assert_eq!(refusal(arguments), (message.to_owned(), 1), "{arguments:?}");
+    }
+}
+
+#[test]
+fn a_cluster_is_named_by_its_flags() {
+    let config = config(&[
+        "--name=b",
+        "--initial-advertise-peer-urls=http://127.0.0.1:2",
+        "--initial-cluster=a=http://127.0.0.1:1,b=http://localhost:2,c=http://127.0.0.1:3",
+    ]);
+    assert_eq!(config.initial_cluster.members.len(), 3);
+    assert_eq!(config.initial_cluster.member("b").unwrap().id, config.member_id);
+    assert!(config.initial_cluster_is_given);
+}
+
+/// After `member update`, a member starts with another --initial-advertise-peer-urls, and the --initial-cluster from before.
+#[test]
+fn peer_urls_have_to_match_for_a_new_member_only() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = format!("--data-dir={}", directory.path().display());
+    let flags = [
+        "--initial-cluster=default=http://127.0.0.1:1",
+        "--initial-advertise-peer-urls=http://127.0.0.1:2",
+    ];
+    let arguments = [flags[0], flags[1], &data_dir];
+    assert!(refusal(&arguments).0.starts_with("--initial-cluster has http://127.0.0.1:1"));
+    std::fs::create_dir(directory.path().join("member")).unwrap();
+    assert_eq!(config(&arguments).initial_cluster.members[0].peer_urls[0].port(), 1);
+}
+
+#[test]
+fn the_environment_sets_what_flags_do_not() {
+    let environment = [
+        ("ETCD_NAME", "e"),
+        ("ETCD_DATA_DIR", ""),
+        ("ETCD_FOO", "1"),
+        ("HOME", "/"),
+        ("ETCD_VERIFY", "all"),
+    ];
+    let Ok(Invocation::Serve(config)) = read(&[], &environment) else { panic!("refused") };
+    assert_eq!((config.name.as_str(), config.data_dir), ("e", PathBuf::from("e.etcd")));
+    assert_eq!(
+        config.notices,
+        [
+            Notice::Unrecognized { variable: "ETCD_FOO".to_owned() },
+            Notice::Used { variable: "ETCD_NAME".to_owned(), value: "e".to_owned() },
+        ]
+    );
+    let refused = |arguments: &[&str], environment: &[(&str, &str)]| {
+        let error = read(arguments, environment).expect_err("this should be refused");
+        (error.to_string(), error.exit_code())
+    };
+    let conflict = "conflicting environment variable is shadowed by corresponding command-line flag \
+                    (either unset environment variable or disable flag)): ETCD_NAME";
+    assert_eq!(refused(&["--name=b"], &[("ETCD_NAME", "a")]), (conflict.to_owned(), 1));
+    assert_eq!(
+        refused(&[], &[("ETCD_HEARTBEAT_INTERVAL", "xx")]),
+        (
+            "invalid value \"xx\" for ETCD_HEARTBEAT_INTERVAL: parse error; \
+             write a whole number from 0 to 4294967295"
+                .to_owned(),
+            1
+        )
+    );
+    assert_eq!(
+        refused(&[], &[("ETCD_CONFIG_FILE", "no/such/file")]),
+        (
+            "the configuration file no/such/file cannot be used: No such file or directory (os error 2)"
+                .to_owned(),
+            1
+        )
+    );
+}
+
+#[test]
+fn flags_without_effect_are_noted() {
+    let noted = config(&["--max-wals=7", "--pre-vote", "-vv", "--feature-gates=AllBeta=true"]);
+    let without: Vec<&str> = noted
+        .notices
+        .iter()
+        .filter_map(|notice| match notice {
+            Notice::WithoutEffect { flag, .. } => Some(*flag),
+            _ => None,
+        })
+        .collect();
+    assert_eq!(without, ["max-wals", "pre-vote", "feature-gates"]);
+    assert!(noted.notices.contains(&Notice::Ignored { flag: "vv".to_owned() }));
+    assert_eq!(
+        refusal(&["--feature-gates=Foo=true"]).0,
+        "invalid value \"Foo=true\" for flag -feature-gates: unrecognized feature gate: Foo; \
+         write name=true with the name of one of etcd's gates"
+    );
+    assert_eq!(
+        refusal(&["--listen-peer-urls=unix://x"]).0,
+        "--listen-peer-urls has the unix socket unix://x, but members reach each other by http://host:port or https://host:port only"
+    );
+}
+
+#[test]
+fn users_are_given_tokens_as_etcds() {
+    let defaults = config(&["--auth-token-ttl=0"]).auth;
+    let expected = AuthConfig {
+        token: AuthToken::Simple,
+        token_ttl: Duration::from_secs(300),
+        bcrypt_cost: 10,
+    };
+    assert_eq!(defaults, expected);
+    assert_eq!(config(&["--auth-token="]).auth.token, AuthToken::None);
+    let given = config(&["--auth-token-ttl=7", "--bcrypt-cost=4"]).auth;
+    assert_eq!((given.token_ttl, given.bcrypt_cost), (Duration::from_secs(7), 4));
+    let costly = config(&["--bcrypt-cost=32"]);
+    assert_eq!(costly.auth.bcrypt_cost, 10);
+    assert_eq!(costly.notices, [Notice::BcryptCost { given: 32, taken: 10 }]);
+
+    let jwt = config(&["--auth-token=jwt,priv-key=a,sign-method=ES256,ttl=90s,x=y"]);
+    let expected = JwtConfig {
+        sign_method: "ES256".to_owned(),
+        public_key: None,
+        private_key: Some("a".into()),
+        ttl: Duration::from_secs(90),
+    };
+    assert_eq!(jwt.auth.token, AuthToken::Jwt(expected));
+    assert_eq!(jwt.notices, [Notice::JwtOption { name: "x".to_owned() }]);
+    for (token, reason) in [
+        ("strange", "\"strange\" is no kind of token; take simple or jwt"),
+        ("simple,a", "\"a\" is no option; write name=value"),
+        ("jwt,a=b=c", "\"a=b=c\" is no option; write name=value"),
+        ("jwt,ttl=1s,ttl=2s", "ttl is given twice"),
+        ("jwt,sign-method=HS256,ttl=1", "ttl=1: missing unit in duration"),
+        ("jwt,priv-key=a", "a JWT needs sign-method=, as in sign-method=RS256"),
+    ] {
+        let message = format!("auth: invalid auth options in --auth-token: {reason}");
+        assert_eq!(refusal(&[&format!("--auth-token={token}")]), (message, 1));
+    }
+}
+
+#[test]
+fn a_new_cluster_may_be_discovered() {
+    let by_dns = config(&["--discovery-srv=a.test", "--discovery-srv-name=b"]);
+    let dns = DnsDiscovery {
+        domain: "a.test".to_owned(),
+        service_name: "b".to_owned(),
+        cluster_token: "etcd-cluster".to_owned(),
+    };
+    assert_eq!(by_dns.discovery, Some(Discovery::Dns(dns)));
+    let user = "--discovery-user=u:secret";
+    let through = ["--discovery-token=t", "--discovery-endpoints=http://a:1,b:2", user];
+    let through_registry = config(&through);
+    let Some(Discovery::Registry(registry)) = &through_registry.discovery else {
+        panic!("{through_registry:?}");
+    };
+    assert_eq!((registry.token.as_str(), registry.endpoints.len()), ("t", 2));
+    assert_eq!(registry.request_timeout, Duration::from_secs(5));
+    assert!(registry.tls.insecure_transport && !registry.tls.skip_verify);
+    assert_eq!(registry.credentials.as_ref().expect("a user").password, "secret");
+    assert!(!format!("{through_registry:?}").contains("secret"));
+    // The token is the cluster's, and makes this member another one.
+    assert_ne!(through_registry.member_id, by_dns.member_id);
+    assert!(!through_registry.initial_cluster_is_given && through_registry.notices.is_empty());
+    let variables = [("ETCD_DISCOVERY_PASSWORD", "secret")];
+    let Ok(Invocation::Serve(told)) = read(&[], &variables) else { panic!("refused") };
+    assert!(!format!("{:?}", told.notices).contains("secret"), "{:?}", told.notices);
+}
+
+#[test]
+fn a_discovery_that_cannot_work_is_refused() {
+    let several = "multiple discovery or bootstrap flags are set. \
+                   Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
+    let (token, endpoints) = ("--discovery-token=t", "--discovery-endpoints=http://a:1");
+    for (arguments, message) in [
+        (&["--discovery-srv=a", "--initial-cluster=default=http://localhost:2380"][..], several),
+        (&["--discovery-srv=a", token, endpoints], several),
+        (&[token], "both --discovery-token and --discovery-endpoints must be set"),
+        (&[endpoints], "both --discovery-token and --discovery-endpoints must be set"),
+        (
+            &[token, "--discovery-endpoints=http://a:1,"],
+            "--discovery-endpoints must not contain empty endpoints",
+        ),
+        (
+            &["--discovery-srv-name=a"],
+            "--discovery-srv-name is of no use without --discovery-srv, the domain of its records",
+        ),
+        (
+            &[token, endpoints, "--discovery-user=u"],
+            "--discovery-user has no password; write name:password, or add --discovery-password",
+        ),
+    ] {
+        assert_eq!(refusal(arguments), (message.to_owned(), 1), "{arguments:?}");
+    }
+}
+
+#[test]
+fn http_and_grpc_are_as_their_flags_say() {
+    let defaults = config(&[]);
+    assert!(defaults.http.gateway && defaults.http.cors.is_empty());
+    assert!(defaults.http.host_whitelist.is_empty() && defaults.http.listen_http_urls.is_empty());
+    assert_eq!(defaults.grpc.keepalive_min_time, Duration::from_secs(5));
+    assert_eq!(defaults.grpc.keepalive_interval, Duration::from_secs(7_200));
+    assert_eq!(defaults.grpc.max_concurrent_streams, u32::MAX);
+    let given = config(&[
+        "--cors=https://a:1,http://b:2",
+        "--host-whitelist=a,b",
+        "--enable-grpc-gateway=false",
+        "--metrics=extensive",
+        "--grpc-keepalive-min-time=0s",
+        "--listen-metrics-urls=http://127.0.0.1:1,unix://m.sock",
+    ]);
+    assert_eq!(given.http.cors, ["https://a:1", "http://b:2"]);
+    assert_eq!(given.http.host_whitelist, ["a", "b"]);
+    assert!(!given.http.gateway && given.grpc.extensive_metrics);
+    assert_eq!(given.grpc.keepalive_min_time, Duration::from_secs(300));
+    assert_eq!(url::join(&given.http.listen_metrics_urls), "http://127.0.0.1:1,unix://m.sock");
+    assert!(refusal(&["--cors=a"]).0.starts_with("invalid value \"a\" for flag -cors: URL scheme"));
+}
+
+/// grpc-go takes 0 for no limit. Here it was one: the server started, and left every call of its clients waiting.
+#[test]
+fn no_open_calls_at_all_are_no_limit() {
+    assert_eq!(config(&["--max-concurrent-streams=0"]).grpc.max_concurrent_streams, u32::MAX);
+    assert_eq!(config(&["--max-concurrent-streams=7"]).grpc.max_concurrent_streams, 7);
+}
+
+#[test]
+fn tls_is_as_its_flags_say() {
+    let plain = config(&["--cert-file=c", "--key-file=k"]);
+    let insecure = Notice::Insecure { side: "client", url: "http://localhost:2379".to_owned() };
+    assert_eq!(plain.notices, [insecure]);
+    let secure = config(&[
+        "--cert-file=c",
+        "--key-file=k",
+        "--trusted-ca-file=ca",
+        "--listen-client-urls=https://127.0.0.1:1,unixs://s",
+        "--advertise-client-urls=https://127.0.0.1:1",
+        "--client-cert-allowed-hostname=a,b",
+        "--cipher-suites=TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_AES_128_GCM_SHA256",
+        "--peer-auto-tls",
+        "--data-dir=d",
+        "--self-signed-cert-validity=3",
+    ]);
+    assert!(
+        secure.notices.iter().all(|notice| matches!(notice, Notice::Insecure { side: "peer", .. }))
+    );
+    let files = CertificateFiles { cert: "c".into(), key: "k".into() };
+    let clients = &secure.security.clients;
+    assert_eq!(clients.certificate, OwnCertificate::Files(files));
+    assert!(clients.authenticates_clients && !clients.checks_addresses);
+    let hostnames = vec!["a".to_owned(), "b".to_owned()];
+    assert_eq!(clients.allowed_names, AllowedNames::Hostnames(hostnames));
+    let suites = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "TLS_AES_128_GCM_SHA256"];
+    assert_eq!(clients.protocol.cipher_suites, suites);
+    let peers = &secure.security.peers;
+    let made = SelfSigned {
+        directory: "d/fixtures/peer".into(),
+        hosts: vec!["localhost".to_owned()],
+        validity_years: 3,
+    };
+    assert_eq!(peers.certificate, OwnCertificate::SelfSigned(made));
+    assert!(!peers.authenticates_clients && peers.checks_addresses);
+    let text = "peer-transport-security: {cert-file: c, key-file: k, allowed-cn: [a]}\ntls-max-version: TLS1.2\n\
+                client-transport-security: {cert-file: c, key-file: k, client-cert-auth: true, allowed-cn: [b]}";
+    let Ok(Invocation::Serve(config)) = from_file(text) else { panic!("{:?}", from_file(text)) };
+    let named = |name: &str| AllowedNames::CommonNames(vec![name.to_owned()]);
+    assert_eq!(config.security.peers.allowed_names, named("a"));
+    assert_eq!(config.security.clients.allowed_names, named("b"));
+    assert!(config.security.clients.authenticates_clients);
+    assert_eq!(config.security.peers.protocol.newest, TlsVersion::Tls12);
+}
+
+#[test]
+fn tls_that_cannot_work_is_refused() {
+    let own = ["--cert-file=c", "--key-file=k"];
+    let client =
+        ["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1"];
+    for (arguments, message) in [
+        (
+            &client[..],
+            "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:1 with HTTPS scheme",
+        ),
+        (
+            &["--listen-metrics-urls=https://127.0.0.1:1"],
+            "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+        ),
+        (
+            &["--listen-peer-urls=https://127.0.0.1:1"],
+            "cannot listen on TLS for https://127.0.0.1:1: KeyFile and CertFile are not presented; \
+             give --peer-cert-file and --peer-key-file, or --peer-auto-tls",
+        ),
+        (
+            &["--cert-file=c"],
+            "KeyFile and CertFile must both be present[key: , cert: c]; give both --cert-file and --key-file",
+        ),
+        (
+            &["--peer-auto-tls", "--peer-client-cert-auth"],
+            "--peer-auto-tls makes a certificate that no authority has signed, so it cannot stand beside \
+             --peer-client-cert-auth and --peer-trusted-ca-file; give --peer-cert-file and --peer-key-file",
+        ),
+        (
+            &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
+            "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=[\"b\"]); \
+             give --peer-cert-allowed-cn or --peer-cert-allowed-hostname",
+        ),
+        (
+            &["--tls-min-version=TLS1.1"],
+            "--tls-min-version: unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)",
+        ),
+        (
+            &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
+            "min version (TLS1.3) is greater than max version (TLS1.2)",
+        ),
+        (
+            &["--tls-min-version=TLS1.3", "--cipher-suites=TLS_AES_128_GCM_SHA256"],
+            "cipher suites cannot be configured when only TLS1.3 is enabled; leave out --cipher-suites",
+        ),
+    ] {
+        assert_eq!(refusal(arguments), (message.to_owned(), 1), "{arguments:?}");
+    }
+    let message = refusal(&[own[0], own[1], "--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"]).0;
+    let begin = "unexpected TLS cipher suite \"TLS_RSA_WITH_AES_128_CBC_SHA\"; there are TLS_ECDHE_ECDSA_WITH_AES_128";
+    assert!(message.starts_with(begin), "{message}");
+}
+
+fn from_file(text: &str) -> Result<Invocation, ConfigError> {
+    let file = tempfile::NamedTempFile::new().expect("a file can be made");
+    std::fs::write(file.path(), text).expect("it can be written");
+    let path = file.path().to_str().expect("its name is text");
+    // Other flags and variables do not count beside a file, however wrong they are.
+    read(&["--name=ignored", "--config-file", path], &[("ETCD_HEARTBEAT_INTERVAL", "x")])
+}
+
+#[test]
+fn a_file_stands_for_the_flags() {
+    let text = "name: 'a'\ndata-dir:\nheartbeat-interval: 50\nlisten-client-urls: http://127.0.0.1:1\n\
+                grpc-keepalive-min-time: 7000000000\nlog-outputs: [stdout, stderr]\nlogger: zap\n\
+                initial-advertise-peer-urls: http://127.0.0.1:2\ninitial-cluster:\nquota-backend-bytes: -1\n\
+                enable-grpc-gateway: false\nproxy: 'off'\nmax-wals: 9\ndiscovery-fallback: proxy\n\
+                peer-transport-security:\n  cert-file:\n  client-cert-auth: false\n  strange: 1\n";
+    let Ok(Invocation::Serve(config)) = from_file(text) else { panic!("{:?}", from_file(text)) };
+    assert_eq!((config.name.as_str(), config.data_dir), ("a", PathBuf::from("a.etcd")));
+    assert_eq!((config.heartbeat_interval_ms, config.quota_backend_bytes), (50, -1));
+    assert_eq!(config.grpc.keepalive_min_time, Duration::from_secs(7));
+    assert_eq!(config.log.outputs, [LogOutput::Stderr, LogOutput::Stdout]);
+    assert!(!config.http.gateway);
+    let unknown = |key: &str| Notice::UnknownKey { key: key.to_owned() };
+    for key in ["proxy", "discovery-fallback", "peer-strange"] {
+        assert!(config.notices.contains(&unknown(key)), "{key}: {:?}", config.notices);
+    }
+    let text = "discovery-config:\n  token: t\n  client:\n    endpoints: [a:1]\n    dial-timeout: 1000\n    \
+                secure: {cacert: c}\n    auth: {username: u, password: p}\n";
+    let Ok(Invocation::Serve(config)) = from_file(text) else { panic!("{:?}", from_file(text)) };
+    let Some(Discovery::Registry(registry)) = &config.discovery else { panic!("{config:?}") };
+    assert_eq!((registry.token.as_str(), registry.tls.cacert.as_str()), ("t", "c"));
+    assert_eq!(registry.dial_timeout, Duration::from_micros(1));
+    assert_eq!(registry.credentials.as_ref().expect("a user").user, "u");
+    // JSON is YAML, and an empty file is one without keys.
+    assert!(from_file(r#"{"name": "a", "log-level": "warn"}"#).is_ok());
+    assert!(from_file("").is_ok() && from_file("# nothing\n").is_ok());
+}
+
+/// Files that etcd starts with, and that kept a member from starting, or were read without the key in question.
+#[test]
+fn a_file_may_be_written_as_go_reads_it() {
+    for text in [
+        "name: b\nname: a\nsnapshot-count: 8",
+        "NAME: a\nSnapshot-Count: 8",
+        "name: a\nsnapshot-count: 8\n---\nname: b",
+        "name: a\nsnapshot-count: 8.0",
+        "name: a\nsnapshot-count: 010",
+        "name: a\nsnapshot-count: 8\ngrpc-keepalive-min-time: 5e9\nlog-level: INFO\nmetrics: ''",
+    ] {
+        let read = from_file(text);
+        let Ok(Invocation::Serve(config)) = read else { panic!("{text}: {read:?}") };
+        assert_eq!((config.name.as_str(), config.snapshot_count), ("a", 8), "{text}");
+        assert_eq!(config.grpc.keepalive_min_time, Duration::from_secs(5), "{text}");
+    }
+}
+
+/// `--log-level=DEBUG`, and variables that a template leaves empty, kept a member from starting that etcd's
+/// command line fits.
+#[test]
+fn what_etcd_takes_for_a_level_or_for_nothing_is_taken() {
+    for (given, level) in [
+        ("DEBUG", LogLevel::Debug),
+        ("Warning", LogLevel::Warn),
+        ("dpanic", LogLevel::Fatal),
+        ("", LogLevel::Info),
+    ] {
+        assert_eq!(config(&["--log-level", given]).log.level, level, "{given}");
+    }
+    // Under systemd, standard error is the journal.
+    assert_eq!(config(&["--log-outputs=systemd/journal"]).log.outputs, [LogOutput::Stderr]);
+    let nothing = config(&["--metrics=", "--log-format=", "--auto-compaction-retention="]);
+    assert!(!nothing.grpc.extensive_metrics && nothing.auto_compaction.is_none());
+    assert_eq!(nothing.log.format, LogFormat::Json);
+}
+
+#[test]
+fn a_file_that_is_wrong_is_refused() {
+    for (text, message) in [
+        ("name: 5", "cannot unmarshal a number into name, which is a string"),
+        (
+            "heartbeat-interval: x",
+            "cannot unmarshal a string into heartbeat-interval, which is an integer",
+        ),
+        (
+            "heartbeat-interval: -1",
+            "invalid value \"-1\" for heartbeat-interval: parse error; \
+             write a whole number from 0 to 4294967295",
+        ),
+        (
+            "grpc-keepalive-min-time: 5s",
+            "cannot unmarshal a string into grpc-keepalive-min-time, which is an integer of nanoseconds",
+        ),
+        (
+            "log-outputs: stderr",
+            "cannot unmarshal a string into log-outputs, which is a list of strings",
+        ),
+        (
+            "enable-grpc-gateway: 1",
+            "cannot unmarshal a number into enable-grpc-gateway, which is true or false",
+        ),
+        (
+            "initial-cluster-state: old",
+            "invalid value \"old\" for initial-cluster-state: invalid value, the choices are new, existing",
+        ),
+        ("peer-transport-security: 1", "invalid peer-transport-security: it has keys of its own"),
+        ("- a", "it is not a list of keys and values"),
+    ] {
+        let error = from_file(text).expect_err(text).to_string();
+        assert!(error.ends_with(&format!("cannot be used: {message}")), "{text}: {error}");
+        assert_eq!(error.lines().count(), 1, "{error}");
+    }
+    assert_eq!(from_file("name: [").expect_err("it does not end").to_string().lines().count(), 1);
+}
+
+#[test]
+fn version_and_help_are_printed() {
+    let printed = |arguments: &[&str]| match read(arguments, &[("ETCD_NAME", "a")]) {
+        Ok(Invocation::Print(text)) => text,
+        other => panic!("{other:?}"),
+    };
+    assert!(printed(&["--version"]).starts_with("etcd Version: 3.7.1\nGit SHA: "));
+    assert_eq!(printed(&["--version", "--name=x"]).lines().count(), 5);
+    assert_eq!(printed(&["-h"]), printed(&["--help"]));
+    let tested = read(&["--test-module=a.wasm", "--name=x"], &[("ETCD_NAME", "a")]);
+    assert_eq!(tested, Ok(Invocation::TestModule("a.wasm".into())));
+    let help = printed(&["-h"]);
+    for flag in flags::all() {
+        assert!(help.contains(&format!("\n  --{}", flag.name)), "{}", flag.name);
+    }
+}
+
+/// Run it with INSTAR_WRITE_DOCS=1 to write the page anew.
+#[test]
+fn the_page_of_flags_is_up_to_date() {
+    let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/flags.md");
+    if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
+        std::fs::write(&page, help::document()).expect("docs/flags.md can be written");
+    }
+    let written = std::fs::read_to_string(&page).expect("docs/flags.md is there");
+    assert!(
+        written == help::document(),
+        "docs/flags.md differs from the table of flags; write it with INSTAR_WRITE_DOCS=1 cargo test -p host config"
+    );
+}

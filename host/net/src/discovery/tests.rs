@@ -1,0 +1,244 @@
+//! DNS by a server of the test's own, and the registry's steps.
+
+use std::ffi::OsString;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+use instar_config::{DnsDiscovery, Invocation};
+use proto::etcdserverpb::RangeResponse;
+use proto::mvccpb::KeyValue;
+use simple_dns::rdata::{RData, SRV};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
+use tonic::Status;
+
+use super::registry::{Entrant, Interruption, Step};
+use super::*;
+use crate::dns::{self, DATAGRAM_BYTES_MAX};
+
+/// A record's priority, its port, and the host that it leads to.
+type Record = (u16, u16, &'static str);
+
+const CLIENTS: (&str, &[Record]) = (
+    "_etcd-client-blue._tcp.example.test",
+    &[(20, 2379, "node.example.test"), (10, 22379, "node.example.test")],
+);
+const MEMBERS: (&str, &[Record]) = (
+    "_etcd-server._tcp.example.test",
+    &[(0, 1, "127.0.0.1"), (1, 2, "127.0.0.1"), (2, 3, "127.0.0.1")],
+);
+
+fn answer(question: &[u8], is_cut: bool) -> Vec<u8> {
+    let question = Packet::parse(question).expect("a question");
+    let mut packet = Packet::new_reply(question.id());
+    let name = question.questions[0].qname.clone();
+    if is_cut {
+        packet.set_flags(PacketFlag::TRUNCATION);
+    } else if let Some((_, records)) =
+        [CLIENTS, MEMBERS].iter().find(|(known, _)| *known == name.to_string())
+    {
+        for &(priority, port, target) in *records {
+            let target = Name::new(target).expect("a name");
+            let record = SRV { priority, weight: 0, port, target };
+            let record = ResourceRecord::new(name.clone(), CLASS::IN, 60, RData::SRV(record));
+            packet.answers.push(record);
+        }
+    }
+    packet.build_bytes_vec().expect("an answer")
+}
+
+/// A server that has every answer cut by UDP; it ends with the test's process.
+fn server() -> SocketAddr {
+    let by_stream = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = by_stream.local_addr().expect("its address");
+    let by_datagram = UdpSocket::bind(address).expect("the same port");
+    std::thread::spawn(move || {
+        let mut question = [0; DATAGRAM_BYTES_MAX];
+        while let Ok((bytes, from)) = by_datagram.recv_from(&mut question) {
+            let cut = answer(&question[..bytes], true);
+            by_datagram.send_to(&cut, from).expect("an answer is sent");
+        }
+    });
+    std::thread::spawn(move || {
+        for stream in by_stream.incoming() {
+            let mut stream = stream.expect("a connection");
+            let mut length = [0; 2];
+            stream.read_exact(&mut length).expect("a length");
+            let mut question = vec![0; usize::from(u16::from_be_bytes(length))];
+            stream.read_exact(&mut question).expect("a question");
+            let answer = answer(&question, false);
+            let length = u16::try_from(answer.len()).expect("a short answer");
+            let bytes = [&length.to_be_bytes()[..], &answer].concat();
+            stream.write_all(&bytes).expect("an answer is sent");
+        }
+    });
+    address
+}
+
+#[test]
+fn records_are_endpoints_by_their_priority() {
+    let server = server();
+    let resolver = Resolver { servers: vec![server], suffixes: vec!["test".to_owned()] };
+    let endpoints = |domain: &str, name: &str| records::endpoints(&resolver, domain, name);
+    let expected =
+        ["http://node.example.test.:22379", "http://node.example.test.:2379"].map(str::to_owned);
+    assert_eq!(endpoints("example.test", "blue").as_deref(), Ok(&expected[..]));
+    assert_eq!(endpoints("example", "blue").as_deref(), Ok(&expected[..]));
+    let missing = endpoints("example.test.", "").expect_err("there are none");
+    let lookup =
+        |service| format!("lookup _{service}._tcp.example.test. on {server}: no such host");
+    let (secure, open) = (lookup("etcd-client-ssl"), lookup("etcd-client"));
+    assert_eq!(missing, format!("dns lookup errors: {secure} and {open}"));
+}
+
+#[test]
+fn the_networks_errors_are_told_in_gos_words() {
+    let told = |errno: rustix::io::Errno| dns::reason(&errno.into());
+    assert_eq!(told(rustix::io::Errno::NETUNREACH), "network is unreachable");
+    assert_eq!(told(rustix::io::Errno::HOSTUNREACH), "no route to host");
+    assert_eq!(told(rustix::io::Errno::CONNREFUSED), "connection refused");
+    assert_eq!(told(rustix::io::Errno::AGAIN), "i/o timeout");
+    assert_eq!(dns::reason(&io::Error::other("As it is")), "As it is");
+}
+
+#[test]
+fn the_systems_configuration_is_read() {
+    let resolver =
+        Resolver::read("# comment\nnameserver ::1\nsearch a.test b.test\nnameserver 10.0.0.1\n");
+    assert_eq!(resolver.servers.len(), 2);
+    assert_eq!(resolver.suffixes, ["a.test", "b.test"]);
+    assert_eq!(Resolver::read("").servers, ["127.0.0.1:53".parse().expect("an address")]);
+}
+
+fn config(flags: &[&str]) -> Config {
+    match Config::from_args_and_environment(flags.iter().map(OsString::from), []) {
+        Ok(Invocation::Serve(config)) => *config,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The member at `port` of the cluster that DNS has.
+fn member_by_dns(port: u16) -> Result<InitialCluster, DiscoveryError> {
+    let config = config(&[
+        "--name=0",
+        "--discovery-srv=example.test",
+        "--initial-cluster-token=t",
+        &format!("--initial-advertise-peer-urls=http://localhost:{port}"),
+    ]);
+    let Some(Discovery::Dns(domain)) = &config.discovery else { panic!("{config:?}") };
+    let resolver = Resolver { servers: vec![server()], suffixes: Vec::new() };
+    let urls = &config.advertise_peer_urls;
+    let found = records::members(&resolver, domain, &config.name, urls)?;
+    cluster(&Discovery::Dns(domain.clone()), &config, found)
+}
+
+#[test]
+fn all_members_find_the_same_cluster_in_dns() {
+    let (second, third) = (member_by_dns(2).expect("it"), member_by_dns(3).expect("it"));
+    assert_eq!((second.cluster_id, second.members.len()), (third.cluster_id, 3));
+    let own_url = |cluster: &InitialCluster| {
+        cluster.member("0").map(|own| own.peer_urls[0].to_string()).unwrap_or_default()
+    };
+    assert_eq!(own_url(&second), "http://127.0.0.1:2");
+    assert_eq!(own_url(&third), "http://127.0.0.1:3");
+    // The others' names are numbers, and never this member's.
+    assert!(second.member("1").is_some() && second.member("2").is_some());
+    let stranger = member_by_dns(4).expect_err("it is no member").to_string();
+    assert!(stranger.contains("cannot find local etcd member \"0\" in SRV records"), "{stranger}");
+}
+
+#[test]
+fn a_domain_without_records_is_told_of() {
+    let resolver = Resolver { servers: vec![server()], suffixes: Vec::new() };
+    let domain = DnsDiscovery {
+        domain: "example.test".to_owned(),
+        service_name: "red".to_owned(),
+        cluster_token: String::new(),
+    };
+    let missing = records::members(&resolver, &domain, "a", &[]).expect_err("there are none");
+    let missing = missing.to_string();
+    assert!(missing.contains("lookup _etcd-server-red._tcp.example.test on "), "{missing}");
+    assert!(missing.contains("no such host"), "{missing}");
+}
+
+fn entrant() -> (Entrant, Config) {
+    let config = config(&[
+        "--name=own",
+        "--discovery-token=t",
+        "--discovery-endpoints=http://127.0.0.1:1",
+        "--initial-advertise-peer-urls=http://127.0.0.1:9",
+    ]);
+    (Entrant::new("t", &config), config)
+}
+
+fn rows(rows: &[(&str, &str)]) -> RangeResponse {
+    let row = |(revision, (key, value)): (i64, &(&str, &str))| KeyValue {
+        key: (*key).to_owned().into(),
+        value: (*value).to_owned().into(),
+        create_revision: revision,
+        ..Default::default()
+    };
+    RangeResponse { kvs: (1..).zip(rows).map(row).collect(), ..Default::default() }
+}
+
+#[test]
+fn a_member_enters_waits_and_begins() {
+    let (entrant, config) = entrant();
+    let key = format!("/_etcd/registry/t/members/{:x}", config.member_id);
+    assert_eq!((entrant.key.as_str(), entrant.entry.as_str()), (&*key, "own=http://127.0.0.1:9"));
+    let own = (key.as_str(), "own=http://127.0.0.1:9");
+    let (a, b) = (("m/a", "a=http://a:1"), ("m/b", "b=http://b:1"));
+    let step = |found: &[(&str, &str)]| entrant.step(2, rows(found)).expect("there is room");
+    assert_eq!(step(&[]), Step::Enter);
+    assert_eq!(step(&[a]), Step::Enter);
+    assert_eq!(step(&[own]), Step::Wait { found: 1 });
+    assert_eq!(step(&[own, ("m/c", "no member")]), Step::Wait { found: 1 });
+    assert_eq!(step(&[(key.as_str(), "before=http://127.0.0.1:9")]), Step::Enter);
+    // Who entered too late is not in it.
+    let begun = Step::Begin("a=http://a:1,own=http://127.0.0.1:9".to_owned());
+    assert_eq!(step(&[a, own, b]), begun);
+    for found in [&[a, b][..], &[a, b, own]] {
+        let full = entrant.step(2, rows(found)).expect_err("it is full").to_string();
+        assert!(full.contains("discovery: cluster is full"), "{full}");
+    }
+}
+
+#[test]
+fn the_registry_has_to_say_how_many_there_are() {
+    let (entrant, _) = entrant();
+    let size = |found: &[(&str, &str)]| entrant.size(rows(found)).map_err(|it| it.to_string());
+    assert_eq!(size(&[("size", "3")]), Ok(3));
+    for bad in ["0", "-1", "x", ""] {
+        let refused = size(&[("size", bad)]).expect_err(bad);
+        assert!(refused.contains("discovery: size key is bad"), "{refused}");
+    }
+    let missing = size(&[]).expect_err("there is none");
+    let key = "/_etcd/registry/t/_config/size";
+    assert!(missing.contains("size key not found") && missing.contains(key), "{missing}");
+}
+
+/// Two members with one name would be one with two URLs. They noticed that, but a third one began with the wrong cluster.
+#[test]
+fn names_are_their_own() {
+    let (entrant, _) = entrant();
+    let own = (entrant.key.as_str(), entrant.entry.as_str());
+    let step = |found: &[(&str, &str)]| entrant.step(3, rows(found)).map_err(|it| it.to_string());
+    let two_urls = ("m/a", "a=http://a:1,a=http://a:2");
+    assert!(matches!(step(&[two_urls, own, ("m/b", "b=http://b:1")]), Ok(Step::Begin(_))));
+    for (name, other) in [("a", "a=http://b:1"), ("own", "own=http://b:1")] {
+        let refused = step(&[two_urls, own, ("m/b", other)]).expect_err("one name");
+        let told = format!("two members of the new cluster are called {name:?}");
+        assert!(refused.contains(&told), "{refused}");
+    }
+}
+
+/// etcd forgets a token that nobody uses for five minutes, and whoever waits does not use it. So a member ended when the
+/// next one entered.
+#[test]
+fn who_has_waited_for_long_asks_for_a_new_token() {
+    let is_final = |status| matches!(Interruption::from(status), Interruption::Final(_));
+    assert!(!is_final(Status::unauthenticated("etcdserver: invalid auth token")));
+    assert!(!is_final(Status::invalid_argument("etcdserver: revision of auth store is old")));
+    let wrong = "etcdserver: authentication failed, invalid user ID or password";
+    assert!(is_final(Status::invalid_argument(wrong)));
+    assert!(is_final(Status::permission_denied("etcdserver: permission denied")));
+}

@@ -1,0 +1,33 @@
+//! Versions and cipher suites, as rustls has them.
+
+use std::sync::Arc;
+
+use instar_config::{TlsProtocol, TlsVersion};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
+
+/// What is spoken over a connection, the most wanted first.
+pub(super) const HTTP: [&[u8]; 2] = [HTTP2, b"http/1.1"];
+pub(super) const HTTP2: &[u8] = b"h2";
+
+pub(super) fn versions(protocol: &TlsProtocol) -> Vec<&'static SupportedProtocolVersion> {
+    let all = [(TlsVersion::Tls13, &version::TLS13), (TlsVersion::Tls12, &version::TLS12)];
+    let wanted = protocol.oldest..=protocol.newest;
+    all.into_iter().filter(|(each, _)| wanted.contains(each)).map(|(_, version)| version).collect()
+}
+
+/// ring's cryptography, with those cipher suites only that the flags name. As in etcd, the ones of TLS 1.3 are no choice.
+pub(super) fn provider(protocol: &TlsProtocol) -> Arc<CryptoProvider> {
+    let mut provider = ring::default_provider();
+    if !protocol.cipher_suites.is_empty() {
+        provider.cipher_suites.retain(|suite| {
+            suite.tls13().is_some() || protocol.cipher_suites.contains(&name(suite).as_str())
+        });
+    }
+    Arc::new(provider)
+}
+
+/// By Go's name: rustls says of those of TLS 1.3 that they are.
+pub(super) fn name(suite: &SupportedCipherSuite) -> String {
+    format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
+}

@@ -1,0 +1,59 @@
+//! The certificate that a member makes for itself (`--auto-tls`, `--peer-auto-tls`), once: `cert.pem` and `key.pem` are
+//! kept, and used again at the next start.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+
+use instar_config::{CertificateFiles, SelfSigned};
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
+};
+use time::{Duration, OffsetDateTime};
+
+use super::CertificateError;
+
+/// The files, which are made if they are missing.
+pub(super) fn files(wanted: &SelfSigned) -> Result<CertificateFiles, CertificateError> {
+    let directory = &wanted.directory;
+    let files =
+        CertificateFiles { cert: directory.join("cert.pem"), key: directory.join("key.pem") };
+    if !(files.cert.exists() && files.key.exists()) {
+        make(wanted, &files).map_err(|reason| CertificateError::SelfSigned {
+            directory: directory.clone(),
+            reason: reason.to_string(),
+        })?;
+    }
+    Ok(files)
+}
+
+fn make(wanted: &SelfSigned, files: &CertificateFiles) -> io::Result<()> {
+    let mut params = CertificateParams::new(wanted.hosts.clone()).map_err(io::Error::other)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::OrganizationName, "etcd");
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.not_before = OffsetDateTime::now_utc();
+    let validity = Duration::days(365 * i64::from(wanted.validity_years));
+    // Who wants it to be valid for ever has said no date.
+    let not_after = params.not_before.checked_add(validity);
+    params.not_after = not_after.unwrap_or(params.not_after);
+    tracing::warn!(
+        "certificate-validity-bound-not-after" = %params.not_after,
+        directory = %wanted.directory.display(),
+        "automatically generate certificates"
+    );
+    let key = KeyPair::generate().map_err(io::Error::other)?;
+    let certificate = params.self_signed(&key).map_err(io::Error::other)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&wanted.directory)?;
+    write(&files.key, &key.serialize_pem())?;
+    write(&files.cert, &certificate.pem())
+}
+
+/// For the owner alone.
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())
+}

@@ -1,0 +1,120 @@
+//! gRPC statuses, and what they look like in trailers.
+
+use http::HeaderValue;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
+use crate::api::backend::RequestError;
+use crate::raft::ChangeRefused;
+
+/// What stands encoded in `grpc-message`, beside all that is not ASCII.
+const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
+
+/// The codes that this server gives of its own accord. The state machine may give others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Code {
+    Cancelled = 1,
+    Unknown = 2,
+    InvalidArgument = 3,
+    DeadlineExceeded = 4,
+    NotFound = 5,
+    PermissionDenied = 7,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    Unimplemented = 12,
+    Internal = 13,
+    Unavailable = 14,
+    DataLoss = 15,
+    Unauthenticated = 16,
+}
+
+/// How a call failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) code: u32,
+    pub(crate) message: String,
+}
+
+impl Status {
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Status {
+        Status { code: code as u32, message: message.into() }
+    }
+
+    /// What etcd says to whoever shows no password of a user's. It does not tell which of both was wrong.
+    pub(crate) fn wrong_password() -> Status {
+        let message = "etcdserver: authentication failed, invalid user ID or password";
+        Status::new(Code::InvalidArgument, message)
+    }
+
+    /// The value of `grpc-status`.
+    pub(crate) fn code_header(&self) -> HeaderValue {
+        HeaderValue::from(self.code)
+    }
+
+    /// The value of `grpc-message`.
+    pub(crate) fn message_header(&self) -> Option<HeaderValue> {
+        let encoded = utf8_percent_encode(&self.message, ENCODED);
+        HeaderValue::try_from(encoded.to_string()).ok()
+    }
+}
+
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Status {
+        let code = match error {
+            RequestError::Rejected(rejection) => {
+                return Status { code: rejection.code, message: rejection.message };
+            }
+            RequestError::NotProposed => Code::DeadlineExceeded,
+            // etcd's server takes the client's form of this error, which gRPC does not recognise.
+            RequestError::Corrupt => Code::DataLoss,
+            RequestError::TooManyRequests
+            | RequestError::Membership(ChangeRefused::NotEnoughStarted)
+            | RequestError::TimeoutLeaderTransfer => Code::Unknown,
+            RequestError::NotLeader | RequestError::BadLeaderTransferee => Code::FailedPrecondition,
+            RequestError::Membership(ChangeRefused::MemberNotFound) => Code::NotFound,
+            RequestError::Membership(ChangeRefused::Unhealthy) => Code::Unavailable,
+            RequestError::Membership(_) => Code::FailedPrecondition,
+            RequestError::NoLeader
+            | RequestError::LeaderChanged
+            | RequestError::Timeout
+            | RequestError::TimeoutLeaderFailed
+            | RequestError::TimeoutConnectionLost
+            | RequestError::TimeoutAppliedIndex
+            | RequestError::Stopped
+            | RequestError::Unavailable(_) => Code::Unavailable,
+        };
+        Status::new(code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_percent_encoded() {
+        let encoded = |message: &str| Status::new(Code::Unknown, message).message_header().unwrap();
+        assert_eq!(encoded("etcdserver: no leader"), "etcdserver: no leader");
+        assert_eq!(encoded("100%\n\u{e4}"), "100%25%0A%C3%A4");
+        assert_eq!(encoded(""), "");
+    }
+
+    #[test]
+    fn codes_are_those_of_etcd() {
+        for (error, code, message) in [
+            (RequestError::NoLeader, 14, "etcdserver: no leader"),
+            (RequestError::LeaderChanged, 14, "etcdserver: leader changed"),
+            (RequestError::NotProposed, 4, "context deadline exceeded"),
+            (RequestError::Timeout, 14, "etcdserver: request timed out"),
+            (RequestError::TooManyRequests, 2, "etcdserver: too many requests"),
+            (RequestError::Stopped, 14, "etcdserver: server stopped"),
+            (RequestError::NotLeader, 9, "etcdserver: not leader"),
+            (RequestError::BadLeaderTransferee, 9, "etcdserver: bad leader transferee"),
+            (ChangeRefused::MemberNotFound.into(), 5, "etcdserver: member not found"),
+            (ChangeRefused::Unhealthy.into(), 14, "etcdserver: unhealthy cluster"),
+            (ChangeRefused::PeerUrlExists.into(), 9, "etcdserver: Peer URLs already exists"),
+        ] {
+            let status = Status::from(error);
+            assert_eq!((status.code, status.message.as_str()), (code, message));
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! Protobuf by hand, for the messages that pass through unread: requests are wrapped and responses are given their
+//! header by writing tags and lengths around bytes that stay as they are.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{
+    WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint, key_len,
+};
+
+/// gRPC's prefix of a message: whether it is compressed, and its length.
+pub(crate) const FRAME_PREFIX_BYTES: usize = 5;
+
+/// The requests of `instar.kv.Request` that are etcd's, by their field numbers in InternalRaftRequest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EtcdRequest {
+    Range = 3,
+    Put = 4,
+    DeleteRange = 5,
+    Txn = 6,
+    Compaction = 7,
+    LeaseGrant = 8,
+    LeaseRevoke = 9,
+    Alarm = 10,
+    AuthEnable = 1000,
+    AuthDisable = 1011,
+    AuthStatus = 1013,
+    AuthUserAdd = 1100,
+    AuthUserDelete = 1101,
+    AuthUserGet = 1102,
+    AuthUserChangePassword = 1103,
+    AuthUserGrantRole = 1104,
+    AuthUserRevokeRole = 1105,
+    AuthUserList = 1106,
+    AuthRoleList = 1107,
+    AuthRoleAdd = 1200,
+    AuthRoleDelete = 1201,
+    AuthRoleGet = 1202,
+    AuthRoleGrantPermission = 1203,
+    AuthRoleRevokePermission = 1204,
+}
+
+/// The other requests, by their field numbers in `instar.kv.Request`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OwnRequest {
+    HashKv = 4,
+    Hash = 5,
+    LeaseTimeToLive = 7,
+    LeaseLeases = 8,
+}
+
+const REQUEST_ETCD: u32 = 1;
+const REQUEST_RANGE_STREAM_STEP: u32 = 3;
+const STEP_RANGE: u32 = 1;
+const STEP_TARGET_BYTES: u32 = 5;
+const RANGE_STREAM_RESPONSE: u32 = 1;
+const RESPONSE_HEADER: u32 = 1;
+
+/// `instar.kv.Request{etcd: InternalRaftRequest{<kind>: message}}`.
+pub(crate) fn etcd_request(kind: EtcdRequest, message: &[u8]) -> Bytes {
+    let inner = field_bytes(kind as u32, message.len());
+    let mut out = BytesMut::with_capacity(field_bytes(REQUEST_ETCD, inner));
+    put_prefix(&mut out, REQUEST_ETCD, inner);
+    put_prefix(&mut out, kind as u32, message.len());
+    out.put_slice(message);
+    out.freeze()
+}
+
+/// Whether a PutRequest has a key, and beside it a value and a lease at most. Nearly all do.
+pub(crate) fn is_plain_put(mut message: &[u8]) -> bool {
+    const KEY: u32 = 1;
+    const VALUE: u32 = 2;
+    const LEASE: u32 = 3;
+    let mut has_key = false;
+    while !message.is_empty() {
+        let Ok((field, wire_type)) = decode_key(&mut message) else { return false };
+        let Ok(number) = decode_varint(&mut message) else { return false };
+        match (field, wire_type) {
+            (KEY | VALUE, WireType::LengthDelimited) => {
+                let bytes = usize::try_from(number).unwrap_or(usize::MAX);
+                let Some((content, rest)) = message.split_at_checked(bytes) else { return false };
+                if field == KEY {
+                    has_key = !content.is_empty();
+                }
+                message = rest;
+            }
+            (LEASE, WireType::Varint) => {}
+            _ => return false,
+        }
+    }
+    has_key
+}
+
+/// `instar.kv.Request{<kind>: message}`.
+pub(crate) fn own_request(kind: OwnRequest, message: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(field_bytes(kind as u32, message.len()));
+    put_prefix(&mut out, kind as u32, message.len());
+    out.put_slice(message);
+    out.freeze()
+}
+
+/// `instar.kv.Request{range_stream_step: {range: message, target_bytes}}`: the first step.
+pub(crate) fn range_stream_request(message: &[u8], target_bytes: u64) -> Bytes {
+    let inner =
+        field_bytes(STEP_RANGE, message.len()) + number_bytes(STEP_TARGET_BYTES, target_bytes);
+    let mut out = BytesMut::with_capacity(field_bytes(REQUEST_RANGE_STREAM_STEP, inner));
+    put_prefix(&mut out, REQUEST_RANGE_STREAM_STEP, inner);
+    put_prefix(&mut out, STEP_RANGE, message.len());
+    out.put_slice(message);
+    put_number(&mut out, STEP_TARGET_BYTES, target_bytes);
+    out.freeze()
+}
+
+/// How many bytes etcd's log entry has for that request: InternalRaftRequest{header: {ID}, <kind>: message}.
+///
+/// etcd's request ids have the low 16 bits of the member's id on top, and the time below, which is never 0.
+pub(crate) fn raft_request_bytes(kind: EtcdRequest, message_bytes: usize, member_id: u64) -> usize {
+    const HEADER: u32 = 100;
+    const ID: u32 = 1;
+    let request_id = member_id << 48 | 1 << 47;
+    field_bytes(HEADER, number_bytes(ID, request_id)) + field_bytes(kind as u32, message_bytes)
+}
+
+/// The header of a response; fields that are 0 are left out, as protobuf does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ResponseHeader {
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    pub(crate) revision: u64,
+    pub(crate) raft_term: u64,
+}
+
+impl ResponseHeader {
+    fn numbers(&self) -> [u64; 4] {
+        [self.cluster_id, self.member_id, self.revision, self.raft_term]
+    }
+
+    fn content_bytes(&self) -> usize {
+        (1..).zip(self.numbers()).map(|(field, number)| number_bytes(field, number)).sum()
+    }
+
+    /// Including the tag and length of the field that it is.
+    pub(crate) fn bytes(&self) -> usize {
+        field_bytes(RESPONSE_HEADER, self.content_bytes())
+    }
+
+    fn put(&self, out: &mut BytesMut) {
+        put_prefix(out, RESPONSE_HEADER, self.content_bytes());
+        for (field, number) in (1..).zip(self.numbers()) {
+            put_number(out, field, number);
+        }
+    }
+}
+
+/// A gRPC message in at most two parts, prefix included.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Frame {
+    pub(crate) head: Bytes,
+    /// Empty if all is in `head`.
+    pub(crate) body: Bytes,
+}
+
+/// Up to this size a copy is cheaper than a second frame.
+const COPY_BYTES: usize = 8 << 10;
+
+impl Frame {
+    pub(crate) fn bytes(&self) -> usize {
+        self.head.len() + self.body.len()
+    }
+
+    /// A message of `before_bytes` that `write` writes, and `body`.
+    fn new(before_bytes: usize, write: impl FnOnce(&mut BytesMut), body: Bytes) -> Frame {
+        let copied = if body.len() <= COPY_BYTES { body.len() } else { 0 };
+        // Just as large as it has to be: what has room left over is allocated twice by `freeze`.
+        let mut head = BytesMut::with_capacity(FRAME_PREFIX_BYTES + before_bytes + copied);
+        head.put_u8(0);
+        // Whoever sends it has checked that it fits.
+        head.put_u32((before_bytes + body.len()) as u32);
+        write(&mut head);
+        debug_assert_eq!(head.len(), FRAME_PREFIX_BYTES + before_bytes);
+        if body.len() > COPY_BYTES {
+            return Frame { head: head.freeze(), body };
+        }
+        head.put_slice(&body);
+        Frame { head: head.freeze(), body: Bytes::new() }
+    }
+
+    /// A message that is written already.
+    pub(crate) fn plain(message: Bytes) -> Frame {
+        Frame::new(0, |_| {}, message)
+    }
+
+    /// A message that has no header, or has it already.
+    pub(crate) fn message(message: &impl Message) -> Frame {
+        Frame::plain(message.encode_to_vec().into())
+    }
+
+    /// A response message: its header and the rest of it.
+    pub(crate) fn response(header: &ResponseHeader, body: Bytes) -> Frame {
+        Frame::new(header.bytes(), |out| header.put(out), body)
+    }
+
+    /// A response message: its header, and `rest_bytes` that `write_rest` writes.
+    pub(crate) fn written(
+        header: &ResponseHeader,
+        rest_bytes: usize,
+        write_rest: impl FnOnce(&mut BytesMut),
+    ) -> Frame {
+        let write = |out: &mut BytesMut| {
+            header.put(out);
+            write_rest(out);
+        };
+        Frame::new(header.bytes() + rest_bytes, write, Bytes::new())
+    }
+
+    /// RangeStreamResponse{range_response: {header?, ...}}.
+    pub(crate) fn range_stream(header: Option<&ResponseHeader>, body: Bytes) -> Frame {
+        let response_bytes = header.map_or(0, ResponseHeader::bytes) + body.len();
+        let before_bytes = field_bytes(RANGE_STREAM_RESPONSE, response_bytes) - body.len();
+        let write = |out: &mut BytesMut| {
+            put_prefix(out, RANGE_STREAM_RESPONSE, response_bytes);
+            if let Some(header) = header {
+                header.put(out);
+            }
+        };
+        Frame::new(before_bytes, write, body)
+    }
+}
+
+/// Tag and length of a field with `content_bytes`.
+pub(crate) fn put_prefix(out: &mut BytesMut, field: u32, content_bytes: usize) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(content_bytes as u64, out);
+}
+
+pub(crate) fn put_number(out: &mut BytesMut, field: u32, number: u64) {
+    if number != 0 {
+        encode_key(field, WireType::Varint, out);
+        encode_varint(number, out);
+    }
+}
+
+/// What `put_number` writes, in bytes.
+pub(crate) fn number_bytes(field: u32, number: u64) -> usize {
+    if number == 0 { 0 } else { key_len(field) + encoded_len_varint(number) }
+}
+
+/// A length-delimited field with tag and length, in bytes.
+pub(crate) fn field_bytes(field: u32, content_bytes: usize) -> usize {
+    key_len(field) + encoded_len_varint(content_bytes as u64) + content_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::etcdserverpb as pb;
+    use proto::instar::kv;
+
+    use super::*;
+
+    #[test]
+    fn a_plain_put_has_nothing_to_refuse() {
+        let put = pb::PutRequest { key: "k".into(), lease: -1, ..Default::default() };
+        let with_value = pb::PutRequest { value: vec![7; 300].into(), ..put.clone() };
+        for plain in [&put, &with_value] {
+            assert!(is_plain_put(&plain.encode_to_vec()));
+        }
+        let without_key = pb::PutRequest { key: Bytes::new(), ..with_value.clone() };
+        let with_option = pb::PutRequest { prev_kv: true, ..with_value.clone() };
+        for other in [without_key, with_option] {
+            assert!(!is_plain_put(&other.encode_to_vec()));
+        }
+        let bytes = with_value.encode_to_vec();
+        assert!(!is_plain_put(&bytes[..20]), "it is cut short");
+        assert!(!is_plain_put(&[&bytes[..], &[0x0a, 0]].concat()), "the last key counts");
+        assert!(!is_plain_put(b""));
+    }
+
+    #[test]
+    fn requests_are_what_prost_would_write() {
+        let put =
+            pb::PutRequest { key: "k".into(), value: vec![7; 300].into(), ..Default::default() };
+        let raw = put.encode_to_vec();
+        let expected = kv::Request {
+            kind: Some(kv::request::Kind::Etcd(pb::InternalRaftRequest {
+                put: Some(put),
+                ..Default::default()
+            })),
+        };
+        assert_eq!(etcd_request(EtcdRequest::Put, &raw), expected.encode_to_vec());
+
+        // Numbers that take two bytes.
+        let user = pb::AuthUserGetRequest { name: "alice".into() };
+        let raw = user.encode_to_vec();
+        let etcd = pb::InternalRaftRequest { auth_user_get: Some(user), ..Default::default() };
+        let expected = kv::Request { kind: Some(kv::request::Kind::Etcd(etcd)) };
+        assert_eq!(etcd_request(EtcdRequest::AuthUserGet, &raw), expected.encode_to_vec());
+
+        let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
+        let raw = range.encode_to_vec();
+        for target_bytes in [0, 1 << 20] {
+            let step = kv::RangeStreamStep {
+                range: Some(range.clone()),
+                target_bytes,
+                ..Default::default()
+            };
+            let expected = kv::Request { kind: Some(kv::request::Kind::RangeStreamStep(step)) };
+            assert_eq!(range_stream_request(&raw, target_bytes), expected.encode_to_vec());
+        }
+
+        let hash = pb::HashKvRequest { revision: 9 };
+        let expected = kv::Request { kind: Some(kv::request::Kind::HashKv(hash)) };
+        assert_eq!(
+            own_request(OwnRequest::HashKv, &hash.encode_to_vec()),
+            expected.encode_to_vec()
+        );
+        let expected = kv::Request { kind: Some(kv::request::Kind::Hash(pb::HashRequest {})) };
+        assert_eq!(own_request(OwnRequest::Hash, &[]), expected.encode_to_vec());
+    }
+
+    #[test]
+    fn the_size_in_the_log_is_etcds() {
+        for member_id in [0, 1, 0x7f, 0x8e9e_05c5_2164_694d, u64::MAX] {
+            let put = pb::PutRequest { value: vec![1; 1000].into(), ..Default::default() };
+            let request = pb::InternalRaftRequest {
+                header: Some(pb::RequestHeader {
+                    id: member_id << 48 | 1 << 47,
+                    ..Default::default()
+                }),
+                put: Some(put.clone()),
+                ..Default::default()
+            };
+            let bytes = raft_request_bytes(EtcdRequest::Put, put.encoded_len(), member_id);
+            assert_eq!(bytes, request.encoded_len(), "{member_id:x}");
+        }
+    }
+
+    #[test]
+    fn responses_are_what_prost_would_write() {
+        for (revision, count) in [(0, 0), (7, 1), (u64::MAX >> 1, 20_000)] {
+            let header =
+                ResponseHeader { cluster_id: u64::MAX, member_id: 3, revision, raft_term: 0 };
+            let body = pb::RangeResponse {
+                kvs: vec![Default::default(); count],
+                more: true,
+                ..Default::default()
+            };
+            let whole = pb::RangeResponse {
+                header: Some(pb::ResponseHeader {
+                    cluster_id: u64::MAX,
+                    member_id: 3,
+                    revision: revision as i64,
+                    raft_term: 0,
+                }),
+                ..body.clone()
+            };
+            let encoded = Bytes::from(body.encode_to_vec());
+            let frame = Frame::response(&header, encoded.clone());
+            assert_eq!(unframed(&frame), whole.encode_to_vec());
+            let stream = |response| pb::RangeStreamResponse { range_response: Some(response) };
+            let frame = Frame::range_stream(Some(&header), encoded.clone());
+            assert_eq!(unframed(&frame), stream(whole).encode_to_vec());
+            assert_eq!(unframed(&Frame::range_stream(None, encoded)), stream(body).encode_to_vec());
+        }
+    }
+
+    fn unframed(frame: &Frame) -> Vec<u8> {
+        let bytes = [frame.head.as_ref(), frame.body.as_ref()].concat();
+        assert_eq!(bytes.len(), frame.bytes());
+        assert_eq!(bytes[0], 0);
+        assert_eq!(u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize, bytes.len() - 5);
+        bytes[5..].to_vec()
+    }
+}

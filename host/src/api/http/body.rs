@@ -1,0 +1,42 @@
+//! The body of an HTTP request, whichever version of HTTP it came by.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::RecvStream;
+use http_body::{Body, Frame};
+use hyper::body::Incoming;
+
+use crate::api::grpc::call;
+
+pub(crate) enum RequestBody {
+    Http1(Incoming),
+    Http2(RecvStream),
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        match self.get_mut() {
+            RequestBody::Http1(body) => {
+                Pin::new(body).poll_frame(cx).map(|frame| frame.map(|frame| Ok(frame?)))
+            }
+            // Trailers mean nothing to anybody here.
+            RequestBody::Http2(body) => {
+                let data = ready!(body.poll_data(cx));
+                Poll::Ready(data.map(|data| {
+                    let data = data?;
+                    call::release(body, data.len());
+                    Ok(Frame::data(data))
+                }))
+            }
+        }
+    }
+}

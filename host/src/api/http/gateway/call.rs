@@ -1,0 +1,336 @@
+//! One call of the gateway: JSON values in, gRPC messages to and fro, JSON out.
+
+use std::future::poll_fn;
+use std::time::Instant;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use h2::client::ResponseFuture;
+use h2::{RecvStream, SendStream};
+use http::{HeaderMap, HeaderValue, Request};
+use http_body_util::BodyExt;
+use instar_config::{limits, logging};
+use percent_encoding::percent_decode_str;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::json::{self, Values};
+use super::loopback::Loopback;
+use super::routes::Route;
+use crate::api::backend::Coordinator;
+use crate::api::grpc::call::parse_timeout;
+use crate::api::grpc::status::{Code, Status};
+use crate::api::grpc::wire::FRAME_PREFIX_BYTES;
+use crate::api::http::body::RequestBody;
+
+/// Where request messages come from.
+pub(crate) struct Source {
+    chunks: Chunks,
+    values: Values,
+}
+
+enum Chunks {
+    Http(RequestBody),
+    Websocket(mpsc::Receiver<Bytes>),
+}
+
+impl Source {
+    pub(crate) fn http(body: RequestBody, most_bytes: usize) -> Source {
+        Source { chunks: Chunks::Http(body), values: Values::new(most_bytes) }
+    }
+
+    pub(crate) fn websocket(messages: mpsc::Receiver<Bytes>, most_bytes: usize) -> Source {
+        Source { chunks: Chunks::Websocket(messages), values: Values::new(most_bytes) }
+    }
+
+    /// The next JSON value; none at the end.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(value) = self.values.next()? {
+                return Ok(Some(value));
+            }
+            match self.chunk().await {
+                Some(chunk) => self.values.push(&chunk),
+                None => return self.values.end().map(|()| None),
+            }
+        }
+    }
+
+    /// A body that breaks off ends: what is missing then, the JSON says.
+    async fn chunk(&mut self) -> Option<Bytes> {
+        match &mut self.chunks {
+            Chunks::Websocket(messages) => messages.recv().await,
+            Chunks::Http(body) => loop {
+                match body.frame().await?.ok()?.into_data() {
+                    Ok(data) => return Some(data),
+                    // Trailers mean nothing here.
+                    Err(_) => {}
+                }
+            },
+        }
+    }
+}
+
+/// A line of a stream's answer.
+pub(crate) enum Line {
+    /// With its line break.
+    Result(Bytes),
+    /// The last one.
+    Error(Status),
+}
+
+/// A call that is open.
+pub(crate) struct Exchange {
+    route: &'static Route,
+    requests: SendStream<Bytes>,
+    response: ResponseFuture,
+    deadline: Deadline,
+}
+
+/// When the call's `grpc-timeout` passes, if it has one.
+#[derive(Clone, Copy)]
+struct Deadline(Option<Instant>);
+
+impl Deadline {
+    fn of(metadata: &HeaderMap) -> Deadline {
+        let timeout = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value).ok());
+        Deadline(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
+    }
+
+    /// The status of a stream that broke. The server resets one whose deadline passes in the middle of a message.
+    fn explain(self, error: h2::Error) -> Status {
+        match self.0 {
+            Some(deadline) if error.is_reset() && deadline <= Instant::now() => {
+                Status::new(Code::DeadlineExceeded, "context deadline exceeded")
+            }
+            _ => broken(error),
+        }
+    }
+}
+
+fn broken(error: h2::Error) -> Status {
+    Status::new(Code::Unavailable, error.to_string())
+}
+
+impl Exchange {
+    pub(crate) async fn open<C: Coordinator>(
+        loopback: &Loopback<C>,
+        route: &'static Route,
+        metadata: HeaderMap,
+    ) -> Result<Exchange, Status> {
+        let mut sender = loopback.sender().await?;
+        let deadline = Deadline::of(&metadata);
+        let mut head = Request::new(());
+        *head.method_mut() = http::Method::POST;
+        *head.uri_mut() = format!("http://localhost{}", route.grpc_path)
+            .parse()
+            .map_err(|_| Status::new(Code::Internal, "a path of gRPC is no path of HTTP"))?;
+        *head.headers_mut() = metadata;
+        let headers = head.headers_mut();
+        headers.insert("content-type", HeaderValue::from_static("application/grpc"));
+        headers.insert("te", HeaderValue::from_static("trailers"));
+        let (response, requests) = sender.send_request(head, false).map_err(broken)?;
+        Ok(Exchange { route, requests, response, deadline })
+    }
+
+    /// Sends the only request. What follows the first JSON value is not read.
+    async fn send_one(&mut self, source: &mut Source) -> Result<(), Status> {
+        let value = source.next().await?.unwrap_or_else(|| Bytes::from_static(b"{}"));
+        let message = json::decode(self.route.method.input(), &value)?;
+        send(&mut self.requests, Some(message), true).await;
+        Ok(())
+    }
+
+    /// One message each way.
+    pub(crate) async fn unary(mut self, mut source: Source) -> Result<Vec<u8>, Status> {
+        self.send_one(&mut source).await?;
+        let mut messages = Messages::of(self.response, self.deadline).await?;
+        let first = messages.next().await?;
+        // The status comes behind the message.
+        while messages.next().await?.is_some() {}
+        let first = first.ok_or_else(|| Status::new(Code::Internal, "empty response"))?;
+        json::encode(self.route.method.output(), first)
+    }
+
+    /// Any number of messages back. The call ends when nobody receives any more.
+    pub(crate) async fn stream(
+        mut self,
+        mut source: Source,
+    ) -> Result<mpsc::Receiver<Line>, Status> {
+        let (lines, receiver) = mpsc::channel(limits::GATEWAY_LINES);
+        let route = self.route;
+        // What is left to send ends with this.
+        let mut sending = JoinSet::new();
+        if route.method.is_client_streaming() {
+            sending.spawn(send_all(route, source, self.requests));
+        } else {
+            self.send_one(&mut source).await?;
+        }
+        let messages = Messages::of(self.response, self.deadline);
+        tokio::spawn(async move {
+            let _sending = sending;
+            tokio::select! {
+                () = lines.closed() => {}
+                () = receive_all(route, messages, &lines) => {}
+            }
+        });
+        Ok(receiver)
+    }
+}
+
+/// Sends every value; what is no message ends the requests, and nothing else, as in grpc-gateway.
+async fn send_all(route: &Route, mut source: Source, mut requests: SendStream<Bytes>) {
+    loop {
+        let message = match source.next().await {
+            Ok(Some(value)) => json::decode(route.method.input(), &value),
+            Ok(None) => break,
+            Err(status) => Err(status),
+        };
+        match message {
+            Ok(message) => send(&mut requests, Some(message), false).await,
+            Err(status) => {
+                logging::debug!(error = status.message, "a request of a stream cannot be read");
+                break;
+            }
+        }
+    }
+    send(&mut requests, None, true).await;
+}
+
+/// Sends a message, as the server takes it. A call that is over, its response explains.
+async fn send(requests: &mut SendStream<Bytes>, message: Option<Bytes>, is_last: bool) {
+    let mut frame = BytesMut::new();
+    if let Some(message) = message {
+        frame.reserve(FRAME_PREFIX_BYTES + message.len());
+        frame.put_u8(0);
+        frame.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
+        frame.extend_from_slice(&message);
+    }
+    let mut frame = frame.freeze();
+    while !frame.is_empty() {
+        requests.reserve_capacity(frame.len());
+        let room = match poll_fn(|cx| requests.poll_capacity(cx)).await {
+            Some(Ok(room)) => room,
+            Some(Err(_)) | None => return,
+        };
+        let part = frame.split_to(room.min(frame.len()));
+        if requests.send_data(part, is_last && frame.is_empty()).is_err() {
+            return;
+        }
+    }
+    if is_last && requests.send_data(Bytes::new(), true).is_err() {
+        // The end went with the last part.
+    }
+}
+
+async fn receive_all(
+    route: &Route,
+    messages: impl Future<Output = Result<Messages, Status>>,
+    lines: &mpsc::Sender<Line>,
+) {
+    let received = async {
+        let mut messages = messages.await?;
+        while let Some(message) = messages.next().await? {
+            let json = json::encode(route.method.output(), message)?;
+            if lines.send(Line::Result(json::result_line(&json))).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    };
+    if let Err(status) = received.await {
+        // Nobody may be there to be told.
+        drop(lines.send(Line::Error(status)).await);
+    }
+}
+
+/// The messages of a response.
+struct Messages {
+    headers: HeaderMap,
+    body: RecvStream,
+    buffer: BytesMut,
+    deadline: Deadline,
+}
+
+impl Messages {
+    async fn of(response: ResponseFuture, deadline: Deadline) -> Result<Messages, Status> {
+        let (head, body) = response.await.map_err(|error| deadline.explain(error))?.into_parts();
+        Ok(Messages { headers: head.headers, body, buffer: BytesMut::new(), deadline })
+    }
+
+    /// The next message; none at the end of a call that succeeded.
+    ///
+    /// # Errors
+    /// The status of one that failed.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some([_, length @ ..]) = self.buffer.first_chunk::<FRAME_PREFIX_BYTES>() {
+                let length = u32::from_be_bytes(*length) as usize;
+                if self.buffer.len() >= FRAME_PREFIX_BYTES + length {
+                    let mut message = self.buffer.split_to(FRAME_PREFIX_BYTES + length);
+                    return Ok(Some(message.split_off(FRAME_PREFIX_BYTES).freeze()));
+                }
+            }
+            match self.body.data().await {
+                Some(chunk) => {
+                    let chunk = chunk.map_err(|error| self.deadline.explain(error))?;
+                    self.body.flow_control().release_capacity(chunk.len()).map_err(broken)?;
+                    self.buffer.extend_from_slice(&chunk);
+                }
+                None => break,
+            }
+        }
+        let trailers = self.body.trailers().await.map_err(broken)?;
+        status(trailers.as_ref().unwrap_or(&self.headers)).map(|()| None)
+    }
+}
+
+/// What trailers say.
+fn status(trailers: &HeaderMap) -> Result<(), Status> {
+    let text = |name| trailers.get(name).map_or("", |value| value.to_str().unwrap_or_default());
+    match text("grpc-status").parse() {
+        Ok(0) => Ok(()),
+        Ok(code) => {
+            let message = percent_decode_str(text("grpc-message")).decode_utf8_lossy().into_owned();
+            Err(Status { code, message })
+        }
+        Err(_) => Err(Status::new(Code::Internal, "the call ended without a status")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reset_after_the_deadline_is_deadline_exceeded() {
+        let (near, far) = tokio::io::duplex(1 << 10);
+        tokio::spawn(async move {
+            let mut server = h2::server::handshake(far).await.unwrap();
+            while let Some(Ok((_, mut response))) = server.accept().await {
+                response.send_reset(h2::Reason::CANCEL);
+            }
+        });
+        let (client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        for (timeout, code) in [("0n", Code::DeadlineExceeded), ("1H", Code::Unavailable)] {
+            let request = Request::post("http://server/").header("grpc-timeout", timeout);
+            let request = request.body(()).unwrap();
+            let deadline = Deadline::of(request.headers());
+            let mut client = client.clone().ready().await.unwrap();
+            let (response, _requests) = client.send_request(request, false).unwrap();
+            let status = Messages::of(response, deadline).await.err().unwrap();
+            assert_eq!(status.code, code as u32);
+        }
+    }
+
+    #[test]
+    fn messages_of_statuses_survive() {
+        for message in ["", "etcdserver: no leader", "100%", "\u{e4}\n%41"] {
+            let sent = Status::new(Code::Unknown, message);
+            let mut trailers = HeaderMap::new();
+            trailers.insert("grpc-status", sent.code_header());
+            trailers.insert("grpc-message", sent.message_header().unwrap());
+            assert_eq!(status(&trailers), Err(sent));
+        }
+    }
+}

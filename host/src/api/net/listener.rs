@@ -1,0 +1,282 @@
+//! Listening sockets. They are bound before anything else is touched, so that a second server on the same ports ends
+//! without having changed anything.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use instar_config::{TransportSecurity, Url, limits};
+use instar_net::tls::{Acceptor, CertificateError};
+use socket2::{Domain, Protocol, Socket, Type};
+
+use crate::raft::PeerListener;
+
+/// What is served on a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Purpose {
+    #[default]
+    Everything,
+    GrpcOnly,
+    HttpOnly,
+    /// Metrics and health checks.
+    MetricsOnly,
+}
+
+/// Whether TLS is spoken on a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Plain,
+    Secure,
+    /// As the client likes: the same port is listened on for both.
+    Either,
+}
+
+impl Transport {
+    fn of(url: &Url) -> Transport {
+        if url.is_secure() { Transport::Secure } else { Transport::Plain }
+    }
+
+    fn and(self, other: Transport) -> Transport {
+        if self == other { self } else { Transport::Either }
+    }
+}
+
+/// What a client finds on a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Port {
+    pub(crate) purpose: Purpose,
+    pub(crate) transport: Transport,
+}
+
+/// A socket that listens.
+#[derive(Debug)]
+pub(crate) enum Listening {
+    Tcp(TcpListener),
+    Unix(UnixListener, SocketFile),
+}
+
+/// The file of a unix socket, which is removed when this is dropped.
+#[derive(Debug)]
+pub(crate) struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // It may have been removed by hand.
+        drop(std::fs::remove_file(&self.0));
+    }
+}
+
+/// Sockets that listen, and are not served yet.
+#[derive(Debug, Default)]
+pub struct Listeners {
+    sockets: Vec<(Port, Listening)>,
+    shares_ports: bool,
+    acceptor: Option<Arc<Acceptor>>,
+}
+
+/// Why it cannot be listened on a URL.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    #[error(
+        "cannot listen on {url}: the port is in use; stop the other server, or change --{flag}"
+    )]
+    InUse { url: String, flag: &'static str },
+    #[error("cannot listen on {url}: {source}; change --{flag}")]
+    Failed { url: String, flag: &'static str, source: io::Error },
+}
+
+impl Listeners {
+    /// Binds a socket for each of the URLs; `flag` is where they come from.
+    ///
+    /// # Errors
+    /// The first URL that cannot be listened on. The sockets before it are closed again.
+    pub fn bind(urls: &[Url], flag: &'static str) -> Result<Listeners, BindError> {
+        Listeners::default().and(urls, flag, Purpose::Everything)
+    }
+
+    /// No sockets yet; if `shares_ports`, other servers may listen on the same ports, and the system spreads connections
+    /// among them.
+    pub fn none(shares_ports: bool) -> Listeners {
+        Listeners { shares_ports, ..Listeners::default() }
+    }
+
+    /// Reads what connections are secured with, if a URL has asked for that; `endpoint` is who connects, for the log.
+    ///
+    /// # Errors
+    /// Files that cannot be used.
+    pub fn secured(
+        self,
+        security: &TransportSecurity,
+        endpoint: &'static str,
+    ) -> Result<Listeners, CertificateError> {
+        let is_wanted = self.sockets.iter().any(|(port, _)| port.transport != Transport::Plain);
+        let acceptor = if is_wanted { Acceptor::new(security, endpoint)? } else { None };
+        Ok(Listeners { acceptor, ..self })
+    }
+
+    /// Binds further sockets, for a purpose.
+    ///
+    /// # Errors
+    /// As `bind`; all sockets are closed again.
+    pub fn and(
+        mut self,
+        urls: &[Url],
+        flag: &'static str,
+        purpose: Purpose,
+    ) -> Result<Listeners, BindError> {
+        let first = self.sockets.len();
+        for url in urls {
+            let port = Port { purpose, transport: Transport::of(url) };
+            let invalid = || io::Error::from(io::ErrorKind::InvalidInput);
+            let bound = match (url.socket_path(), url.bind_address()) {
+                (Some(path), _) => bind_unix(path).map(Some),
+                (_, Some(address)) => match self.find(first, address) {
+                    // localhost and 127.0.0.1 may both be asked for, and the same port with TLS and without.
+                    Some(known) => {
+                        known.transport = known.transport.and(port.transport);
+                        Ok(None)
+                    }
+                    None => {
+                        bind(address, self.shares_ports).map(|socket| Some(Listening::Tcp(socket)))
+                    }
+                },
+                (None, None) => Err(invalid()),
+            };
+            let bound = bound.map_err(|source| match source.kind() {
+                io::ErrorKind::AddrInUse => BindError::InUse { url: url.to_string(), flag },
+                _ => BindError::Failed { url: url.to_string(), flag, source },
+            })?;
+            self.sockets.extend(bound.map(|socket| (port, socket)));
+        }
+        Ok(self)
+    }
+
+    /// The port that is bound to this address already, of the sockets from `first` on.
+    fn find(&mut self, first: usize, address: SocketAddr) -> Option<&mut Port> {
+        let is_bound = |socket: &Listening| match socket {
+            Listening::Tcp(socket) => socket.local_addr().is_ok_and(|bound| bound == address),
+            Listening::Unix(..) => false,
+        };
+        let found = self.sockets[first..].iter_mut().find(|(_, socket)| is_bound(socket));
+        found.map(|(port, _)| port)
+    }
+
+    /// Where it is listened by TCP, with the ports that were free where any was asked for.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let address = |(_, socket): &(Port, Listening)| match socket {
+            Listening::Tcp(socket) => socket.local_addr().ok(),
+            Listening::Unix(..) => None,
+        };
+        self.sockets.iter().filter_map(address).collect()
+    }
+
+    pub(crate) fn acceptor(&self) -> Option<Arc<Acceptor>> {
+        self.acceptor.clone()
+    }
+
+    pub(crate) fn into_listening(self) -> Vec<(Port, Listening)> {
+        self.sockets
+    }
+
+    /// The TCP sockets, for peers. One that is asked for with TLS and without it is for TLS only.
+    pub fn into_peer_listeners(self) -> Vec<PeerListener> {
+        let acceptor = self.acceptor;
+        let tcp = |(port, socket): (Port, Listening)| match socket {
+            Listening::Tcp(socket) => Some(PeerListener {
+                socket,
+                acceptor: acceptor.clone().filter(|_| port.transport != Transport::Plain),
+            }),
+            Listening::Unix(..) => None,
+        };
+        self.sockets.into_iter().filter_map(tcp).collect()
+    }
+}
+
+fn bind(address: SocketAddr, shares_port: bool) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    // For connections of a server that has just ended. It does not let two servers share a port.
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(shares_port)?;
+    socket.bind(&address.into())?;
+    socket.listen(limits::LISTEN_BACKLOG)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+/// Binds a unix socket, in the place of one that a server has left behind, but not of one that is served.
+fn bind_unix(path: &Path) -> io::Result<Listening> {
+    match UnixStream::connect(path) {
+        Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
+        // A file that is no socket refuses connections as well.
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            if std::fs::symlink_metadata(path)?.file_type().is_socket() {
+                std::fs::remove_file(path)?;
+            }
+        }
+        // Most of the time there is nothing; whatever else there is, binding will say.
+        Err(_) => {}
+    }
+    let socket = UnixListener::bind(path)?;
+    let file = SocketFile(path.to_owned());
+    socket.set_nonblocking(true)?;
+    Ok(Listening::Unix(socket, file))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_bound_once() {
+        let any = Url::parse("http://127.0.0.1:0").unwrap();
+        let first = Listeners::bind(&[any], "listen-client-urls").unwrap();
+        let port = first.addresses()[0].port();
+        let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
+        let error = Listeners::bind(std::slice::from_ref(&url), "listen-client-urls").unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!(
+                "cannot listen on {url}: the port is in use; stop the other server, or change --listen-client-urls"
+            )
+        );
+        drop(first);
+        let localhost = Url::parse(&format!("http://localhost:{port}")).unwrap();
+        let both = Listeners::bind(&[url, localhost], "listen-client-urls").unwrap();
+        assert_eq!(both.addresses().len(), 1);
+    }
+
+    #[test]
+    fn a_port_is_shared_among_those_who_say_so() {
+        let bind = |port| {
+            let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
+            Listeners::none(true).and(&[url], "listen-client-urls", Purpose::Everything)
+        };
+        let first = bind(0).unwrap();
+        let port = first.addresses()[0].port();
+        assert_eq!(bind(port).unwrap().addresses(), first.addresses());
+        let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
+        let error = Listeners::bind(&[url], "listen-client-urls").unwrap_err();
+        assert!(matches!(error, BindError::InUse { .. }), "{error}");
+    }
+
+    #[test]
+    fn a_unix_socket_is_bound_once_and_leaves_no_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
+        let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
+        let bind = || Listeners::bind(std::slice::from_ref(&url), "listen-client-urls");
+        let first = bind().unwrap();
+        assert!(matches!(bind().unwrap_err(), BindError::InUse { .. }));
+        drop(first);
+        assert!(!path.exists());
+        // One that a killed server left behind is no obstacle; a file of another kind is.
+        drop(UnixListener::bind(&path).unwrap());
+        drop(bind().unwrap());
+        std::fs::write(&path, "mine").unwrap();
+        assert!(bind().is_err());
+        assert_eq!(std::fs::read(&path).unwrap(), b"mine");
+    }
+}

@@ -1,0 +1,56 @@
+//! HTTP/2 receive windows of a connection, which grow when its client sends a large request.
+//!
+//! A client sends one window per round trip, so small windows make large requests slow for a distant client. But a window is
+//! also memory that the client may fill. Connections therefore start small, and only a limited number get the wide windows.
+//!
+//! Invariants:
+//! - A connection's window exceeds `CONNECTION_WINDOW_BYTES` only while it holds a permit. HTTP/2 cannot take back a window
+//!   that it has granted, so the permit is held until the connection closes.
+//! - A call's window is at most half of its connection's: one call that is not being read does not block the others.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use h2::server::Connection;
+use instar_config::{limits, logging};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+pub(crate) struct Windows {
+    /// One for each of the server's `WIDE_CONNECTIONS`. None for a connection within the process, which has no round trip.
+    permits: Option<Arc<Semaphore>>,
+    permit: Option<OwnedSemaphorePermit>,
+    call_bytes: u32,
+}
+
+impl Windows {
+    pub(crate) fn new(permits: Option<Arc<Semaphore>>) -> Windows {
+        Windows { permits, permit: None, call_bytes: limits::CALL_WINDOW_BYTES }
+    }
+
+    /// Makes the windows as wide as the limits allow now. To be called while a large request arrives.
+    pub(crate) fn widen(
+        &mut self,
+        connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+    ) {
+        let Some(permits) = &self.permits else { return };
+        if self.permit.is_none()
+            && let Ok(permit) = permits.clone().try_acquire_owned()
+        {
+            self.permit = Some(permit);
+            connection.set_target_window_size(limits::WIDE_CONNECTION_WINDOW_BYTES);
+        }
+        let call_bytes = match self.permit {
+            Some(_) => limits::WIDE_CONNECTION_WINDOW_BYTES / 2,
+            None => limits::CONNECTION_WINDOW_BYTES / 2,
+        };
+        if call_bytes == self.call_bytes {
+            return;
+        }
+        match connection.set_initial_window_size(call_bytes) {
+            Ok(()) => self.call_bytes = call_bytes,
+            // The client has not acknowledged the previous settings yet. The next chunk causes another attempt.
+            Err(error) => logging::debug!(%error, "the window of calls cannot grow yet"),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The Cluster service, and Maintenance.MoveLeader.
+//!
+//! Here requests are read and ids drawn; whether a change may be made, the leader decides.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use instar_config::{Url, added_member_id};
+use prost::Message;
+use proto::etcdserverpb as pb;
+
+use super::kv::decode;
+use crate::api::auth::identity::{self, Caller};
+use crate::api::backend::{Coordinator, MemberInfo, RequestError};
+use crate::api::grpc::status::{Code, Status};
+use crate::api::grpc::wire::Frame;
+use crate::api::grpc::{Method, Service, check_metadata};
+use crate::raft::{ChangeRefused, MembershipChange};
+
+pub(crate) async fn member_list<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<pb::MemberListRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    if request.linearizable {
+        service.coordinator.read_index().await?;
+    }
+    identity::require_known(service, caller).await?;
+    let members = service.coordinator.members().into_iter().map(member).collect();
+    Ok(answer(service, &pb::MemberListResponse { header: None, members }))
+}
+
+fn member(member: MemberInfo) -> pb::Member {
+    pb::Member {
+        id: member.id,
+        name: member.name,
+        peer_ur_ls: member.peer_urls,
+        client_ur_ls: member.client_urls,
+        is_learner: member.is_learner,
+    }
+}
+
+/// Serves a call that changes the cluster.
+pub(crate) async fn unary<C: Coordinator>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    match method {
+        Method::MemberAdd => member_add(service, caller, message).await,
+        Method::MemberPromote => {
+            let request = decode::<pb::MemberPromoteRequest>(message)?;
+            check_metadata(service, caller, false)?;
+            identity::require_root(service, caller).await?;
+            let change = MembershipChange::Promote { id: request.id };
+            let members = change_membership(service, change).await?;
+            Ok(answer(service, &pb::MemberPromoteResponse { header: None, members }))
+        }
+        Method::MemberRemove => {
+            let request = decode::<pb::MemberRemoveRequest>(message)?;
+            check_metadata(service, caller, false)?;
+            identity::require_root(service, caller).await?;
+            let change = MembershipChange::Remove { id: request.id };
+            let members = change_membership(service, change).await?;
+            Ok(answer(service, &pb::MemberRemoveResponse { header: None, members }))
+        }
+        Method::MemberUpdate => {
+            let request = decode::<pb::MemberUpdateRequest>(message)?;
+            check_metadata(service, caller, false)?;
+            identity::require_root(service, caller).await?;
+            let members = service.coordinator.members();
+            let urls = match peer_urls(&request.peer_ur_ls) {
+                // etcd looks for the member, and never at the URLs.
+                Err(_) if members.iter().all(|member| member.id != request.id) => {
+                    return Err(RequestError::Membership(ChangeRefused::MemberNotFound).into());
+                }
+                urls => urls?,
+            };
+            let peer_urls = urls.iter().map(ToString::to_string).collect();
+            let change = MembershipChange::Update { id: request.id, peer_urls };
+            let members = change_membership(service, change).await?;
+            Ok(answer(service, &pb::MemberUpdateResponse { header: None, members }))
+        }
+        _ => move_leader(service, caller, message).await,
+    }
+}
+
+async fn member_add<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<pb::MemberAddRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    let urls = peer_urls(&request.peer_ur_ls)?;
+    identity::require_root(service, caller).await?;
+    // etcd makes the wall clock's time part of the id, so that a member that returns is another one.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let added = MemberInfo {
+        id: added_member_id(&urls, now),
+        name: String::new(),
+        peer_urls: urls.iter().map(ToString::to_string).collect(),
+        client_urls: Vec::new(),
+        is_learner: request.is_learner,
+    };
+    let change = MembershipChange::Add {
+        id: added.id,
+        peer_urls: added.peer_urls.clone(),
+        is_learner: added.is_learner,
+    };
+    let members = change_membership(service, change).await?;
+    let response = pb::MemberAddResponse { header: None, member: Some(member(added)), members };
+    Ok(answer(service, &response))
+}
+
+async fn change_membership<C: Coordinator>(
+    service: &Service<C>,
+    change: MembershipChange,
+) -> Result<Vec<pb::Member>, Status> {
+    let members = service.coordinator.change_membership(change).await?;
+    Ok(members.into_iter().map(member).collect())
+}
+
+/// These responses carry no revision, as in etcd.
+fn answer<C: Coordinator>(service: &Service<C>, response: &impl Message) -> Frame {
+    service.response(0, response)
+}
+
+/// The URLs of a request, sorted as etcd sorts them.
+fn peer_urls(urls: &[String]) -> Result<Vec<Url>, Status> {
+    let refused =
+        || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
+    let parsed: Result<Vec<Url>, _> = urls.iter().map(|url| Url::parse(url.trim())).collect();
+    let mut parsed = parsed.map_err(|_| refused())?;
+    if parsed.is_empty() {
+        return Err(refused());
+    }
+    parsed.sort();
+    Ok(parsed)
+}
+
+/// Only the leader serves it, and its answer has no header.
+async fn move_leader<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<pb::MoveLeaderRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    identity::require_root(service, caller).await?;
+    service.coordinator.move_leader(request.target_id).await?;
+    Ok(Frame::message(&pb::MoveLeaderResponse { header: None }))
+}

@@ -1,0 +1,217 @@
+//! The Maintenance service, but for what the state machine answers (`kv`) and MoveLeader (`cluster`).
+
+use std::fs::File;
+use std::io::Read;
+use std::pin::pin;
+
+use bytes::Bytes;
+use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, limits};
+use prost::Message;
+use proto::etcdserverpb::downgrade_request::DowngradeAction;
+use proto::{Alarm, etcdserverpb as pb};
+use ring::digest::{Context, SHA256};
+
+use super::kv::{decode, decode_streamed};
+use super::quota::quota_bytes;
+use crate::api::auth::identity::{self, Caller};
+use crate::api::backend::{Coordinator, SnapshotFile};
+use crate::api::grpc::call::{Gone, Responder};
+use crate::api::grpc::status::{Code, Status};
+use crate::api::grpc::wire::{Frame, ResponseHeader};
+use crate::api::grpc::{Service, check_metadata, check_stream_metadata, unless_gone};
+
+/// Maintenance.Status: this member's own view, which needs no leader.
+pub(crate) async fn status<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<pb::StatusRequest>(message)?;
+    let status = service.coordinator.status();
+    check_metadata(service, caller, true)?;
+    identity::require_known(service, caller).await?;
+    let mut errors = Vec::new();
+    if status.standing.leader == 0 {
+        errors.push("etcdserver: no leader".to_owned());
+    }
+    errors.extend(status.alarms.iter().map(alarm_text));
+    errors.extend(status.errors);
+    let header =
+        ResponseHeader { raft_term: status.standing.raft_term, ..service.header(status.revision) };
+    let response = pb::StatusResponse {
+        header: None,
+        version: ETCD_VERSION.to_owned(),
+        db_size: status.db_size_bytes as i64,
+        leader: status.standing.leader,
+        raft_index: status.raft_index,
+        raft_term: status.standing.raft_term,
+        raft_applied_index: status.raft_applied_index,
+        errors,
+        db_size_in_use: status.db_size_in_use_bytes as i64,
+        is_learner: status.standing.is_learner,
+        storage_version: ETCD_CLUSTER_VERSION.to_owned(),
+        db_size_quota: quota_bytes(&service.settings),
+        downgrade_info: Some(pb::DowngradeInfo::default()),
+    };
+    Ok(Frame::response(&header, response.encode_to_vec().into()))
+}
+
+/// An alarm as Go prints the message.
+fn alarm_text(alarm: &Alarm) -> String {
+    format!("memberID:{} alarm:{} ", alarm.member_id, alarm.kind.name())
+}
+
+/// Maintenance.Defragment: of this member alone. As in etcd, the response has no header.
+pub(crate) async fn defragment<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<pb::DefragmentRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    identity::require_root(service, caller).await?;
+    service.coordinator.defragment().await?;
+    Ok(Frame::plain(Bytes::new()))
+}
+
+/// Maintenance.Snapshot: a database file of etcd's in small messages, and at last its SHA-256, as etcd sends them. A
+/// learner serves it, too.
+pub(crate) async fn snapshot<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+    responder: &mut Responder<'_>,
+) -> Result<Result<(), Status>, Gone> {
+    let checked = decode_streamed::<pb::SnapshotRequest>(message)
+        .and_then(|_| check_stream_metadata(service, caller, true));
+    let permitted = match checked {
+        Ok(()) => identity::require_root(service, caller).await,
+        Err(status) => Err(status),
+    };
+    if let Err(status) = permitted {
+        return Ok(Err(status));
+    }
+    let SnapshotFile { file, size_bytes } =
+        match unless_gone(responder, pin!(service.coordinator.snapshot())).await? {
+            Ok(snapshot) => snapshot,
+            Err(error) => return Ok(Err(error.into())),
+        };
+    tracing::info!(size_bytes, "sending database snapshot to client");
+    let mut remaining_bytes = size_bytes;
+    let mut reading = Summed { file, sum: Context::new(&SHA256) }.read(remaining_bytes);
+    loop {
+        let (summed, portion) = match unless_gone(responder, pin!(reading)).await? {
+            Ok(read) => read,
+            Err(error) => {
+                let message = format!("instar: the snapshot cannot be read: {error}");
+                return Ok(Err(Status::new(Code::Unavailable, message)));
+            }
+        };
+        if portion.is_empty() {
+            let sum = Bytes::copy_from_slice(summed.sum.finish().as_ref());
+            responder.message(snapshot_response(0, sum)).await?;
+            return Ok(Ok(()));
+        }
+        // What comes next is read and summed up while this is sent.
+        reading = summed.read(remaining_bytes - portion.len() as u64);
+        for blob in portion.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
+            remaining_bytes -= blob.len() as u64;
+            responder.message(snapshot_response(remaining_bytes, portion.slice_ref(blob))).await?;
+        }
+    }
+}
+
+/// A file, and the SHA-256 of what was read of it.
+struct Summed {
+    file: File,
+    sum: Context,
+}
+
+impl Summed {
+    /// Begins to read the next portion of so many bytes that are left, on a thread that may wait for the disk. The portion
+    /// is empty if none are.
+    fn read(mut self, left: u64) -> impl Future<Output = std::io::Result<(Self, Bytes)>> {
+        let bytes = left.min(limits::CLIENT_SNAPSHOT_READ_BYTES as u64) as usize;
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut portion = vec![0; bytes];
+            self.file.read_exact(&mut portion)?;
+            self.sum.update(&portion);
+            Ok((self, portion.into()))
+        });
+        async { reading.await.map_err(std::io::Error::other)? }
+    }
+}
+
+fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> Frame {
+    let version = ETCD_CLUSTER_VERSION.to_owned();
+    let response = pb::SnapshotResponse { header: None, remaining_bytes, blob, version };
+    Frame::message(&response)
+}
+
+/// Maintenance.Downgrade. There is no earlier version of this program that a cluster could go back to, so no target is
+/// valid, and no downgrade is ever under way; to cancel that is no error in etcd either.
+pub(crate) async fn downgrade<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<pb::DowngradeRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    identity::require_root(service, caller).await?;
+    match DowngradeAction::try_from(request.action) {
+        Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
+            if !is_version(&request.version) {
+                let message = "etcdserver: wrong downgrade target version format";
+                return Err(Status::new(Code::InvalidArgument, message));
+            }
+            service.coordinator.read_index().await?;
+            let message = "etcdserver: invalid downgrade target version";
+            Err(Status::new(Code::InvalidArgument, message))
+        }
+        Ok(DowngradeAction::Cancel) => {
+            service.coordinator.read_index().await?;
+            let minor = ETCD_CLUSTER_VERSION.rsplit_once('.').map_or("", |(minor, _)| minor);
+            let response = pb::DowngradeResponse { header: None, version: minor.to_owned() };
+            let revision = service.coordinator.status().revision;
+            Ok(service.response(revision, &response))
+        }
+        Err(_) => Err(Status::new(Code::Unknown, "etcdserver: unknown method")),
+    }
+}
+
+/// Whether a text is a semantic version, or the first two numbers of one.
+fn is_version(text: &str) -> bool {
+    let is_semantic = |text: &str| {
+        let (text, metadata) = text.split_once('+').unwrap_or((text, "-"));
+        let (numbers, pre_release) = text.split_once('-').unwrap_or((text, "-"));
+        let is_suffix = |suffix: &str| {
+            let is_known = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
+            suffix.bytes().all(is_known)
+        };
+        let numbers: Vec<&str> = numbers.split('.').collect();
+        let is_number = |text: &&str| {
+            text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<i64>().is_ok()
+        };
+        numbers.len() == 3
+            && numbers.iter().all(is_number)
+            && is_suffix(pre_release)
+            && is_suffix(metadata)
+    };
+    is_semantic(text) || is_semantic(&format!("{text}.0"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_told_from_other_texts() {
+        for text in ["3.6", "3.6.0", "0.0.0", "3.7.1-rc.0", "3.7.1+a.b", "3.6.0-", "03.6", "99.99"]
+        {
+            assert!(is_version(text), "{text}");
+        }
+        for text in ["", "3", "3.", "a.b", "3.6.0.1", "v3.6", "3.6.x", "-3.6", "3..6"] {
+            assert!(!is_version(text), "{text}");
+        }
+    }
+}

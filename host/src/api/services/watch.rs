@@ -1,0 +1,444 @@
+//! The Watch service: one stream of requests and responses for many watchers.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_create_request::FilterType;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::instar::kv::KeyRange;
+use proto::instar::kv::auth_check::Right;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+use super::kv::decode_streamed;
+use crate::api::auth::identity::{self, Caller};
+use crate::api::backend::Coordinator;
+use crate::api::grpc::Service;
+use crate::api::grpc::call::Gone;
+use crate::api::grpc::direct_send::Loan;
+use crate::api::grpc::status::{Code, Status};
+use crate::api::grpc::streaming::{Requests, Responses};
+use crate::api::grpc::wire::{
+    Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix,
+};
+use crate::apply::WatchEvent;
+use crate::metrics::metrics;
+use crate::panics;
+use crate::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
+
+/// The id of a watcher that was not created; etcd's InvalidWatchID.
+const NO_WATCHER: i64 = -1;
+/// What an empty key stands for.
+const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
+/// Fields of a WatchResponse.
+const WATCH_ID: u32 = 2;
+const FRAGMENT: u32 = 7;
+const EVENTS: u32 = 11;
+/// `prev_kv` of an Event.
+const EVENT_PREV_KV: u32 = 3;
+/// Previous values that are looked up before others get their turn on the runtime: for half a millisecond.
+const PREVIOUS_AT_ONCE: usize = 16;
+
+/// Serves a stream until the client gives it up. That the client has ended its side is no end: it can still be told.
+pub(crate) async fn serve<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Gone> {
+    let stream = service.coordinator.watches().open();
+    let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
+    let (mut is_open, mut wants_progress, mut past) = (true, false, Past::default());
+    loop {
+        let has_room = responses.has_room();
+        tokio::select! {
+            // Most often it is an event that has woken this, and all else can wait until it is sent. What comes after it
+            // comes in a turn of its own, so nothing else waits for long.
+            biased;
+            () = stream.ready(), if has_room => {}
+            room = responses.drive() => room?,
+            request = requests.next(), if is_open && has_room && stream.has_room() => match request {
+                Ok(Some(request)) => match decode_streamed(&request) {
+                    Ok(request) => {
+                        // In a box: most of the time a watch asks for nothing.
+                        let refusal = Box::pin(refusal(service, caller, &request));
+                        match responses.drive_until(refusal).await? {
+                            Some(reason) => stream.refuse(reason),
+                            None => take(&stream, request),
+                        }
+                        if stream.wants_progress() != wants_progress {
+                            wants_progress = !wants_progress;
+                            progress_due.reset();
+                        }
+                        // A client may have thousands of requests on their way.
+                        tokio::task::coop::consume_budget().await;
+                    }
+                    Err(status) => return Ok(Err(status)),
+                },
+                Ok(None) => is_open = false,
+                Err(status) => return Ok(Err(status)),
+            },
+            _ = progress_due.tick(), if wants_progress => stream.notify_progress(),
+        }
+        if !has_room {
+            stream.set_unread(unread_bytes(responses));
+        }
+        while responses.has_room()
+            && let Some(message) = stream.pop()
+        {
+            let previous = match &message {
+                WatchMessage::Events { events, prev_kv: true, .. } => {
+                    let found = past.of(events, |event| service.coordinator.previous(event)).await;
+                    // A value on a damaged page must not look like one that never existed.
+                    if let Some(error) = service.coordinator.out_of_service().now_or_never() {
+                        return Ok(Err(error.into()));
+                    }
+                    found
+                }
+                _ => Vec::new(),
+            };
+            send(service, message, &previous, responses);
+        }
+        if !responses.has_room() {
+            stream.set_unread(unread_bytes(responses));
+        } else if let Some(loan) = responses.lend() {
+            let (coordinator, header) = (service.coordinator.clone(), service.header(0));
+            stream.set_shortcut(Box::new(Direct { loan, coordinator, header }));
+        }
+    }
+}
+
+/// Sends events for the hub, while the stream's own task sleeps.
+struct Direct<C> {
+    loan: Loan,
+    coordinator: Arc<C>,
+    /// But for its revision and its term.
+    header: ResponseHeader,
+}
+
+impl<C: Coordinator> Shortcut for Direct<C> {
+    fn send(&mut self, message: &WatchMessage) -> bool {
+        // Previous values take queries, which the hub has no time for. No loan is large enough for what needs fragments.
+        let WatchMessage::Events { id, revision, events, prev_kv: false, .. } = message else {
+            return false;
+        };
+        if events.iter().map(|event| event.encoded.len()).sum::<usize>() > self.loan.left_bytes() {
+            return false;
+        }
+        let raft_term = self.coordinator.raft_term();
+        let header = ResponseHeader { revision: *revision as u64, raft_term, ..self.header };
+        let frame =
+            Changes { events, previous: &[] }.response(&header, *id as u64, 0..events.len());
+        // The h2 crate panics for all who use a connection on which it has once.
+        let is_sent = panics::contained(|| self.loan.send(frame)) == Some(true);
+        if is_sent {
+            metrics().watches.events.inc_by(events.len() as u64);
+        }
+        is_sent
+    }
+}
+
+/// Looks up the values that keys had before events.
+#[derive(Default)]
+struct Past {
+    /// By queries so far.
+    looked_up: usize,
+}
+
+impl Past {
+    /// The KeyValue before each event, where there was one. That takes the machine a query each, and a deletion may have a
+    /// hundred thousand events: others get their turn in between.
+    async fn of(
+        &mut self,
+        events: &[Arc<WatchEvent>],
+        previous: impl Fn(&WatchEvent) -> Option<Bytes>,
+    ) -> Vec<Option<Bytes>> {
+        let mut found = Vec::with_capacity(events.len());
+        for event in events {
+            if event.is_create {
+                found.push(None);
+                continue;
+            }
+            if let Some(known) = event.previous.get() {
+                found.push(known.clone());
+                continue;
+            }
+            self.looked_up += 1;
+            if self.looked_up.is_multiple_of(PREVIOUS_AT_ONCE) {
+                tokio::task::yield_now().await;
+            }
+            let value = previous(event);
+            // For others who watch the key. Of what is deleted the value can be much longer than the event, which may be kept long.
+            if value.as_ref().is_none_or(|value| value.len() <= event.bytes()) {
+                event.previous.get_or_init(|| value.clone());
+            }
+            found.push(value);
+        }
+        found
+    }
+}
+
+/// What a client has left unread for so long that there is no room for more.
+fn unread_bytes(responses: &Responses<'_, '_>) -> usize {
+    if responses.has_room() { 0 } else { responses.queued_bytes() }
+}
+
+fn ticks(period: Duration) -> tokio::time::Interval {
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// Up to a tenth longer, so that streams that began together are not told at once.
+fn with_jitter(interval: Duration) -> Duration {
+    interval + interval.mul_f64(rand::random_range(0.0..0.1))
+}
+
+/// Why a client may not have the watcher that it asks for, as etcd's clients look for it: they show another token for the
+/// first two, and ask again.
+async fn refusal<C: Coordinator>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: &pb::WatchRequest,
+) -> Option<&'static str> {
+    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
+    // Such a revision is refused by whoever watches.
+    if create.start_revision < 0 {
+        return None;
+    }
+    let key = if create.key.is_empty() { FIRST_KEY } else { create.key.clone() };
+    let keys = KeyRange { key, range_end: create.range_end.clone() };
+    let status = identity::require(service, caller, Right::Read(keys)).await.err()?;
+    let is = |code: Code, text: &str| status.code == code as u32 && status.message.contains(text);
+    Some(if is(Code::Unauthenticated, "") {
+        "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
+    } else if is(Code::InvalidArgument, "revision of auth store is old") {
+        "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
+    } else if is(Code::InvalidArgument, "user name is empty") {
+        "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
+    } else {
+        if status.code != Code::PermissionDenied as u32 {
+            tracing::error!(error = status.message, "unexpected error code");
+        }
+        "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+    })
+}
+
+fn take(stream: &WatchStream<'_>, request: pb::WatchRequest) {
+    match request.request_union {
+        Some(RequestUnion::CreateRequest(create)) => stream.create(&WatchRequest {
+            id: create.watch_id,
+            no_put: create.filters.contains(&FilterType::Noput.into()),
+            no_delete: create.filters.contains(&FilterType::Nodelete.into()),
+            key: create.key,
+            range_end: create.range_end,
+            start_revision: create.start_revision,
+            prev_kv: create.prev_kv,
+            fragment: create.fragment,
+            progress_notify: create.progress_notify,
+        }),
+        Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
+        Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),
+        // etcd takes no notice of it either.
+        None => {}
+    }
+}
+
+fn send<C: Coordinator>(
+    service: &Service<C>,
+    message: WatchMessage,
+    previous: &[Option<Bytes>],
+    responses: &mut Responses<'_, '_>,
+) {
+    use pb::WatchResponse as Response;
+    let (revision, response) = match message {
+        WatchMessage::Created { id: watch_id, revision } => {
+            (revision, Response { watch_id, created: true, ..Response::default() })
+        }
+        WatchMessage::Refused { revision, reason } => {
+            let response = Response {
+                watch_id: NO_WATCHER,
+                created: true,
+                canceled: true,
+                cancel_reason: reason.to_owned(),
+                ..Response::default()
+            };
+            (revision, response)
+        }
+        WatchMessage::Canceled { id: watch_id, revision } => {
+            (revision, Response { watch_id, canceled: true, ..Response::default() })
+        }
+        WatchMessage::Compacted { id: watch_id, compact_revision } => {
+            // Without a revision in its header, as in etcd.
+            (0, Response { watch_id, canceled: true, compact_revision, ..Response::default() })
+        }
+        WatchMessage::Progress { id: watch_id, revision } => {
+            (revision, Response { watch_id, ..Response::default() })
+        }
+        WatchMessage::Events { id, revision, events, fragment, .. } => {
+            let most_bytes = if fragment { service.most_message_bytes() } else { usize::MAX };
+            let changes = Changes { events: &events, previous };
+            let header = service.header(revision as u64);
+            return send_events(&header, id as u64, changes, most_bytes, responses);
+        }
+    };
+    responses.push_later(service.response(revision as u64, &response));
+}
+
+/// The events of one revision, and the values before them: none at all if nobody wants them.
+#[derive(Clone, Copy)]
+struct Changes<'e> {
+    events: &'e [Arc<WatchEvent>],
+    previous: &'e [Option<Bytes>],
+}
+
+impl Changes<'_> {
+    fn previous(&self, number: usize) -> Option<&Bytes> {
+        self.previous.get(number).and_then(Option::as_ref)
+    }
+
+    /// The event without its tag and length.
+    fn content_bytes(&self, number: usize) -> usize {
+        let previous = self.previous(number).map_or(0, |kv| field_bytes(EVENT_PREV_KV, kv.len()));
+        self.events[number].encoded.len() + previous
+    }
+
+    fn bytes(&self, number: usize) -> usize {
+        field_bytes(EVENTS, self.content_bytes(number))
+    }
+
+    fn put(&self, number: usize, out: &mut BytesMut) {
+        put_prefix(out, EVENTS, self.content_bytes(number));
+        out.put_slice(&self.events[number].encoded);
+        if let Some(previous) = self.previous(number) {
+            put_prefix(out, EVENT_PREV_KV, previous.len());
+            out.put_slice(previous);
+        }
+    }
+
+    /// A WatchResponse with some of them, which says whether others follow. It is written by hand, at once and in place: this is
+    /// done for each watcher.
+    fn response(&self, header: &ResponseHeader, watch_id: u64, numbers: Range<usize>) -> Frame {
+        let fragment = u64::from(numbers.end < self.events.len());
+        let events_bytes: usize = numbers.clone().map(|number| self.bytes(number)).sum();
+        let rest_bytes =
+            number_bytes(WATCH_ID, watch_id) + number_bytes(FRAGMENT, fragment) + events_bytes;
+        Frame::written(header, rest_bytes, |out| {
+            put_number(out, WATCH_ID, watch_id);
+            put_number(out, FRAGMENT, fragment);
+            numbers.for_each(|number| self.put(number, out));
+        })
+    }
+}
+
+/// In several responses if one would have `most_bytes` or more, and more than one event.
+fn send_events(
+    header: &ResponseHeader,
+    watch_id: u64,
+    changes: Changes<'_>,
+    most_bytes: usize,
+    responses: &mut Responses<'_, '_>,
+) {
+    let count = changes.events.len();
+    metrics().watches.events.inc_by(count as u64);
+    let overhead = header.bytes() + number_bytes(WATCH_ID, watch_id) + number_bytes(FRAGMENT, 1);
+    let mut end = 0;
+    while end < count {
+        let begin = end;
+        let mut bytes = overhead;
+        while end < count {
+            bytes += changes.bytes(end);
+            if end > begin && bytes >= most_bytes {
+                break;
+            }
+            end += 1;
+        }
+        responses.push_later(changes.response(header, watch_id, begin..end));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use prost::Message;
+    use proto::mvccpb::KeyValue;
+
+    use super::*;
+    use crate::api::grpc::wire::FRAME_PREFIX_BYTES;
+
+    fn deleted(revision: i64) -> Arc<WatchEvent> {
+        let row = KeyValue { key: "k".into(), ..KeyValue::default() }.encode_to_vec();
+        let row_key = [&revision.to_be_bytes()[..], b"_\0\0\0\0\0\0\0\0t"].concat();
+        Arc::new(WatchEvent::from_row(&row_key, &row).expect("a row"))
+    }
+
+    /// A deletion of 100,000 keys, and one watcher that wanted their values, stopped half of all clients for three seconds: the
+    /// values were looked up in one go, on the runtime that serves these clients.
+    #[tokio::test]
+    async fn others_get_their_turn_while_previous_values_are_looked_up() {
+        const EVENTS: usize = 100;
+        let (looked_up, turns) = (Cell::new(0), Cell::new(0));
+        let others = async {
+            while looked_up.get() < EVENTS {
+                turns.set(turns.get() + 1);
+                tokio::task::yield_now().await;
+            }
+        };
+        let looking_up = async {
+            let mut past = Past::default();
+            // A message each, as where single keys are deleted.
+            for revision in 1..=EVENTS as i64 {
+                let event = [deleted(revision)];
+                let found = past.of(&event, |event| {
+                    looked_up.set(looked_up.get() + 1);
+                    Some(event.revision.to_string().into())
+                });
+                assert_eq!(found.await, [Some(Bytes::from(revision.to_string()))]);
+            }
+        };
+        tokio::join!(looking_up, others);
+        assert!(turns.get() >= EVENTS / PREVIOUS_AT_ONCE);
+    }
+
+    /// The events of the last minutes are kept, and with those of deletions went values that nobody had counted.
+    #[tokio::test]
+    async fn an_event_keeps_a_value_before_it_that_is_short() {
+        let (event, mut past) = ([deleted(7)], Past::default());
+        let long = Bytes::from(vec![0; event[0].bytes() + 1]);
+        assert_eq!(past.of(&event, |_| Some(long.clone())).await, [Some(long.clone())]);
+        assert_eq!(event[0].previous.get(), None);
+        let short = Bytes::from_static(b"short");
+        for _ in 0..2 {
+            assert_eq!(past.of(&event, |_| Some(short.clone())).await, [Some(short.clone())]);
+        }
+        assert_eq!(past.looked_up, 2);
+    }
+
+    #[test]
+    fn responses_are_what_prost_would_write() {
+        let events = [deleted(300), deleted(301)];
+        let row = KeyValue { value: vec![7; 200].into(), ..KeyValue::default() };
+        let previous = [None, Some(Bytes::from(row.encode_to_vec()))];
+        let changes = Changes { events: &events, previous: &previous };
+        let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 300, raft_term: 0 };
+        let decoded = |watch_id, numbers| {
+            let frame = changes.response(&header, watch_id, numbers);
+            let message = &frame.head[FRAME_PREFIX_BYTES..];
+            let decoded = pb::WatchResponse::decode(message).expect("a response");
+            assert_eq!(decoded.encode_to_vec(), message);
+            decoded
+        };
+        let first = decoded(0, 0..1);
+        assert_eq!((first.watch_id, first.fragment, first.events.len()), (0, true, 1));
+        assert_eq!(first.header.expect("a header").revision, 300);
+        assert_eq!(first.events[0].prev_kv, None);
+        let second = decoded(-7i64 as u64, 1..2);
+        assert_eq!((second.watch_id, second.fragment, second.events.len()), (-7, false, 1));
+        assert_eq!(second.events[0].prev_kv.as_ref(), Some(&row));
+        assert_eq!(decoded(1 << 40, 0..2).events.len(), 2);
+    }
+}

@@ -1,0 +1,165 @@
+//! One change of one key, encoded for all who get it.
+//!
+//! While anybody watches, the apply thread makes one of each write, and tens of thousands are kept. So a row is copied once and not
+//! decoded, and nothing else is kept alive: what is limited by `bytes` is about the memory that events take.
+
+use std::ops::Range;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, decode_varint, encode_varint, encoded_len_varint,
+    skip_field,
+};
+use proto::mvccpb::KeyValue;
+
+/// The length of a revision key; one byte more is a tombstone's.
+pub(crate) const REVISION_KEY_BYTES: usize = 17;
+/// How an `mvccpb.Event` begins: with its type unless it is a put, and the tag of its `kv`.
+const PUT: &[u8] = &[0x12];
+const DELETE: &[u8] = &[0x08, 1, 0x12];
+/// Fields of an `mvccpb.KeyValue`.
+const KEY: u32 = 1;
+const CREATE_REVISION: u32 = 2;
+const MOD_REVISION: u32 = 3;
+const VERSION: u32 = 4;
+const VALUE: u32 = 5;
+const LEASE: u32 = 6;
+
+#[derive(Debug)]
+pub struct WatchEvent {
+    pub revision: i64,
+    /// Where it is in `encoded`.
+    key: Range<u32>,
+    pub is_delete: bool,
+    /// Whether the key was not there before.
+    pub is_create: bool,
+    /// An `mvccpb.Event` without the previous value.
+    pub encoded: Box<[u8]>,
+    /// The value before, an `mvccpb.KeyValue`: looked up by the first who needs it, and kept if it is short.
+    pub previous: OnceLock<Option<Bytes>>,
+}
+
+impl WatchEvent {
+    /// Reads a row of the `key` table. None if it is no such row, which the machine never writes.
+    pub fn from_row(row_key: &[u8], row: &[u8]) -> Option<WatchEvent> {
+        let revision = i64::from_be_bytes(*row_key.first_chunk()?);
+        if row_key.len() <= REVISION_KEY_BYTES {
+            return WatchEvent::new(revision, false, row);
+        }
+        let kv = KeyValue { mod_revision: revision, ..KeyValue::decode(row).ok()? };
+        WatchEvent::new(revision, true, &kv.encode_to_vec())
+    }
+
+    fn new(revision: i64, is_delete: bool, mut kv: &[u8]) -> Option<WatchEvent> {
+        let encoded = encode(if is_delete { DELETE } else { PUT }, kv);
+        let position = |rest: &[u8]| u32::try_from(encoded.len() - rest.len()).ok();
+        let (mut key, mut create_revision, mut mod_revision) = (0..0, 0, 0);
+        while !kv.is_empty() {
+            match decode_key(&mut kv).ok()? {
+                (KEY, WireType::LengthDelimited) => {
+                    let bytes = usize::try_from(decode_varint(&mut kv).ok()?).ok()?;
+                    let rest = kv.get(bytes..)?;
+                    (key, kv) = (position(kv)?..position(rest)?, rest);
+                }
+                (CREATE_REVISION, WireType::Varint) => {
+                    create_revision = decode_varint(&mut kv).ok()?
+                }
+                (MOD_REVISION, WireType::Varint) => mod_revision = decode_varint(&mut kv).ok()?,
+                (field, wire_type) if may_be_skipped(field, wire_type) => {
+                    skip_field(wire_type, field, &mut kv, DecodeContext::default()).ok()?;
+                }
+                _ => return None,
+            }
+        }
+        let is_create = !is_delete && create_revision == mod_revision;
+        Some(WatchEvent { revision, key, is_delete, is_create, encoded, previous: OnceLock::new() })
+    }
+
+    pub fn key(&self) -> &[u8] {
+        &self.encoded[self.key.start as usize..self.key.end as usize]
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.encoded.len()
+    }
+}
+
+/// An `mvccpb.Event` that begins so and ends with this `kv`.
+fn encode(beginning: &[u8], kv: &[u8]) -> Box<[u8]> {
+    let mut encoded =
+        Vec::with_capacity(beginning.len() + encoded_len_varint(kv.len() as u64) + kv.len());
+    encoded.extend_from_slice(beginning);
+    encode_varint(kv.len() as u64, &mut encoded);
+    encoded.extend_from_slice(kv);
+    encoded.into()
+}
+
+/// Whether a field says nothing that is needed here, and clients can read it.
+fn may_be_skipped(field: u32, wire_type: WireType) -> bool {
+    match field {
+        VERSION | LEASE => wire_type == WireType::Varint,
+        VALUE => wire_type == WireType::LengthDelimited,
+        unknown => unknown > LEASE,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mvccpb::Event;
+    use proto::mvccpb::event::EventType;
+
+    use super::*;
+
+    #[test]
+    fn events_are_encoded_as_prost_would() {
+        let mut row_key = [0; 18];
+        row_key[7] = 9;
+        row_key[8] = b'_';
+        row_key[17] = b't';
+        let kv = KeyValue {
+            key: "k".into(),
+            create_revision: 9,
+            mod_revision: 9,
+            version: 1,
+            value: vec![7; 200].into(),
+            lease: 3,
+        };
+        let put = WatchEvent::from_row(&row_key[..17], &kv.encode_to_vec()).unwrap();
+        assert_eq!((put.revision, put.is_create, put.is_delete), (9, true, false));
+        assert!(put.encoded.as_ptr_range().contains(&put.key().as_ptr()), "the row is there once");
+        let event = Event { kv: Some(kv), ..Default::default() };
+        assert_eq!(*put.encoded, event.encode_to_vec());
+
+        let kv = KeyValue { key: "k".into(), ..Default::default() };
+        let delete = WatchEvent::from_row(&row_key, &kv.encode_to_vec()).unwrap();
+        assert_eq!((delete.revision, delete.is_create, delete.is_delete), (9, false, true));
+        let kv = KeyValue { mod_revision: 9, ..kv };
+        let event = Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv: None };
+        assert_eq!(*delete.encoded, event.encode_to_vec());
+        assert_eq!([put.key(), delete.key()], [b"k"; 2]);
+        assert!(WatchEvent::from_row(b"short", &[]).is_none());
+    }
+
+    #[test]
+    fn a_row_that_is_damaged_anywhere_is_read_as_prost_would() {
+        let (key, value) = ("key".into(), "value".into());
+        let kv =
+            KeyValue { key, create_revision: 9, mod_revision: 9, version: 1, value, lease: 300 };
+        let whole = kv.encode_to_vec();
+        for (at, byte) in (0..whole.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut damaged = whole.clone();
+            damaged[at] = byte;
+            for row in (at..=whole.len()).map(|end| &damaged[..end]) {
+                let event = WatchEvent::from_row(&[0; REVISION_KEY_BYTES], row);
+                let kv = KeyValue::decode(row).ok();
+                assert_eq!(
+                    event.as_ref().map(|event| (event.key(), event.is_create)),
+                    kv.as_ref().map(|kv| (&kv.key[..], kv.create_revision == kv.mod_revision)),
+                    "{row:?}"
+                );
+            }
+        }
+    }
+}

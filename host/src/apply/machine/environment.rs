@@ -1,0 +1,159 @@
+//! The execution environment that the cluster runs in (`runtime::Environment`), as part of the replicated state.
+//!
+//! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later ones in the new one.
+//! - A member that lacks the environment, or has another CPU architecture, stalls at that entry. It never guesses.
+//! - Every supported binary accepts and refuses a `Settle` alike, from the log alone. Checks that need more, such as whether
+//!   members respond, are made before it is proposed (`upgrade`).
+
+use instar_config::{ARCHITECTURE, Environment, check_support};
+use instar_storage::Overlay;
+use proto::instar::log as pb;
+
+use super::commands::{Circumstances, FAILED_PRECONDITION, Failed, refuse, slots, write_slots};
+use crate::apply::stall::Hindrance;
+use crate::raft::types::StoredMembership;
+
+/// The environment of a state. A member applies nothing to a state whose environment it lacks ([`check`]); that one is later
+/// than all that it knows.
+pub fn of(slots: &pb::Slots) -> Environment {
+    match slots.environment.is_empty() {
+        true => Environment::OLDEST,
+        false => Environment::parse(&slots.environment).unwrap_or(Environment::NEWEST),
+    }
+}
+
+/// Whether this member can run a state.
+pub fn check(slots: &pb::Slots) -> Result<(), Hindrance> {
+    check_support(&slots.environment, &slots.architecture)
+        .map_err(|why| Hindrance::CannotRun(why.to_string()))
+}
+
+/// Those that all voters have, as they have published.
+pub fn common(membership: &StoredMembership) -> Vec<String> {
+    let of = |id: u64| {
+        membership
+            .get_node(&id)
+            .map(|member| member.attributes().environments.clone())
+            .unwrap_or_default()
+    };
+    let common = membership.voter_ids().map(of).reduce(|mut common, others| {
+        common.retain(|environment| others.contains(environment));
+        common
+    });
+    common.unwrap_or_default()
+}
+
+/// Whether the state names its environment, and its architecture where that environment needs one.
+pub fn is_settled(slots: &pb::Slots) -> bool {
+    let lacks_architecture = of(slots).pins_architecture() && slots.architecture.is_empty();
+    !slots.environment.is_empty() && !lacks_architecture
+}
+
+/// The command that moves a state to an environment, on this member's architecture.
+pub fn command(slots: &pb::Slots, target: Environment) -> pb::Settle {
+    let architecture = if target.pins_architecture() { ARCHITECTURE } else { "" };
+    pb::Settle {
+        environment: target.to_string(),
+        expected: slots.environment.clone(),
+        architecture: architecture.to_owned(),
+    }
+}
+
+/// What the leader proposes without an operator. Only a new cluster gets the newest environment that way.
+pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Option<pb::Settle> {
+    if is_settled(slots) {
+        return None;
+    }
+    let common = common(membership);
+    let is_common = |target: &Environment| common.iter().any(|name| name == target.name());
+    let newest = (is_new && slots.environment.is_empty()).then_some(Environment::NEWEST);
+    let target = newest.into_iter().chain([of(slots)]).find(is_common)?;
+    Some(command(slots, target))
+}
+
+/// Carries it out.
+pub fn settle(
+    settle: &pb::Settle,
+    overlay: &mut Overlay,
+    circumstances: &Circumstances<'_>,
+) -> Result<(), Failed> {
+    let mut slots = slots(overlay)?;
+    let target = Environment::parse(&settle.environment);
+    // A leader with an older binary proposes its own newest environment, whichever the cluster has.
+    let goes_back = target.is_some_and(|target| target < of(&slots));
+    if slots.environment != settle.expected || goes_back {
+        let message = "the cluster has another execution environment already";
+        return Err(refuse(FAILED_PRECONDITION, message).into());
+    }
+    if !circumstances.environments.contains(&settle.environment) {
+        let environment = &settle.environment;
+        let message = format!("not all voters have the execution environment {environment}");
+        return Err(refuse(FAILED_PRECONDITION, message).into());
+    }
+    slots.environment = settle.environment.clone();
+    if slots.architecture.is_empty() && target.is_some_and(Environment::pins_architecture) {
+        slots.architecture = settle.architecture.clone();
+    }
+    Ok(write_slots(overlay, &slots)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+    use crate::raft::types::{Member, MemberAttributes, Membership};
+    use instar_config::Environment::{V3, V4};
+
+    const OLD: &[Environment] = &[V3];
+    const NEW: &[Environment] = &[V3, V4];
+
+    /// Three voters that have published these.
+    fn membership(environments: [&[Environment]; 3]) -> StoredMembership {
+        let member = |environments: &[Environment]| {
+            let environments = environments.iter().map(ToString::to_string).collect();
+            Member::new(MemberAttributes { environments, ..MemberAttributes::default() })
+        };
+        let members: BTreeMap<u64, Member> = (1..).zip(environments.map(member)).collect();
+        let membership = Membership::new(vec![BTreeSet::from([1, 2, 3])], members);
+        StoredMembership::new(None, membership.expect("a membership"))
+    }
+
+    fn slots(environment: &str, architecture: &str) -> pb::Slots {
+        let (environment, architecture) = (environment.to_owned(), architecture.to_owned());
+        pb::Slots { environment, architecture, ..pb::Slots::default() }
+    }
+
+    #[test]
+    fn only_a_new_cluster_gets_the_newest_environment_without_an_operator() {
+        let (fresh, upgraded) = (slots("", ""), membership([NEW; 3]));
+        assert_eq!(due(&fresh, &upgraded, true), Some(command(&fresh, V4)));
+        assert_eq!(due(&fresh, &upgraded, false), Some(command(&fresh, V3)));
+        assert_eq!(due(&fresh, &membership([NEW, OLD, NEW]), true), Some(command(&fresh, V3)));
+        assert_eq!(due(&fresh, &membership([NEW, NEW, &[]]), true), None);
+        for is_new in [true, false] {
+            assert_eq!(due(&slots(V3.name(), ""), &upgraded, is_new), None);
+            assert_eq!(due(&slots(V4.name(), ARCHITECTURE), &upgraded, is_new), None);
+        }
+    }
+
+    #[test]
+    fn a_restored_cluster_gets_the_architecture_of_its_leader() {
+        let settle = due(&slots(V4.name(), ""), &membership([NEW; 3]), false).expect("it is due");
+        assert_eq!([settle.environment, settle.expected], [V4.name(); 2]);
+        assert_eq!(settle.architecture, ARCHITECTURE);
+    }
+
+    #[test]
+    fn a_member_runs_in_no_other_environment_and_on_no_other_architecture() {
+        for supported in [slots("", ""), slots(V3.name(), ""), slots(V4.name(), ARCHITECTURE)] {
+            check(&supported).expect("it is supported");
+        }
+        for (other, named) in
+            [(slots("wasmtime-99/1", ""), "wasmtime-99/1"), (slots(V4.name(), "vax"), "on vax")]
+        {
+            let refused = check(&other).expect_err("it is not supported").to_string();
+            assert!(refused.contains(named), "{refused}");
+        }
+    }
+}

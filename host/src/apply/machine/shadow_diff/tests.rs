@@ -1,0 +1,96 @@
+//! Two machines that do not do the same, more often than a report has room for.
+
+use std::sync::Arc;
+
+use instar_storage::testing::scratch;
+use instar_storage::{Overlay, State, TableKind, TableSpec, files};
+
+use super::*;
+use crate::runtime::{Cost, Entry, Spent};
+
+const KEYS: TableId = 1;
+const BATCHES: u64 = limits::SHADOW_DIFFERENCES as u64 + 2;
+const ENTRIES: u64 = 2;
+
+/// What a machine makes of every entry.
+#[derive(Clone, Copy)]
+struct Side {
+    response: &'static str,
+    event: &'static str,
+    value: &'static str,
+    digest: u128,
+}
+
+const ACTIVE: Side = Side { response: "old", event: "a", value: "old", digest: 1 };
+const SHADOW: Side = Side { digest: 2, ..ACTIVE };
+
+impl Side {
+    fn outcomes(self) -> Vec<Outcome> {
+        let outcome = |_| Outcome {
+            response: Ok(Bytes::from_static(self.response.as_bytes())),
+            revision: 7,
+            events: vec![RowRef { table: KEYS, key: Bytes::from_static(self.event.as_bytes()) }],
+            task_pending: false,
+            digest: self.digest,
+            fault: None,
+        };
+        (0..ENTRIES).map(outcome).collect()
+    }
+
+    fn overlay(self, view: &Arc<View>) -> Overlay {
+        let mut overlay = Overlay::new(view.clone());
+        for number in 0..ENTRIES {
+            let key = format!("row/{number}");
+            overlay.put(KEYS, key.as_bytes(), self.value.as_bytes()).expect("a table");
+        }
+        overlay
+    }
+}
+
+fn machine() -> Description {
+    let keys = TableSpec { id: KEYS, name: "key".to_owned(), kind: TableKind::Durable };
+    let (name, version) = ("kv".to_owned(), "1".to_owned());
+    Description { name, version, schema_version: 1, tables: vec![keys] }
+}
+
+fn compared(view: &Arc<View>, shadow: Side) -> Found {
+    let entry = |index| Entry { index, time_ms: 0, command: Bytes::from_static(b"put") };
+    let batch = ShadowBatch {
+        view: view.clone(),
+        commands: (0..ENTRIES).map(entry).collect(),
+        outcomes: ACTIVE.outcomes(),
+        writes: ACTIVE.overlay(view).into_writes(),
+        cost: Cost::default(),
+    };
+    let (overlay, outcomes) = (shadow.overlay(view), shadow.outcomes());
+    let (spent, cost) = (Spent::default(), Cost::default());
+    compare(&machine(), &batch, Applied { overlay, outcomes, spent, cost })
+}
+
+#[test]
+fn the_first_differences_are_told_in_full_and_all_are_counted() {
+    let directory = scratch();
+    let state = State::open(directory.path(), &files(), &machine().tables).expect("a state");
+    let rows = |value: &str| format!("key \"row/0\" = \"{value}\"; key \"row/1\" = \"{value}\"");
+    let rows = ["old", "new"].map(rows);
+    let response = Side { response: "new", ..SHADOW };
+    // Behind other events the rest of a batch says nothing.
+    let events = Side { event: "b", ..SHADOW };
+    let writes = Side { value: "new", ..SHADOW };
+    for (part, shadow, told, entries, batches) in [
+        ("response", response, ["answered \"old\"", "answered \"new\""], BATCHES * ENTRIES, 0),
+        ("events", events, ["key \"a\"", "key \"b\""], BATCHES, 0),
+        ("writes", writes, rows.each_ref().map(String::as_str), 0, BATCHES),
+    ] {
+        let mut report = pb::ShadowReport::default();
+        for _ in 0..BATCHES {
+            compared(&state.view(), shadow).add_to(&mut report);
+        }
+        assert_eq!((report.differing_entries, report.differing_batches), (entries, batches));
+        assert_eq!(report.differences.len(), limits::SHADOW_DIFFERENCES, "{part}");
+        for difference in &report.differences {
+            assert_eq!(difference.part, part);
+            assert_eq!([difference.active.as_str(), difference.shadow.as_str()], told);
+        }
+    }
+}

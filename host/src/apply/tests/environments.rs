@@ -1,0 +1,128 @@
+//! The switch from one execution environment to the next, and the digests that each one is pinned to.
+
+use instar_config::Environment::{V3, V4};
+use instar_config::limits::MODULE_FAILURES;
+use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest};
+use proto::instar::v1::FailurePolicy;
+
+use super::fake_log::Log;
+use super::{Replica, expect_equal, machines};
+use crate::apply::machine::commands::slots;
+use crate::apply::module::commands::module_slots;
+use crate::raft::status::OutOfService;
+use crate::runtime::OUT_OF_FUEL;
+
+/// A copy of the example that is never rebuilt: its bytes are part of the digests.
+const JSON_SHAPE: &[u8] = include_bytes!("../../../../tests/modules/json-shape-pinned.wasm");
+
+/// Appends writes, rejections by the machine, the host and a module, and faults until the module is disabled.
+fn append_history(log: &mut Log) {
+    log.put("/plain", "value");
+    log.put_all(&["/leased".to_owned()], "no such lease", 7);
+    log.call("unknown", "procedure", "");
+    let digest = log.put_module(JSON_SHAPE, "json-shape");
+    log.activate_module("another-name", digest, "/config/");
+    log.activate_module("json-shape", digest, "/config/");
+    log.put("/config/.shape", r#"{"ports":"array"}"#);
+    log.put("/config/wrong", r#"{"ports":1}"#);
+    let large = format!(r#"{{"ports":[{}1]}}"#, "1,".repeat(400_000));
+    for _ in 0..MODULE_FAILURES {
+        log.put("/config/large", &large);
+    }
+    log.call("json-shape", "procedure", "");
+    log.put("/config/wrong", r#"{"ports":1}"#);
+}
+
+/// The digest was recorded with the apply code of the release bc53c25. If it changes, upgraded members raise CORRUPT.
+#[test]
+fn version_3_gives_the_digests_of_its_release() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    log.settle(None, V3);
+    append_history(&mut log);
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(
+        format!("{:032x}", replica.view().mark().digest),
+        "d42e0cf22e4db2cf4262583630016d3d"
+    );
+    let slot = module_slots(&*replica.view()).expect("slots").remove(0);
+    assert_eq!((slot.enabled, slot.last_failure.as_str()), (false, OUT_OF_FUEL));
+}
+
+/// The same requests, refused with other texts: by the host, by the machine, and for a module's fault.
+#[test]
+fn version_4_digests_no_text() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let run = |environment, (module, request, fault): (&str, &InternalRaftRequest, &str)| {
+        let mut replica = Replica::new(1, shared.clone());
+        let mut log = Log::new();
+        log.settle(None, environment);
+        let digest = log.put_module(::modules::HOSTILE, "hostile");
+        log.activate_module("hostile", digest, "/hostile/");
+        let by_machine = log.etcd(request.clone());
+        let refused = [by_machine, log.disable_module(module), log.call("hostile", fault, "")];
+        replica.apply_to(&log, log.last_index());
+        let texts = refused.map(|index| replica.refusal(index).expect("it is refused"));
+        (replica.view().mark().digest, texts)
+    };
+    // Both are OUT_OF_RANGE.
+    let compaction = Some(CompactionRequest { revision: 99, physical: false });
+    let future = InternalRaftRequest { compaction, ..InternalRaftRequest::default() };
+    let lease_grant = Some(LeaseGrantRequest { id: 1, ttl: i64::MAX });
+    let too_long = InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() };
+    let (one, other) = (("a", &future, "huge-answer"), ("b", &too_long, "huge-rejection"));
+    let ((digest, texts), (other_digest, other_texts)) = (run(V4, one), run(V4, other));
+    assert!(texts.iter().zip(&other_texts).all(|(a, b)| a != b), "{texts:?} {other_texts:?}");
+    assert_eq!(digest, other_digest);
+    assert_ne!(run(V3, one).0, run(V3, other).0);
+}
+
+/// One member applies the switch in a batch, one replays it after a crash, and one gets it in a snapshot.
+#[test]
+fn members_switch_at_the_same_entry_and_never_back() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replicas = [1, 2, 3].map(|id| Replica::new(id, machines(cache.path())));
+    let mut log = Log::new();
+    log.settle(None, V3);
+    let digest = log.put_module(::modules::HOSTILE, "hostile");
+    log.activate_with("hostile", digest, "/hostile/", FailurePolicy::Ignore);
+    let before = log.put("/hostile/key", "admit:panic");
+    log.put_all(&["/leased".to_owned()], "no such lease", 7);
+    let switch = log.settle(Some(V3), V4);
+    log.put_all(&["/leased".to_owned()], "no such lease", 7);
+    let back = log.settle(Some(V4), V3);
+    for _ in 1..MODULE_FAILURES {
+        log.put("/hostile/key", "admit:panic");
+    }
+    let [first, crashing, newcomer] = &mut replicas;
+    first.apply_to(&log, switch);
+    newcomer.install(first);
+    crashing.apply_to(&log, back);
+    crashing.crash();
+    for replica in &mut replicas {
+        replica.apply_to(&log, log.last_index());
+    }
+    expect_equal(&replicas);
+    let first = &replicas[0];
+    assert!(first.refusal(before).is_some(), "version 3 knows no failure policy");
+    assert!(first.refusal(back).is_some(), "a leader with the old binary undid the switch");
+    assert_eq!(slots(&*first.view()).expect("slots").environment, V4.name());
+    let slot = module_slots(&*first.view()).expect("slots").remove(0);
+    assert!(!slot.enabled, "a module that was active keeps its behaviour");
+    assert_eq!(slot.last_failure, "fault:panic");
+}
+
+#[test]
+fn a_member_of_another_architecture_applies_nothing() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    let switch = log.settle_elsewhere(V4);
+    log.put("/key", "value");
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(replica.applied_index(), switch - 1);
+    let why = replica.applier().progress.out_of_service();
+    assert!(matches!(&why, Some(OutOfService::Stalled(why)) if why.contains("on vax")), "{why:?}");
+}

@@ -1,0 +1,311 @@
+//! A log as raft would have committed it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use openraft::entry::EntryPayload;
+use prost::Message;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{
+    AlarmRequest, AlarmType, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
+    PutRequest, RequestOp, TxnRequest, request_op,
+};
+use proto::instar::log::host_command::Kind;
+use proto::instar::v1::FailurePolicy;
+use proto::instar::{kv, log as pb};
+
+use crate::apply::machine::commands::MachineDigest;
+use crate::apply::machine::{environment, schema};
+use crate::raft::types::{Command, Entry, LeaderId, LogId, Member, MemberAttributes, Membership};
+use instar_config::Environment;
+pub use instar_storage::component_digest as digest_of;
+
+use crate::runtime::Description;
+
+const VOTERS: [u64; 3] = [1, 2, 3];
+
+pub struct Log(Vec<Entry>);
+
+impl Log {
+    /// Begins with the membership.
+    pub fn new() -> Self {
+        let environments = Environment::supported_names();
+        let own = Member::new(MemberAttributes { environments, ..MemberAttributes::default() });
+        let members: BTreeMap<u64, Member> =
+            VOTERS.into_iter().map(|id| (id, own.clone())).collect();
+        let membership = Membership::new(vec![BTreeSet::from(VOTERS)], members);
+        let mut log = Self(Vec::new());
+        log.append(EntryPayload::Membership(membership.expect("a membership")));
+        log
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// The entries of these indices, both ends included.
+    pub fn entries(&self, first: u64, last: u64) -> Vec<Entry> {
+        let (first, last) = (first as usize, last.min(self.last_index()) as usize);
+        if first > last { Vec::new() } else { self.0[first - 1..last].to_vec() }
+    }
+
+    fn append(&mut self, payload: EntryPayload<Command, u64, Member>) -> u64 {
+        let index = self.last_index() + 1;
+        let log_id = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
+        self.0.push(openraft::Entry { log_id, payload });
+        index
+    }
+
+    /// A client's put. Gives its index, as all of these do.
+    pub fn put(&mut self, key: &str, value: &str) -> u64 {
+        let put = PutRequest {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            ..PutRequest::default()
+        };
+        self.etcd(InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() })
+    }
+
+    /// A client's transaction that puts one value to many keys, with a lease unless that is 0.
+    pub fn put_all(&mut self, keys: &[String], value: &str, lease: i64) -> u64 {
+        let put = |key: &String| {
+            let (key, value) = (key.clone().into(), value.to_owned().into());
+            let put = PutRequest { key, value, lease, ..PutRequest::default() };
+            RequestOp { request: Some(request_op::Request::RequestPut(put)) }
+        };
+        let txn = TxnRequest { success: keys.iter().map(put).collect(), ..TxnRequest::default() };
+        self.etcd(InternalRaftRequest { txn: Some(txn), ..InternalRaftRequest::default() })
+    }
+
+    /// A client's deletion of all keys from one on and before another.
+    pub fn delete(&mut self, key: &str, range_end: &str) -> u64 {
+        let delete_range = DeleteRangeRequest {
+            key: key.to_owned().into(),
+            range_end: range_end.to_owned().into(),
+            ..DeleteRangeRequest::default()
+        };
+        let delete_range = Some(delete_range);
+        self.etcd(InternalRaftRequest { delete_range, ..InternalRaftRequest::default() })
+    }
+
+    pub fn grant(&mut self, id: i64) -> u64 {
+        let lease_grant = Some(LeaseGrantRequest { id, ttl: 60 });
+        self.etcd(InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() })
+    }
+
+    /// The first member raises an alarm, or takes it back.
+    pub fn alarm(&mut self, action: AlarmAction, kind: AlarmType) -> u64 {
+        let (action, alarm) = (action.into(), kind.into());
+        let alarm = Some(AlarmRequest { action, member_id: VOTERS[0], alarm });
+        self.etcd(InternalRaftRequest { alarm, ..InternalRaftRequest::default() })
+    }
+
+    /// The time of leases is over: their ids, and the entries that granted them.
+    pub fn expire(&mut self, leases: &[(i64, u64)]) -> u64 {
+        let lease = |(id, granted_index): &(i64, u64)| kv::lease_expiry::Lease {
+            id: *id,
+            granted_index: *granted_index,
+        };
+        let expiry = kv::LeaseExpiry { leases: leases.iter().map(lease).collect() };
+        let kind = Some(kv::request::Kind::LeaseExpiry(expiry));
+        self.command(kv::Request { kind }.encode_to_vec())
+    }
+
+    pub fn etcd(&mut self, etcd: InternalRaftRequest) -> u64 {
+        self.command(kv::Request { kind: Some(kv::request::Kind::Etcd(etcd)) }.encode_to_vec())
+    }
+
+    /// Whatever the machine may be given.
+    pub fn command(&mut self, request: Vec<u8>) -> u64 {
+        let time_ms = self.last_index();
+        let command = Command { request: request.into(), time_ms, ..Command::default() };
+        self.append(EntryPayload::Normal(command))
+    }
+
+    fn host(&mut self, kind: Kind) -> u64 {
+        let request = pb::HostCommand { kind: Some(kind) }.encode_to_vec().into();
+        self.append(EntryPayload::Normal(Command { request, for_host: true, ..Command::default() }))
+    }
+
+    /// A component's piece, this one of so many.
+    pub fn put_piece(&mut self, component: &[u8], number: usize, pieces: usize) -> u64 {
+        self.piece(component, (number, pieces), false)
+    }
+
+    /// As `put_piece`, of a module.
+    pub fn put_module_piece(&mut self, component: &[u8], number: usize, pieces: usize) -> u64 {
+        self.piece(component, (number, pieces), true)
+    }
+
+    fn piece(
+        &mut self,
+        component: &[u8],
+        (number, pieces): (usize, usize),
+        for_module: bool,
+    ) -> u64 {
+        let bytes = component.len().div_ceil(pieces);
+        let (start, end) = (bytes * number, component.len().min(bytes * (number + 1)));
+        self.host(Kind::PutChunk(pb::PutChunk {
+            digest: Bytes::copy_from_slice(&digest_of(component)),
+            size_bytes: component.len() as u64,
+            offset: start as u64,
+            data: Bytes::copy_from_slice(&component[start..end]),
+            for_module,
+        }))
+    }
+
+    /// The whole of it, in one piece.
+    pub fn put_component(&mut self, component: &[u8]) -> u64 {
+        self.put_piece(component, 0, 1)
+    }
+
+    /// As `ready_on_all`, of a machine that is not like the built-in one, and was rehearsed on rows of schema 1.
+    pub fn ready_as(&mut self, digest: MachineDigest, own: &Description) {
+        for member_id in VOTERS {
+            self.host(Kind::Ready(pb::Ready {
+                digest: Bytes::copy_from_slice(&digest),
+                member_id,
+                name: own.name.clone(),
+                schema_version: own.schema_version,
+                tables: schema::tables_of(own),
+                rehearsal: Some(pb::Rehearsal { steps: 1, from_schema: 1, ..Default::default() }),
+                ..pb::Ready::default()
+            }));
+        }
+    }
+
+    pub fn ready(&mut self, digest: MachineDigest, member_id: u64) -> u64 {
+        self.ready_rehearsed(digest, member_id, None)
+    }
+
+    /// As `ready`, with what a rehearsal has come to.
+    pub fn ready_rehearsed(
+        &mut self,
+        digest: MachineDigest,
+        member_id: u64,
+        rehearsal: Option<pb::Rehearsal>,
+    ) -> u64 {
+        let digest = Bytes::copy_from_slice(&digest);
+        // All machines here are made of the built-in one.
+        let own = guest_kv::describe();
+        let tables = own.tables.iter().map(|it| pb::Table {
+            id: it.table,
+            name: it.name.to_owned(),
+            derived: it.kind == guest_kv::tables::TableKind::Derived,
+            locked: false,
+        });
+        self.host(Kind::Ready(pb::Ready {
+            digest,
+            member_id,
+            name: own.name.to_owned(),
+            schema_version: own.schema_version,
+            tables: tables.collect(),
+            rehearsal,
+            ..pb::Ready::default()
+        }))
+    }
+
+    pub fn ready_on_all(&mut self, digest: MachineDigest) {
+        for member_id in VOTERS {
+            self.ready(digest, member_id);
+        }
+    }
+
+    pub fn activate(&mut self, digest: MachineDigest, expected: MachineDigest) -> u64 {
+        let expected_active = Bytes::copy_from_slice(&expected);
+        let digest = Bytes::copy_from_slice(&digest);
+        self.host(Kind::Activate(pb::Activate { digest, expected_active }))
+    }
+
+    pub fn roll_back(&mut self, expected: MachineDigest) -> u64 {
+        let expected_active = Bytes::copy_from_slice(&expected);
+        self.host(Kind::Rollback(pb::Rollback { expected_active }))
+    }
+
+    pub fn finalise(&mut self, expected: MachineDigest) -> u64 {
+        let expected_active = Bytes::copy_from_slice(&expected);
+        self.host(Kind::Finalise(pb::Finalise { expected_active }))
+    }
+
+    /// Moves from an environment, or from none, to another.
+    pub fn settle(&mut self, from: Option<Environment>, to: Environment) -> u64 {
+        self.host(Kind::Settle(settle(from, to)))
+    }
+
+    /// As `settle`, proposed by a member with a CPU that no test runs on.
+    pub fn settle_elsewhere(&mut self, to: Environment) -> u64 {
+        self.host(Kind::Settle(pb::Settle { architecture: "vax".to_owned(), ..settle(None, to) }))
+    }
+
+    pub fn migrate(&mut self, step: pb::MigrateStep) -> u64 {
+        self.host(Kind::MigrateStep(step))
+    }
+
+    pub fn module_ready(&mut self, name: &str, digest: MachineDigest, member_id: u64) -> u64 {
+        self.host(Kind::Ready(pb::Ready {
+            digest: Bytes::copy_from_slice(&digest),
+            member_id,
+            name: name.to_owned(),
+            ..pb::Ready::default()
+        }))
+    }
+
+    /// The whole of a module, found ready by all members.
+    pub fn put_module(&mut self, component: &[u8], name: &str) -> MachineDigest {
+        let digest = digest_of(component);
+        self.put_module_piece(component, 0, 1);
+        for member_id in VOTERS {
+            self.module_ready(name, digest, member_id);
+        }
+        digest
+    }
+
+    pub fn activate_module(&mut self, name: &str, digest: MachineDigest, prefix: &str) -> u64 {
+        self.activate_with(name, digest, prefix, FailurePolicy::Unspecified)
+    }
+
+    pub fn activate_with(
+        &mut self,
+        name: &str,
+        digest: MachineDigest,
+        prefix: &str,
+        policy: FailurePolicy,
+    ) -> u64 {
+        self.host(Kind::ActivateModule(pb::ActivateModule {
+            name: name.to_owned(),
+            digest: Bytes::copy_from_slice(&digest),
+            prefixes: vec![prefix.to_owned().into()],
+            failure_policy: policy.into(),
+        }))
+    }
+
+    pub fn disable_module(&mut self, name: &str) -> u64 {
+        self.host(Kind::DisableModule(pb::DisableModule { name: name.to_owned() }))
+    }
+
+    pub fn remove_module(&mut self, name: &str) -> u64 {
+        self.host(Kind::RemoveModule(pb::RemoveModule { name: name.to_owned() }))
+    }
+
+    /// What the leader goes on with.
+    pub fn remove_module_step(&mut self, name: &str) -> u64 {
+        self.host(Kind::RemoveModuleStep(pb::RemoveModuleStep { name: name.to_owned() }))
+    }
+
+    pub fn remove_component_step(&mut self, step: pb::RemoveComponentStep) -> u64 {
+        self.host(Kind::RemoveComponentStep(step))
+    }
+
+    pub fn call(&mut self, name: &str, procedure: &str, argument: &str) -> u64 {
+        self.host(Kind::CallModule(pb::CallModule {
+            name: name.to_owned(),
+            procedure: procedure.to_owned(),
+            argument: argument.to_owned().into(),
+        }))
+    }
+}
+
+fn settle(from: Option<Environment>, to: Environment) -> pb::Settle {
+    let environment = from.map(|from| from.to_string()).unwrap_or_default();
+    environment::command(&pb::Slots { environment, ..pb::Slots::default() }, to)
+}

@@ -1,0 +1,224 @@
+//! Seeded runs of a change of schema: an operator goes back and forth between two machines and finalises one, leaders
+//! propose steps of the migration, late ones too, and clients write all the while; and members die at any of these steps,
+//! fall behind, and are sent snapshots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand::Rng;
+
+use super::fake_cluster::{MEMBERS, Members, campaign, compilers};
+use super::fake_log::digest_of;
+use super::{Replica, expect_equal};
+use crate::apply::component_gc;
+use crate::apply::machine::commands::{self as machine_commands, MachineDigest};
+use crate::apply::machine::schema;
+use crate::runtime::{BUILT_IN, Machines};
+
+const RUNS: u64 = 60;
+const STEPS: usize = 60;
+/// Keys that are there before, so that the migration takes some steps, and how many of them one entry writes.
+const KEYS: usize = 3_000;
+const KEYS_PER_ENTRY: usize = 1_000;
+const DIRECTORIES: usize = 7;
+
+/// The machines' places, which are their schemas, counted from 0.
+const OLD: usize = 0;
+const NEW: usize = 1;
+const COMPONENTS: [&[u8]; 2] = [BUILT_IN, ::machines::KV_1_1];
+
+/// One entry of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Activate(usize),
+    RollBack,
+    Finalise,
+    /// The step that this member takes to be the next, of the migration, or of what removes the old machine.
+    Migrate(usize),
+    Put,
+    Delete,
+}
+
+/// One kind of step a run.
+const DEADLY: [fn(Step) -> bool; 4] = [
+    |step| matches!(step, Step::Activate(_) | Step::RollBack),
+    |step| matches!(step, Step::Finalise),
+    |step| matches!(step, Step::Migrate(_)),
+    |step| matches!(step, Step::Put | Step::Delete),
+];
+
+/// What the log means, as far as it goes.
+struct Model {
+    machines: [MachineDigest; 2],
+    active: usize,
+    previous: Option<usize>,
+    /// Whether any was activated.
+    is_chosen: bool,
+    /// The schema that the rows have, or are brought to.
+    rows: usize,
+    keys: BTreeMap<Bytes, Bytes>,
+    /// Whether each entry is carried out, by its index.
+    answers: BTreeMap<u64, bool>,
+}
+
+struct Run {
+    members: Members,
+    model: Model,
+    deadly: fn(Step) -> bool,
+}
+
+impl Run {
+    /// Both machines are there, and ready.
+    fn new(seed: u64, machines: &[Arc<Machines>; 3]) -> Self {
+        let mut members = Members::new(seed, machines);
+        for component in COMPONENTS {
+            let machine = machines[0].compile(component).expect("it loads");
+            members.log.put_component(component);
+            members.log.ready_as(digest_of(component), machine.description());
+        }
+        let mut keys = BTreeMap::new();
+        for first in (0..KEYS).step_by(KEYS_PER_ENTRY) {
+            let name = |number| format!("{}/{number:05}", number % DIRECTORIES);
+            let names: Vec<String> = (first..first + KEYS_PER_ENTRY).map(name).collect();
+            members.log.put_all(&names, "before", 0);
+            keys.extend(names.into_iter().map(|name| (name.into(), "before".into())));
+        }
+        let model = Model {
+            machines: COMPONENTS.map(digest_of),
+            active: OLD,
+            previous: None,
+            is_chosen: false,
+            rows: OLD,
+            keys,
+            answers: BTreeMap::new(),
+        };
+        Self { members, model, deadly: DEADLY[(seed % DEADLY.len() as u64) as usize] }
+    }
+
+    fn step(&mut self) -> Step {
+        let random = &mut self.members.random;
+        match random.random_range(0..20) {
+            0..3 => Step::Activate(NEW),
+            3 => Step::Activate(OLD),
+            4 => Step::RollBack,
+            5 => Step::Finalise,
+            6..12 => Step::Migrate(random.random_range(0..MEMBERS as usize)),
+            12..17 => Step::Put,
+            _ => Step::Delete,
+        }
+    }
+
+    /// Appends what a step is in the log, and follows it in the model.
+    fn append(&mut self, step: Step) -> u64 {
+        let number = self.members.random.random_range(0..KEYS);
+        let (log, model) = (&mut self.members.log, &mut self.model);
+        let active = model.machines[model.active];
+        let value = log.last_index().to_string();
+        let (index, accepted) = match step {
+            Step::Activate(which) => {
+                (log.activate(model.machines[which], active), model.activate(which))
+            }
+            Step::RollBack => (log.roll_back(active), model.roll_back()),
+            Step::Finalise => (log.finalise(active), model.finalise()),
+            Step::Migrate(member) => {
+                let replica = &self.members.replicas[member];
+                let Some(step) = next_step(replica) else {
+                    let removal = component_gc::next_step(&*replica.view()).expect("components");
+                    if let Some(step) = removal {
+                        return log.remove_component_step(step);
+                    }
+                    model.keys.insert("nothing/to/migrate".into(), value.clone().into());
+                    return log.put("nothing/to/migrate", &value);
+                };
+                // Whether it comes too late, the log decides.
+                return log.migrate(step);
+            }
+            Step::Put => {
+                let key = format!("{}/{number:05}/new", number % DIRECTORIES);
+                model.keys.insert(key.clone().into(), value.clone().into());
+                (log.put(&key, &value), true)
+            }
+            Step::Delete => {
+                let from = format!("{}/{number:05}", number % DIRECTORIES);
+                let to = format!("{}/{:05}", number % DIRECTORIES, number + 100);
+                model.keys.retain(|key, _| **key < *from.as_bytes() || **key >= *to.as_bytes());
+                (log.delete(&from, &to), true)
+            }
+        };
+        model.answers.insert(index, accepted);
+        index
+    }
+
+    fn run(mut self) -> (u64, u64) {
+        for _ in 0..STEPS {
+            let step = self.step();
+            let index = self.append(step);
+            if (self.deadly)(step) && self.members.random.random_bool(0.3) {
+                self.members.kill_at(index);
+            }
+            self.members.disturb();
+        }
+        self.members.catch_up();
+        // What the leader does until there is nothing left to do.
+        while let Some(step) = next_step(&self.members.replicas[0]) {
+            self.members.log.migrate(step);
+            self.members.catch_up();
+        }
+        for replica in &self.members.replicas {
+            self.check(replica);
+        }
+        expect_equal(&self.members.replicas);
+        (self.members.kills, self.members.snapshots)
+    }
+
+    /// It is what the model says, and the counts that the new schema has are right.
+    fn check(&self, replica: &Replica) {
+        let active = self.model.machines[self.model.active];
+        replica.expect(active, &self.model.keys, &self.model.answers);
+        let slots = machine_commands::slots(&*replica.view()).expect("slots");
+        assert!(slots.migration.is_none(), "a migration does not end: {slots:?}");
+        if self.model.is_chosen {
+            assert_eq!(slots.schema_version as usize, self.model.rows + 1, "{slots:?}");
+        }
+        let machine = &replica.running.as_ref().expect("it runs").machine;
+        machine.check(&replica.view()).expect("its invariants hold");
+    }
+}
+
+fn next_step(replica: &Replica) -> Option<proto::instar::log::MigrateStep> {
+    schema::next_step(&machine_commands::slots(&*replica.view()).expect("slots"))
+}
+
+impl Model {
+    fn activate(&mut self, which: usize) -> bool {
+        let accepted = which != self.active && which >= self.rows;
+        if accepted {
+            self.previous = Some(self.active);
+            self.active = which;
+            self.is_chosen = true;
+        }
+        accepted
+    }
+
+    fn roll_back(&mut self) -> bool {
+        let previous = self.previous.take();
+        self.active = previous.unwrap_or(self.active);
+        previous.is_some()
+    }
+
+    fn finalise(&mut self) -> bool {
+        if self.is_chosen {
+            self.previous = None;
+            self.rows = self.rows.max(self.active);
+        }
+        self.is_chosen
+    }
+}
+
+#[test]
+fn members_die_while_the_schema_changes() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let machines = compilers(cache.path());
+    campaign(RUNS, |seed| Run::new(seed, &machines).run());
+}

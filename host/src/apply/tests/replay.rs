@@ -1,0 +1,200 @@
+//! What members make of the last entries with a machine that has just arrived: the same, or it is not activated.
+
+use std::time::Duration;
+
+use instar_config::limits;
+use instar_storage::{AppliedId, Mark};
+use proto::instar::log as pb;
+
+use super::fake_log::{Log, digest_of};
+use super::{Replica, machines, twin};
+use crate::apply::machine::migration::{rehearse, standing};
+use crate::apply::machine::{commands as machine_commands, schema};
+use crate::node::prepare::replay::{last_commands, replay};
+use crate::runtime::{BUILT_IN, Description, Machine};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What a member finds out, which reads its log in portions of so many entries, from `first` on.
+fn rehearsed(
+    replica: &Replica,
+    machine: &Machine,
+    log: &Log,
+    (first, portion): (u64, u64),
+) -> Option<pb::Rehearsal> {
+    let view = replica.view();
+    let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + portion - 1)));
+    let commands = last_commands(read, view.mark()).expect("a log");
+    replay(machine, view, &commands, PATIENCE).expect("a rehearsal")
+}
+
+/// All that a log may have, and a component at its end.
+fn log_with(component: &[u8]) -> Log {
+    let mut log = Log::new();
+    log.put_component(BUILT_IN);
+    log.grant(7);
+    log.put_all(&["a", "b", "provoke"].map(str::to_owned), "leased", 7);
+    for number in 0..20 {
+        log.put(&format!("key/{}", number % 7), "value");
+    }
+    log.delete("key/1", "key/3");
+    log.expire(&[(7, 3)]);
+    log.put_component(component);
+    log
+}
+
+#[test]
+fn members_make_the_same_of_the_last_entries_or_have_no_digest() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let machine = shared.compile(&twin()).expect("a machine");
+    let log = log_with(&twin());
+    let rehearsals = [(1, 1, 1), (2, 5, 3), (3, 1_000, 1_000)].map(|(id, batch, portion)| {
+        let mut replica = Replica::new(id, shared.clone());
+        while replica.applied_index() < log.last_index() {
+            let index = replica.applied_index() + batch;
+            replica.apply_to(&log, index);
+        }
+        let before = replica.keys();
+        let rehearsal = rehearsed(&replica, &machine, &log, (1, portion)).expect("a digest");
+        assert_eq!(replica.keys(), before, "it has written something");
+        assert_eq!(rehearsed(&replica, &machine, &log, (4, portion)), None, "its log is shortened");
+        pb::Rehearsal { took_us: 0, ..rehearsal }
+    });
+    // Neither the membership nor the two components are any of the machine's.
+    assert_eq!((rehearsals[0].index, rehearsals[0].entries), (log.last_index(), 24));
+    assert!(rehearsals.iter().all(|it| *it == rehearsals[0]), "{rehearsals:?}");
+}
+
+#[test]
+fn a_machine_that_is_another_one_on_one_member_is_not_activated() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let digest = digest_of(&twin());
+    let mut log = log_with(&twin());
+    let mut replica = Replica::new(1, shared.clone());
+    replica.apply_to(&log, log.last_index());
+    // As if the third member had compiled it wrongly.
+    let odd = ::hostile::kv("answer");
+    let arrived = [(1, twin()), (2, twin()), (3, odd)].map(|(id, component)| {
+        let machine = shared.compile(&component).expect("a machine");
+        (id, rehearsed(&replica, &machine, &log, (1, 10)))
+    });
+    for (id, rehearsal) in arrived {
+        log.ready_rehearsed(digest, id, rehearsal);
+    }
+    let refused = log.activate(digest, digest_of(BUILT_IN));
+    replica.apply_to(&log, refused);
+    let reason = replica.refusal(refused).expect("it is refused");
+    assert!(reason.contains("members 1 and 3 came to different answers or rows"), "{reason}");
+    assert_eq!(replica.active(), digest_of(BUILT_IN));
+
+    // A member that was restarted has nothing to compare, and holds nobody up.
+    log.ready(digest, 3);
+    log.activate(digest, digest_of(BUILT_IN));
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(replica.active(), digest);
+}
+
+/// A member that compiled more slowly than the next machine was activated took the rows for those of that one: it rehearsed
+/// something else than the others.
+#[test]
+fn a_state_is_of_the_machine_that_ran_then() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let mut replica = Replica::new(1, shared.clone());
+    let next = shared.compile(::machines::KV_1_1).expect("a machine");
+    let mut log = Log::new();
+    log.put_component(BUILT_IN);
+    log.put_component(::machines::KV_1_1);
+    replica.apply_to(&log, log.last_index());
+    let arrival = replica.view();
+    log.ready_as(next.digest(), next.description());
+    log.activate(next.digest(), digest_of(BUILT_IN));
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(shared.active().digest(), next.digest());
+    let (slots, machine) = standing(&shared, &arrival).expect("it is here");
+    assert_eq!(machine.digest(), digest_of(BUILT_IN));
+    let from_schema = schema::of_rows(&slots, machine.description());
+    assert!(from_schema < next.description().schema_version, "{from_schema}");
+}
+
+/// Such machines passed every check. Each entry was rehearsed in an instance of its own: one that remembers entries did the same
+/// on all members until it was finalised, and was given as many at once as each had. And nobody tried `rebuild`: with a machine
+/// that fails there, each member that restarted was out of service for good.
+#[test]
+fn a_machine_that_members_would_disagree_with_is_refused() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let log = log_with(&twin());
+    let mut replica = Replica::new(1, shared.clone());
+    replica.apply_to(&log, log.last_index());
+    let view = replica.view();
+    let read = |first, last| Ok(log.entries(first, last));
+    let commands = last_commands(read, view.mark()).expect("a log");
+    let (slots, active) = standing(&shared, &view).expect("it is here");
+    let rehearsed = |component: &[u8]| {
+        let machine = shared.compile(component).expect("a machine");
+        rehearse(&machine, (&slots, active.description()), view.clone(), &commands)
+    };
+    for honest in [&twin()[..], ::machines::KV_1_1] {
+        rehearsed(honest).expect("it is fit");
+    }
+    for (mode, part) in [
+        ("hidden", "it remembers entries"),
+        ("rebuild", "makes other ones of table current"),
+        ("rebuild-trap", "`rebuild` fails"),
+    ] {
+        let reason = rehearsed(&::hostile::kv(mode)).expect_err(mode).to_string();
+        assert!(reason.contains(part), "{mode}: {reason}");
+    }
+}
+
+/// A machine that was prepared before the rows had another schema was taken to be ready: nobody had rehearsed the migration that
+/// `finalise` began.
+#[test]
+fn a_machine_that_was_rehearsed_on_rows_of_another_schema_is_not_activated() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let next = shared.compile(::machines::KV_1_1).expect("a machine");
+    let third = Description { schema_version: 3, ..next.description().clone() };
+    let mut log = Log::new();
+    for component in [BUILT_IN, ::machines::KV_1_1, &twin()[..]] {
+        log.put_component(component);
+    }
+    log.ready_as(next.digest(), next.description());
+    log.ready_as(digest_of(&twin()), &third);
+    log.activate(next.digest(), digest_of(BUILT_IN));
+    log.finalise(next.digest());
+    let mut replica = Replica::new(1, shared);
+    replica.apply_to(&log, log.last_index());
+    let slots = |replica: &Replica| machine_commands::slots(&*replica.view()).expect("slots");
+    while let Some(step) = schema::next_step(&slots(&replica)) {
+        log.migrate(step);
+        replica.apply_to(&log, log.last_index());
+    }
+    assert_eq!((slots(&replica).schema_version, slots(&replica).migration), (2, None));
+    let refused = log.activate(digest_of(&twin()), next.digest());
+    replica.apply_to(&log, refused);
+    let reason = replica.refusal(refused).expect("it is refused");
+    assert!(reason.contains("has not rehearsed this machine since"), "{reason}");
+}
+
+/// Large commands are replayed in part, and on all members in the same.
+#[test]
+fn how_a_log_is_read_does_not_show() {
+    let mut log = Log::new();
+    let value = "x".repeat(limits::REPLAYED_BYTES / 4);
+    for _ in 0..8 {
+        log.put("large", &value);
+    }
+    let applied = Some(AppliedId { term: 1, leader_id: 1, index: log.last_index() });
+    let mark = Mark { applied, ..Mark::default() };
+    let indices = |portion: u64| -> Vec<u64> {
+        let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + portion - 1)));
+        let commands = last_commands(read, &mark).expect("a log");
+        commands.iter().map(|command| command.index).collect()
+    };
+    assert_eq!(indices(1), [10, 11, 12, 13], "they come again, behind the state");
+    assert_eq!(indices(100), indices(1));
+}

@@ -1,0 +1,47 @@
+//! Paces the scrub (`storage::Scrub`): a small step at a time, and a rest after each pass that grows with the state.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use instar_config::limits;
+use instar_storage::Scrub;
+
+use crate::metrics::metrics;
+use crate::raft::Progress;
+
+/// Runs on raft's runtime as long as that lives. The first pass begins when the member starts.
+pub async fn run(mut scrub: Scrub, progress: Arc<Progress>) {
+    let mut began = Instant::now();
+    loop {
+        tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
+        let step = tokio::task::spawn_blocking(move || {
+            let scrubbed = scrub.step(limits::SCRUB_STEP_BYTES);
+            (scrub, scrubbed)
+        });
+        let scrubbed;
+        (scrub, scrubbed) = match step.await {
+            Ok(step) => step,
+            Err(ended) if ended.is_cancelled() => return,
+            Err(ended) => return progress.fail(format!("the scrub has failed: {ended}")),
+        };
+        match scrubbed {
+            Ok(scrubbed) => {
+                metrics().works.damage.scrub_bytes.inc_by(scrubbed.bytes);
+                if scrubbed.ends_pass {
+                    metrics().works.damage.scrub_passes.inc();
+                    let rest = began.elapsed() * limits::SCRUB_REST_FACTOR;
+                    tokio::time::sleep(rest.max(limits::SCRUB_MIN_REST)).await;
+                    began = Instant::now();
+                }
+            }
+            Err(damage) if damage.is_damage() => {
+                progress.wait_repaired().await;
+                began = Instant::now();
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the scrub cannot read the state; retrying");
+                tokio::time::sleep(limits::SCRUB_MIN_REST).await;
+            }
+        }
+    }
+}

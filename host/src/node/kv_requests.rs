@@ -1,0 +1,65 @@
+//! The few requests that this member makes of the KV machine on its own account, and what it reads from the answers.
+
+use bytes::Bytes;
+use prost::Message;
+use proto::etcdserverpb::{self as pb, InternalRaftRequest};
+use proto::instar::kv;
+use proto::{Alarm, AlarmKind};
+
+use crate::apply::by_host;
+
+fn etcd(request: InternalRaftRequest) -> Bytes {
+    by_host(kv::request::Kind::Etcd(request))
+}
+
+/// A query for all alarms.
+pub fn list_alarms() -> Bytes {
+    let alarm = Some(pb::AlarmRequest::default());
+    etcd(InternalRaftRequest { alarm, ..Default::default() })
+}
+
+/// The alarms in the answer to `list_alarms`. Kinds that this host does not know are left out.
+pub fn alarms(body: &[u8]) -> Vec<Alarm> {
+    let response = pb::AlarmResponse::decode(body).unwrap_or_default();
+    let alarm = |member: &pb::AlarmMember| {
+        Some(Alarm { member_id: member.member_id, kind: AlarmKind::from_number(member.alarm)? })
+    };
+    response.alarms.iter().filter_map(alarm).collect()
+}
+
+/// The command that raises an alarm.
+pub fn raise(alarm: Alarm) -> Bytes {
+    change(alarm, pb::alarm_request::AlarmAction::Activate)
+}
+
+/// The command that disarms one.
+pub fn disarm(alarm: Alarm) -> Bytes {
+    change(alarm, pb::alarm_request::AlarmAction::Deactivate)
+}
+
+fn change(alarm: Alarm, action: pb::alarm_request::AlarmAction) -> Bytes {
+    let Alarm { member_id, kind } = alarm;
+    let alarm = pb::AlarmRequest { action: action.into(), member_id, alarm: kind.number() };
+    etcd(InternalRaftRequest { alarm: Some(alarm), ..Default::default() })
+}
+
+/// The command that compacts up to a revision.
+pub fn compact(revision: i64) -> Bytes {
+    let compaction = Some(pb::CompactionRequest { revision, physical: false });
+    etcd(InternalRaftRequest { compaction, ..Default::default() })
+}
+
+/// A query for the hash of the keys up to a revision; 0 is the current one.
+pub fn hash_kv(revision: i64) -> Bytes {
+    by_host(kv::request::Kind::HashKv(pb::HashKvRequest { revision }))
+}
+
+/// A query for how far compactions are.
+pub fn compaction_progress() -> Bytes {
+    by_host(kv::request::Kind::CompactionStep(kv::CompactionStep::default()))
+}
+
+/// The last revision whose compaction has removed all its rows; none if that is no answer to `compaction_progress`.
+pub fn finished_compaction(body: &[u8]) -> Option<i64> {
+    kv::CompactionProgress::decode(body).ok().map(|progress| progress.finished_revision)
+}

@@ -1,0 +1,73 @@
+//! Answers the peer requests that concern the state machine: digests, queries and lease TTLs.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use instar_storage::Views;
+use proto::instar::peer as pb;
+use tokio::sync::{mpsc, oneshot};
+
+use super::lease_queries::{LeaseAsk, PeerLeaseRound};
+use super::local_queries::LocalQueries;
+use super::upgrade::Upgrade;
+use crate::apply::digests::Digests;
+use crate::apply::slots;
+use crate::raft::read::leadership_check::Confirmed;
+use crate::raft::{HandlerError, PeerHandler};
+use crate::runtime::ActiveReader;
+
+pub struct NodePeerHandler {
+    pub digests: Arc<Digests>,
+    pub views: Views,
+    /// Peers send few queries, so one instance is enough.
+    pub reader: Mutex<ActiveReader>,
+    pub local_queries: LocalQueries,
+    pub lease_rounds: mpsc::Sender<PeerLeaseRound>,
+    /// The component that the log starts with; empty if it is unknown.
+    pub first_machine: Bytes,
+    pub upgrade: Arc<Upgrade>,
+}
+
+impl PeerHandler for NodePeerHandler {
+    fn digests(&self, indices: &[u64]) -> Vec<pb::Digest> {
+        self.digests.find(indices).iter().map(|digest| digest.to_pb()).collect()
+    }
+
+    fn query(&self, query: &[u8]) -> Result<Bytes, HandlerError> {
+        let view = self.views.latest();
+        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(reader.query(&view, query)?.body)
+    }
+
+    fn local_query(&self, query: Bytes, applied_index: u64) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(self.local_queries.answer(query, applied_index))
+    }
+
+    fn lease_times(
+        &self,
+        requests: Vec<pb::LeaseAsk>,
+        Confirmed { term, index }: Confirmed,
+    ) -> BoxFuture<'_, Option<pb::LeaseTimesResponse>> {
+        let asks = requests.iter().map(|it| LeaseAsk { id: it.id, renew: it.renew }).collect();
+        Box::pin(async move {
+            let (reply, response) = oneshot::channel();
+            self.lease_rounds.send(PeerLeaseRound { asks, term, index, reply }).await.ok()?;
+            Some(response.await.ok()??.into_pb())
+        })
+    }
+
+    fn describe(&self) -> pb::DescribeResponse {
+        self.upgrade.describe()
+    }
+
+    fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError> {
+        let slots = slots(&*self.views.latest())?;
+        Ok(pb::MembersResponse {
+            first_machine: self.first_machine.clone(),
+            environment: slots.environment,
+            architecture: slots.architecture,
+            ..pb::MembersResponse::default()
+        })
+    }
+}

@@ -1,0 +1,42 @@
+//! What is acknowledged is on a quorum's disks, whoever is spare (`thrift`).
+
+use instar_storage::testing::disk::Disk;
+
+use super::*;
+
+const PUTS: usize = 300;
+/// The part of a log's file that they come to.
+const LOG_BYTES: usize = 512 << 10;
+
+fn with_log_on(disk: &Disk) -> Backends {
+    let (log, others) = (disk.backends(), files());
+    Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { others(path) })
+}
+
+fn copies(disks: &[Disk], value: &str) -> usize {
+    let has =
+        |log: &[u8]| log.windows(value.len()).take(LOG_BYTES).any(|it| it == value.as_bytes());
+    disks.iter().filter(|disk| disk.with_content(|content| has(content.durable()))).count()
+}
+
+/// The logs are in memory, so that the cluster is quick enough to have a spare follower.
+#[test]
+fn a_write_is_on_a_quorums_disks_at_once_and_on_all_in_the_end() {
+    let disks: [Disk; 3] = Default::default();
+    let cluster = TestCluster::with_backends(&disks.each_ref().map(with_log_on));
+    let leader = cluster.leader();
+    for number in 0..PUTS {
+        let value = format!("<value {number}>");
+        let write = || cluster.propose(leader, put("key", &value));
+        match number % 25 {
+            // A disk that is looked at hangs: each does in turn, and the other two are enough.
+            24 => disks[number % 3].with_content(|_| write()),
+            _ => write(),
+        };
+        assert!(copies(&disks, &value) >= 2, "{value} was acknowledged too early");
+        if number % 50 == 10 {
+            wait_until("it is on every disk", || copies(&disks, &value) == 3);
+        }
+    }
+    cluster.expect_equal_states();
+}

@@ -1,0 +1,140 @@
+//! The power goes for the log and the state at once, as it does: what one of them has lost, the other has to have.
+//!
+//! What a cut leaves of each file alone, `storage/tests/power_loss` tries out.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use instar_storage::testing::disk::{Content, Disk};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+/// Each has a key of its own, and puts these numbers one after the other.
+const WRITERS: usize = 64;
+const PUTS: u64 = 64;
+/// How many of the moments at which something is brought to disk are tried out.
+const SHARE_OF_SYNCS: f64 = 0.15;
+/// Writing continues until this many cuts have a purged log.
+const PURGED_CUTS: usize = 3;
+
+/// What was left of both files, and the number that each writer had been told of by then.
+struct Cut {
+    log: Vec<u8>,
+    state: Vec<u8>,
+    acknowledged: Vec<u64>,
+}
+
+/// The files of a member, and the cuts that were made.
+#[derive(Clone, Default)]
+struct Disks {
+    log: Disk,
+    state: Disk,
+    cuts: Arc<Mutex<Vec<Cut>>>,
+    acknowledged: Arc<Vec<AtomicU64>>,
+}
+
+impl Disks {
+    fn backends(&self) -> Backends {
+        let (log, state) = (self.log.backends(), self.state.backends());
+        Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { state(path) })
+    }
+
+    /// Makes cuts at the syncs of one file, of which `other` is the other.
+    fn cut_at_syncs(&self, seed: u64, of_log: bool) {
+        let (disks, mut random) = (self.clone(), StdRng::seed_from_u64(seed));
+        let (file, other) = match of_log {
+            true => (&self.log, self.state.clone()),
+            false => (&self.state, self.log.clone()),
+        };
+        let cut = move |content: &Content| {
+            if !content.has_unsynced() || !random.random_bool(SHARE_OF_SYNCS) {
+                return;
+            }
+            // First: what is acknowledged later need not be in the images.
+            let acknowledged = disks.acknowledged.iter().map(|it| it.load(Ordering::SeqCst));
+            let acknowledged = acknowledged.collect();
+            // Both may be at a sync, and want the other's content.
+            let Some(rest) = other.try_with_content(|content| content.image(&mut random)) else {
+                return;
+            };
+            let image = content.image(&mut random);
+            let (log, state) = if of_log { (image, rest) } else { (rest, image) };
+            disks.cuts.lock().unwrap().push(Cut { log, state, acknowledged });
+        };
+        file.on_sync(Some(Box::new(cut)));
+    }
+}
+
+fn key(writer: usize) -> String {
+    format!("writer/{writer}")
+}
+
+fn is_purged(cut: &Cut) -> bool {
+    let disk = Disk::holding(cut.log.clone());
+    let (_, found) = Log::open(Path::new(""), &disk.backends()).expect("the log opens");
+    found.purged.is_some()
+}
+
+/// Has every writer put its next `PUTS` numbers.
+fn write(cluster: &TestCluster, disks: &Disks) {
+    let running = cluster.running(0);
+    let shard = running.shard();
+    let writers = (0..WRITERS).map(|writer| {
+        let (shard, acknowledged) = (shard.clone(), disks.acknowledged.clone());
+        running.runtime.spawn(async move {
+            let last = acknowledged[writer].load(Ordering::SeqCst);
+            for number in last + 1..=last + PUTS {
+                let put = put(&key(writer), &number.to_string());
+                shard.propose(put).await.expect("it is applied");
+                acknowledged[writer].store(number, Ordering::SeqCst);
+            }
+        })
+    });
+    for writer in writers.collect::<Vec<_>>() {
+        running.runtime.block_on(writer).expect("the writer ends");
+    }
+}
+
+#[test]
+fn what_was_acknowledged_is_in_the_log_or_in_the_state() {
+    let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
+    let seed: u64 = seed.unwrap_or_else(rand::random);
+    println!("INSTAR_SEED={seed}");
+    let acknowledged = Arc::new((0..WRITERS).map(|_| AtomicU64::new(0)).collect());
+    let disks = Disks { acknowledged, ..Disks::default() };
+    let mut cluster = TestCluster::with_backends(&[disks.backends()]);
+    cluster.leader();
+    disks.cut_at_syncs(seed, true);
+    disks.cut_at_syncs(seed.wrapping_add(1), false);
+    // The purge runs on a timer, so no fixed number of writes is sure to outlast it.
+    let mut cuts = Vec::new();
+    wait_until("a cut is made after a purge", || {
+        write(&cluster, &disks);
+        cuts.append(&mut disks.cuts.lock().unwrap());
+        cuts.iter().rev().take(PURGED_CUTS).filter(|cut| is_purged(cut)).count() == PURGED_CUTS
+    });
+    cluster.crash(0);
+
+    for (number, Cut { log, state, acknowledged }) in cuts.iter().enumerate() {
+        let left = Disks {
+            log: Disk::holding(log.clone()),
+            state: Disk::holding(state.clone()),
+            ..Disks::default()
+        };
+        cluster.start(0, &left.backends());
+        let running = cluster.running(0);
+        running
+            .runtime
+            .block_on(running.node.raft.openraft().trigger().elect(false))
+            .expect("raft runs");
+        cluster.leader();
+        for (writer, expected) in acknowledged.iter().enumerate() {
+            let value = cluster.get(0, &key(writer));
+            let value = value.map_or(0, |value| String::from_utf8_lossy(&value).parse().unwrap());
+            assert!(value >= *expected, "cut {number}: {value} is left, not {expected}");
+        }
+        cluster.crash(0);
+    }
+    println!("{} power cuts", cuts.len());
+}

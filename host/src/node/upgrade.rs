@@ -1,0 +1,268 @@
+//! What the members' binaries support, and the moves to another execution environment (`environment`).
+//!
+//! - A new cluster starts in the newest environment. Any other cluster stays in its own until the operator finalises.
+//! - Members are asked directly. Their membership records may be out of date: a member may have been rolled back since.
+//! - Nothing here decides the result of an entry.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use instar_config::{ARCHITECTURE, Environment, limits, logging};
+use instar_storage::{LogState, Views};
+use proto::instar::log::Slots;
+use proto::instar::log::host_command::Kind;
+use proto::instar::peer::DescribeResponse;
+use proto::instar::v1::{UpgradeMember, Uploads};
+use proto::upload_disagreement;
+use tokio::sync::Notify;
+
+use crate::apply::handles::Handle;
+use crate::apply::machine::{commands as machine_commands, environment};
+use crate::metrics::metrics;
+use crate::raft::RaftOptions;
+use crate::raft::builder::Shared;
+use crate::raft::transport::client::Peers;
+use crate::raft::types::{Member, MemberAttributes};
+use crate::runtime::Outcome;
+
+/// How often the state is checked while this member waits for the cluster's first environment.
+const STARTING_INTERVAL: Duration = Duration::from_millis(50);
+/// The same once it no longer waits, as when a voter of an older cluster has never started.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The first and the longest pause between two comparisons of the members' upload settings.
+const COMPARE_FIRST: Duration = Duration::from_secs(1);
+const COMPARE_LONGEST: Duration = Duration::from_secs(30);
+
+/// This member's part in upgrades.
+pub struct Upgrade {
+    peers: Arc<Peers>,
+    /// Raft's, where the peer connections live.
+    runtime: tokio::runtime::Handle,
+    uploads: OnceLock<Uploads>,
+    /// Notified once clients need not wait for the cluster's first environment.
+    started: Notify,
+}
+
+impl Upgrade {
+    /// Starts the tasks. To be called on the raft runtime, before raft writes to the log.
+    pub(crate) fn start(
+        options: &RaftOptions,
+        shared: &Shared<Outcome>,
+        views: &Views,
+        log: &LogState,
+    ) -> Arc<Self> {
+        let membership = shared.progress.applied_membership();
+        // A restored member has a record already. One that joins has neither a record nor initial members.
+        let is_initial = match membership.stored.get_node(&options.own.member_id) {
+            Some(own) => !is_published(own),
+            None => !options.initial_members.is_empty(),
+        };
+        let is_founder = is_initial && log.last_index.unwrap_or(0) == 0;
+        let upgrade = Arc::new(Self {
+            peers: shared.peers.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            uploads: OnceLock::new(),
+            started: Notify::new(),
+        });
+        tokio::spawn(upgrade.clone().settle(views.clone(), shared.shards.own(), is_founder));
+        tokio::spawn(upgrade.clone().compare_uploads());
+        upgrade
+    }
+
+    /// Records this member's upload setting for its peers. The first call counts.
+    pub fn set_uploads(&self, uploads: Uploads) {
+        self.uploads.get_or_init(|| uploads);
+    }
+
+    pub fn uploads(&self) -> Uploads {
+        self.uploads.get().copied().unwrap_or(Uploads::Unknown)
+    }
+
+    pub(crate) fn describe(&self) -> DescribeResponse {
+        DescribeResponse {
+            environments: Environment::supported_names(),
+            architecture: ARCHITECTURE.to_owned(),
+            uploads: self.uploads().into(),
+        }
+    }
+
+    /// Waits until a new cluster has its environment, so that no client request is applied in an older one.
+    pub(crate) async fn started(&self) {
+        self.started.notified().await;
+    }
+
+    /// Asks all members, learners included, what they run.
+    pub async fn survey(self: &Arc<Self>) -> Vec<UpgradeMember> {
+        let membership = self.peers.progress.applied_membership();
+        let ask = |(&id, member): (&u64, &Member)| {
+            let (upgrade, record) = (self.clone(), member.clone());
+            let asking = self.runtime.spawn(async move { upgrade.ask(id).await });
+            async move { surveyed(id, record.attributes(), asking.await.unwrap_or(Reply::None)) }
+        };
+        let asked: Vec<_> = membership.stored.nodes().map(ask).collect();
+        join_all(asked).await
+    }
+
+    async fn ask(&self, id: u64) -> Reply {
+        if id == self.peers.own_id() {
+            return Reply::Described(self.describe());
+        }
+        match tokio::time::timeout(limits::PEER_ANSWER, self.peers.describe(id)).await {
+            Ok(Ok(Some(description))) => Reply::Described(description),
+            Ok(Ok(None)) => Reply::OlderBinary,
+            Ok(Err(_)) | Err(_) => Reply::None,
+        }
+    }
+
+    /// Gives a state that has no environment one, whenever this member leads. Ends when the state has one.
+    async fn settle(self: Arc<Self>, views: Views, shard: Arc<Handle>, is_founder: bool) {
+        let progress = &self.peers.progress;
+        loop {
+            let applied_index = progress.applied_index();
+            let slots = match machine_commands::slots(&*views.latest()) {
+                Ok(slots) if environment::is_settled(&slots) => return self.started.notify_one(),
+                Ok(slots) => slots,
+                Err(error) => {
+                    logging::debug!(%error, "the execution environment cannot be read yet");
+                    tokio::time::sleep(IDLE_INTERVAL).await;
+                    continue;
+                }
+            };
+            let membership = progress.applied_membership();
+            // Each member writes the first membership itself, and an older binary writes another one. A published record shows
+            // that the membership came from a leader, so that all members judge a `Settle` by the same one.
+            let is_shared =
+                membership.stored.get_node(&self.peers.own_id()).is_some_and(is_published);
+            if is_shared && environment::due(&slots, &membership.stored, is_founder).is_none() {
+                self.started.notify_one();
+                tokio::time::sleep(IDLE_INTERVAL).await;
+                continue;
+            }
+            if is_shared && progress.leads() {
+                self.propose_due(&slots, &shard, is_founder).await;
+            }
+            // The timeout covers a change of leadership, which need not coincide with an entry.
+            drop(
+                tokio::time::timeout(STARTING_INTERVAL, progress.wait_applied(applied_index + 1))
+                    .await,
+            );
+        }
+    }
+
+    async fn propose_due(self: &Arc<Self>, slots: &Slots, shard: &Handle, is_founder: bool) {
+        let is_older = |member: &UpgradeMember| member.reachable && !has_newest(member);
+        let is_new = is_founder && !self.survey().await.iter().any(is_older);
+        let membership = self.peers.progress.applied_membership();
+        let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
+        if let Err(error) = shard.propose_for_host(Kind::Settle(settle)).await {
+            logging::debug!(%error, "the execution environment is not settled yet");
+            tokio::time::sleep(IDLE_INTERVAL).await;
+        }
+    }
+
+    /// Reports in the log and the metrics whether members disagree about uploads.
+    async fn compare_uploads(self: Arc<Self>) {
+        let (mut pause, mut reported) = (COMPARE_FIRST, None);
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = COMPARE_LONGEST.min(pause * 2);
+            let disagreement = upload_disagreement(&self.survey().await);
+            metrics().modules.upload_disagreement.set(disagreement.is_some().into());
+            if let Some(disagreement) = disagreement.as_ref().filter(|_| disagreement != reported) {
+                tracing::warn!("{disagreement}; give all members the same --machine-upgrades");
+            }
+            reported = disagreement;
+        }
+    }
+}
+
+/// What came of asking a member.
+enum Reply {
+    None,
+    /// It does not know the request.
+    OlderBinary,
+    Described(DescribeResponse),
+}
+
+fn is_published(member: &Member) -> bool {
+    !member.attributes().data_incarnation.is_empty()
+}
+
+fn has_newest(member: &UpgradeMember) -> bool {
+    member.environments.iter().any(|name| name == Environment::NEWEST.name())
+}
+
+fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
+    let mut member = UpgradeMember { id, name: record.name.clone(), ..UpgradeMember::default() };
+    member.reachable = !matches!(reply, Reply::None);
+    match reply {
+        Reply::None if record.data_incarnation.is_empty() => {}
+        Reply::None => member.environments.clone_from(&record.environments),
+        Reply::OlderBinary => member.environments = vec![Environment::V3.to_string()],
+        Reply::Described(DescribeResponse { environments, architecture, uploads }) => {
+            member = UpgradeMember { environments, architecture, uploads, ..member };
+        }
+    }
+    member.obstacle = if !member.reachable {
+        "does not respond: start it, or remove it from the cluster".to_owned()
+    } else if !has_newest(&member) {
+        format!("runs a binary without {}: upgrade it", Environment::NEWEST)
+    } else if member.architecture != ARCHITECTURE {
+        let other = &member.architecture;
+        format!("runs on {other}, not on {ARCHITECTURE}: all members need one CPU architecture")
+    } else if member.environments != record.environments {
+        "has not published its new version yet: try again".to_owned()
+    } else {
+        String::new()
+    };
+    member
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(environments: Vec<String>) -> MemberAttributes {
+        let (name, data_incarnation) = ("a".to_owned(), "data".into());
+        MemberAttributes { name, data_incarnation, environments, ..MemberAttributes::default() }
+    }
+
+    fn described(architecture: &str) -> Reply {
+        let (environments, architecture) =
+            (Environment::supported_names(), architecture.to_owned());
+        Reply::Described(DescribeResponse { environments, architecture, uploads: 0 })
+    }
+
+    #[test]
+    fn a_member_is_judged_by_what_it_runs_now() {
+        let upgraded = record(Environment::supported_names());
+        let stale = record(vec![Environment::V3.to_string()]);
+        assert_eq!(surveyed(1, &upgraded, described(ARCHITECTURE)).obstacle, "");
+        for (record, reply, obstacle) in [
+            (&upgraded, Reply::OlderBinary, "runs a binary without wasmtime-48/4"),
+            (&upgraded, Reply::None, "does not respond"),
+            (&upgraded, described("vax"), "runs on vax"),
+            (&stale, described(ARCHITECTURE), "has not published"),
+        ] {
+            let member = surveyed(1, record, reply);
+            assert!(member.obstacle.starts_with(obstacle), "{member:?}");
+        }
+    }
+
+    #[test]
+    fn only_known_upload_settings_disagree() {
+        let disagreement = |settings: [Uploads; 2]| {
+            let member = |(id, uploads): (u64, Uploads)| UpgradeMember {
+                id,
+                uploads: uploads.into(),
+                ..UpgradeMember::default()
+            };
+            upload_disagreement(&(1..).zip(settings).map(member).collect::<Vec<_>>())
+        };
+        assert_eq!(disagreement([Uploads::Loopback, Uploads::Allowed]), None);
+        assert_eq!(disagreement([Uploads::Denied, Uploads::Unknown]), None);
+        let found = disagreement([Uploads::Denied, Uploads::Loopback]).expect("they disagree");
+        assert!(found.ends_with("accepted by 2, denied by 1"), "{found}");
+    }
+}

@@ -1,0 +1,250 @@
+//! Starts consensus in two steps, because the state machine needs the log before Raft runs.
+//!
+//! [`ConsensusBuilder::new`] recovers the log and creates what the state machine shares with Raft.
+//! [`ConsensusBuilder::start`] starts openraft, the peer service and all tasks.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::thread::JoinHandle;
+
+use bytes::Bytes;
+use instar_config::{Environment, limits};
+use instar_storage::{Log, LogState, Views};
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use super::clock::ReplicatedClock;
+use super::config::{RaftOptions, openraft_config};
+use super::consensus::Consensus;
+use super::disk_health;
+use super::election::driver::Elections;
+use super::error::StartError;
+use super::handle::{ReadRound, ShardLinks, Shards};
+use super::log::flush_callbacks::Flushes;
+use super::log::force_new_cluster::force_new_cluster;
+use super::log::recovery::{begin_log, recover};
+use super::log::store::{LogStore, Recovered};
+use super::log::sync_scheduler::LogPace;
+use super::log::writer::LogThread;
+use super::membership::AppliedMembership;
+use super::peer_service::heartbeats::Heartbeats;
+use super::peer_service::{self, PeerHandler, PeerListener, PeerService};
+use super::proposal::proposer::Proposer;
+use super::read::leadership_check::Confirmer;
+use super::read::read_index;
+use super::reconfigure::changer::MembershipKeeper;
+use super::retention::Retention;
+use super::state_machine::{Apply, Raft, StateMachine, applied_state};
+use super::status::Progress;
+use super::transport::client::{Network, Peers};
+use super::types::{Member, MemberAttributes, Proposal};
+
+/// What the state machine shares with consensus. `R` is the reply to a proposal.
+pub struct Shared<R> {
+    pub progress: Arc<Progress>,
+    pub shards: Arc<Shards<R>>,
+    pub peers: Arc<Peers>,
+    pub clock: Arc<ReplicatedClock>,
+    pub log: LogStore,
+    pub log_pace: Arc<LogPace>,
+    /// The state on disk covers the log up to this index. The log is never purged beyond it.
+    pub durable_applied_index: Arc<AtomicU64>,
+}
+
+/// A member whose log is open, but whose Raft does not run yet.
+pub struct ConsensusBuilder<R> {
+    options: RaftOptions,
+    views: Views,
+    shared: Shared<R>,
+    flushes: Arc<Flushes>,
+    proposal_sender: mpsc::Sender<Vec<Proposal>>,
+    proposals: mpsc::Receiver<Vec<Proposal>>,
+    reads: mpsc::Receiver<ReadRound>,
+}
+
+impl<R: Send + 'static> ConsensusBuilder<R> {
+    /// Recovers the log and starts its writer thread, which ends after the Raft runtime.
+    pub fn new(
+        options: RaftOptions,
+        log: (Log, LogState),
+        views: Views,
+    ) -> Result<(Self, JoinHandle<()>), StartError> {
+        let view = views.latest();
+        let applied_index = view.mark().applied_index();
+        let membership = AppliedMembership::decode(&view.mark().membership)
+            .map_err(|error| StartError::Raft(format!("the stored membership {error}")))?;
+        if membership.removed.contains(&options.own.member_id) {
+            return Err(StartError::Removed);
+        }
+        let progress = Arc::new(Progress::new(applied_index));
+        progress.set_membership(Arc::new(membership.stored.clone()));
+        progress.set_applied_membership(membership.clone());
+
+        let (log, recovered) = prepare_log(&options, log, &views, membership)?;
+        let (log_pace, flushes) = (Arc::<LogPace>::default(), Arc::<Flushes>::default());
+        let durable_applied_index = Arc::new(AtomicU64::new(applied_index));
+        let reader = log.reader();
+        let (writer, thread) =
+            LogThread::start(log, log_pace.clone(), flushes.clone(), progress.clone())?;
+        let log = LogStore::new(
+            writer,
+            reader,
+            recovered,
+            durable_applied_index.clone(),
+            progress.clone(),
+        );
+
+        let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
+        let (read_rounds, reads) = mpsc::channel(limits::READ_ROUNDS);
+        let links = ShardLinks {
+            member_id: options.own.member_id,
+            incarnation: options.process_incarnation,
+            request_timeout: options.request_timeout,
+            progress: progress.clone(),
+            proposals: proposal_sender.clone(),
+            read_rounds,
+        };
+        let peers = Peers::new(
+            options.own.clone(),
+            progress.clone(),
+            options.election_timeout(),
+            options.snapshot_directory.clone(),
+            options.dialler.clone(),
+        );
+        let shared = Shared {
+            progress,
+            shards: Arc::new(Shards::new(options.shards, &links)),
+            peers: Arc::new(peers),
+            clock: Arc::new(ReplicatedClock::starting_at(view.mark().time_ms)),
+            log,
+            log_pace,
+            durable_applied_index,
+        };
+        Ok((Self { options, views, shared, flushes, proposal_sender, proposals, reads }, thread))
+    }
+
+    pub fn options(&self) -> &RaftOptions {
+        &self.options
+    }
+
+    pub fn shared(&self) -> &Shared<R> {
+        &self.shared
+    }
+
+    /// Starts Raft and serves peers. Must be called on the Raft runtime, where the tasks stay.
+    pub async fn start(
+        self,
+        apply: Arc<dyn Apply>,
+        handler: Arc<dyn PeerHandler>,
+        listeners: Vec<PeerListener>,
+    ) -> Result<Arc<Consensus>, StartError> {
+        // A member stops once.
+        let (drain_sender, drains) = mpsc::channel(1);
+        let consensus = Arc::new(self.start_openraft(apply, drain_sender).await?);
+        let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
+        let Shared { progress, shards, peers, clock, log, log_pace, .. } = shared;
+        let raft = &consensus.raft;
+
+        // Only tasks hold the log, so that its writer thread ends with the runtime.
+        let elections =
+            Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
+        tokio::spawn(elections.clone().run(consensus.membership.clone()));
+        tokio::spawn(Retention::new(raft.clone(), log, peers.clone(), options.kept_entries).run());
+        disk_health::watch(&shards, progress.clone())?;
+
+        let service = PeerService {
+            raft: raft.clone(),
+            confirmer: consensus.confirmer.clone(),
+            elections: elections.clone(),
+            heartbeats: Heartbeats::start(raft.clone(), progress.clone()),
+            progress: progress.clone(),
+            log_pace,
+            membership: consensus.membership.clone(),
+            proposals: proposal_sender,
+            request_timeout: options.request_timeout,
+            views,
+            peers: peers.clone(),
+            handler,
+        };
+        peer_service::serve(service, listeners)?;
+
+        let own_handle = shards.own();
+        let leader_patience = options.election_timeout() * 2;
+        let proposer =
+            Proposer { raft: raft.clone(), peers, progress, clock, shards, leader_patience };
+        tokio::spawn(proposer.run(proposals, drains));
+        let leader = consensus.leader_client();
+        tokio::spawn(read_index::make_rounds(leader, options.request_timeout, reads));
+        tokio::spawn(async move { own_handle.run().await });
+        tokio::spawn(consensus.membership.clone().run());
+        tokio::spawn(consensus.clone().follow_metrics(flushes, elections));
+        tokio::spawn(consensus.clone().notice_expulsion());
+        tokio::spawn(consensus.clone().publish(own_record(&options)));
+        Ok(consensus)
+    }
+
+    async fn start_openraft(
+        &self,
+        apply: Arc<dyn Apply>,
+        drains: mpsc::Sender<oneshot::Sender<()>>,
+    ) -> Result<Consensus, StartError> {
+        let Self { options, shared: Shared { progress, peers, clock, log, .. }, .. } = self;
+        let (own_id, election_timeout) = (options.own.member_id, options.election_timeout());
+        let network = Network { peers: peers.clone(), flushes: self.flushes.clone() };
+        let state_machine = StateMachine::new(apply, self.views.clone(), progress.clone());
+        let raft =
+            Raft::new(own_id, openraft_config(options)?, network, log.clone(), state_machine)
+                .await
+                .map_err(|error| StartError::Raft(error.to_string()))?;
+        let membership = MembershipKeeper::new(
+            own_id,
+            raft.clone(),
+            progress.clone(),
+            options.change_policy,
+            election_timeout,
+        );
+        Ok(Consensus {
+            confirmer: Arc::new(Confirmer::new(raft.clone(), peers.clone())),
+            raft,
+            runtime: tokio::runtime::Handle::current(),
+            own_id,
+            progress: progress.clone(),
+            clock: clock.clone(),
+            peers: peers.clone(),
+            membership: Arc::new(membership),
+            drains,
+            published: Notify::new(),
+            election_timeout,
+            request_timeout: options.request_timeout,
+        })
+    }
+}
+
+/// Recovers the log, applies `--force-new-cluster`, and writes a new cluster's first entry.
+fn prepare_log(
+    options: &RaftOptions,
+    (mut log, state): (Log, LogState),
+    views: &Views,
+    membership: AppliedMembership,
+) -> Result<(Log, Recovered), StartError> {
+    let own_id = options.own.member_id;
+    let (applied, _) = applied_state(views.latest().mark())?;
+    let mut recovered = recover(&log, &state)?;
+    if options.force_new_cluster {
+        recovered = force_new_cluster(&mut log, recovered, own_id, applied, membership)?;
+    }
+    let is_new = recovered.vote.is_none() && recovered.last.is_none() && applied.is_none();
+    if is_new && !options.initial_members.is_empty() {
+        recovered = begin_log(&mut log, own_id, &options.initial_members)?;
+    }
+    Ok((log, recovered))
+}
+
+fn own_record(options: &RaftOptions) -> Member {
+    Member::new(MemberAttributes {
+        name: options.name.clone(),
+        client_urls: options.client_urls.clone(),
+        data_incarnation: Bytes::copy_from_slice(&options.own.data_incarnation),
+        environments: Environment::supported_names(),
+        ..MemberAttributes::default()
+    })
+}

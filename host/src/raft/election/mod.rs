@@ -1,0 +1,4 @@
+//! HEADER
+
+pub(crate) mod driver;
+pub(crate) mod timer;

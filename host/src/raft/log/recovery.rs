@@ -1,0 +1,54 @@
+//! Reads Raft's own records from the log at startup, and writes a new cluster's first entry.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use instar_storage::{Log, LogBatch, LogState};
+use openraft::entry::EntryPayload;
+
+use super::store::Recovered;
+use crate::raft::error::StartError;
+use crate::raft::types::{self, DecodeError, Entry, LeaderId, LogId, Member};
+
+/// Decodes what the log keeps of raft's own.
+pub fn recover(log: &Log, state: &LogState) -> Result<Recovered, StartError> {
+    let bad_row = |error: DecodeError| StartError::Log(format!("a row of it {error}"));
+    let log_id = |row: &Bytes| types::log_id_from_row(row).map_err(bad_row);
+    let vote = |row: &Bytes| types::vote_from_row(row).map_err(bad_row);
+    let last_purged = state.purged.as_ref().map(|(_, row)| log_id(row)).transpose()?;
+    let last_row = match state.last_index {
+        Some(index) => log
+            .reader()
+            .read(index..index + 1, usize::MAX)
+            .map_err(|error| StartError::Log(error.to_string()))?
+            .pop(),
+        None => None,
+    };
+    let last = last_row.map(|(_, row)| types::entry_from_row(row)).transpose().map_err(bad_row)?;
+    Ok(Recovered {
+        vote: state.vote.as_ref().map(vote).transpose()?,
+        committed: state.committed.as_ref().map(log_id).transpose()?,
+        last_purged,
+        last: last.map(|entry| entry.log_id).or(last_purged),
+    })
+}
+
+/// Gives a new cluster its first membership. Every member does it, with the same members.
+///
+/// `Raft::initialize` writes the same entry, but then campaigns without a pre-vote: a member that starts last would depose the
+/// leader of the others.
+pub fn begin_log(
+    log: &mut Log,
+    own_id: u64,
+    initial_members: &BTreeMap<u64, (String, Vec<String>)>,
+) -> Result<Recovered, StartError> {
+    let member = |(id, (name, peer_urls)): (&u64, &(String, Vec<String>))| {
+        (*id, Member::initial(name.clone(), peer_urls.clone()))
+    };
+    let members: BTreeMap<u64, Member> = initial_members.iter().map(member).collect();
+    let log_id = LogId { leader_id: LeaderId { term: 0, node_id: own_id }, index: 0 };
+    let entry = Entry { log_id, payload: EntryPayload::Membership(members.into()) };
+    let batch = LogBatch { entries: vec![(0, types::entry_to_row(&entry))], ..LogBatch::default() };
+    log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
+    Ok(Recovered { last: Some(log_id), ..Recovered::default() })
+}

@@ -1,0 +1,505 @@
+//! The server side of the peer connections.
+//!
+//! Nothing of a message is looked at before its identity has been checked: openraft itself knows neither clusters nor
+//! data directories, and would take a stranger's vote. `Members` and `/version` alone are open: they change nothing, and
+//! whoever wants to join has no identity yet.
+
+mod append;
+mod handler;
+pub(crate) mod heartbeats;
+mod listener;
+
+use std::io;
+use std::net::TcpListener;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::middleware::{Next, from_fn};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method, StatusCode};
+use instar_config::{limits, versions};
+use instar_net::tls::Acceptor;
+use instar_storage::Views;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use proto::instar::peer as pb;
+use proto::instar::peer::peer_server::{Peer, PeerServer};
+use tokio::sync::{Semaphore, mpsc};
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::election::driver::Elections;
+use super::log::sync_scheduler::LogPace;
+use super::read::leadership_check::{Confirmed, Confirmer};
+use super::reconfigure::changer::{Attempt, MembershipKeeper};
+use super::reconfigure::wire as change_messages;
+use super::state_machine::{Raft, snapshot_of};
+use super::status::Progress;
+use super::transport::client::Peers;
+use super::transport::snapshot as snapshot_stream;
+use super::types::{self, DecodeError, Proposal, TypeConfig};
+use heartbeats::Heartbeats;
+
+pub use handler::{HandlerError, PeerHandler};
+
+/// What answers the peers.
+pub struct PeerService {
+    pub raft: Raft,
+    pub confirmer: Arc<Confirmer>,
+    pub elections: Arc<Elections>,
+    pub heartbeats: Heartbeats,
+    pub progress: Arc<Progress>,
+    pub log_pace: Arc<LogPace>,
+    pub membership: Arc<MembershipKeeper>,
+    pub proposals: mpsc::Sender<Vec<Proposal>>,
+    pub request_timeout: Duration,
+    pub views: Views,
+    /// Who this member is to its peers.
+    pub peers: Arc<Peers>,
+    pub handler: Arc<dyn PeerHandler>,
+}
+
+/// Where peers connect.
+#[derive(Debug)]
+pub struct PeerListener {
+    pub socket: TcpListener,
+    /// None if it is without TLS.
+    pub acceptor: Option<Arc<Acceptor>>,
+}
+
+/// Serves peers on these listeners for as long as the runtime lives.
+///
+/// # Errors
+/// A listener cannot be made non-blocking.
+pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<()> {
+    let progress = service.progress.clone();
+    let server = PeerServer::new(service)
+        .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
+    let routes = routes(server, progress.clone());
+    let slots = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS));
+    for PeerListener { socket, acceptor } in listeners {
+        socket.set_nonblocking(true)?;
+        let socket = tokio::net::TcpListener::from_std(socket)?;
+        let incoming = listener::accept(socket, acceptor, slots.clone());
+        let router = Server::builder()
+            .max_concurrent_streams(limits::PEER_STREAMS)
+            .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2)
+            .http2_keepalive_interval(Some(Duration::from_secs(5)))
+            .http2_keepalive_timeout(Some(limits::PEER_PING_TIMEOUT))
+            .accept_http1(true)
+            .add_routes(routes.clone());
+        let progress = progress.clone();
+        tokio::spawn(async move {
+            let ended = router.serve_with_incoming(incoming).await;
+            let reason = ended.err().map(|error| format!(": {error}")).unwrap_or_default();
+            progress.fail(format!("peers are not listened to any more{reason}"));
+        });
+    }
+    Ok(())
+}
+
+/// The messages of peers, and `/version`, which etcd's members have here for whoever asks.
+fn routes(server: PeerServer<PeerService>, progress: Arc<Progress>) -> Routes {
+    let version = move || {
+        let body = versions(progress.applied_index());
+        async move { ([(CONTENT_TYPE, "application/json")], body) }
+    };
+    let nothing = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
+    let peers = Routes::new(server).into_axum_router();
+    peers.route("/version", get(version)).fallback(nothing).layer(from_fn(reject_browsers)).into()
+}
+
+/// A web page may POST to any address without asking, and tonic would take that for a call. No peer sends `Origin`.
+async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::response::Response {
+    if request.method() != Method::GET && request.headers().contains_key(ORIGIN) {
+        return (StatusCode::FORBIDDEN, "the peer port does not serve browsers\n").into_response();
+    }
+    next.run(request).await
+}
+
+/// What a stream is answered with.
+type Answers<Answer> = Pin<Box<dyn Stream<Item = Result<Answer, Status>> + Send>>;
+
+/// Checks who speaks. Each refusal tells the other side's operator what is wrong.
+#[derive(Clone)]
+struct Doorkeeper {
+    peers: Arc<Peers>,
+    request_timeout: Duration,
+}
+
+impl Doorkeeper {
+    fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
+        let identity =
+            identity.ok_or_else(|| Status::invalid_argument("the message names no sender"))?;
+        let Peers { own, progress, echoes, .. } = &*self.peers;
+        let from = identity.from_member_id;
+        if identity.cluster_id != own.cluster_id {
+            return Err(Status::permission_denied(format!(
+                "cluster ID mismatch: member {from:x} is of cluster {:x}, this member of {:x}; \
+                 check --initial-cluster and --initial-cluster-token of both",
+                identity.cluster_id, own.cluster_id
+            )));
+        }
+        if identity.to_member_id != own.member_id {
+            return Err(Status::permission_denied(format!(
+                "member {from:x} looks for member {:x} here, but this is {:x}; check the peer URLs",
+                identity.to_member_id, own.member_id
+            )));
+        }
+        if from == own.member_id {
+            return Err(Status::permission_denied(
+                "this member does not talk to itself; check the peer URLs",
+            ));
+        }
+        if progress.applied_membership().removed.contains(&from) {
+            // No other refusal has this code: see `PeerError::expulsion`.
+            return Err(Status::not_found(format!(
+                "member {from:x} has been permanently removed from the cluster"
+            )));
+        }
+        // A member that is not known may be new: it can lead before this member has heard of it.
+        if let Some(member) = progress.membership().get_node(&from) {
+            let known = &member.attributes().data_incarnation;
+            if !known.is_empty() && *known != identity.data_incarnation {
+                return Err(Status::data_loss(format!(
+                    "member {from:x} has lost its data since it joined, and with it what it voted and \
+                     acknowledged; remove it from the cluster and add it as a new member"
+                )));
+            }
+        }
+        echoes.hear(from, identity.clock_ms);
+        Ok(from)
+    }
+
+    /// How long whoever wants something done by this message still waits for it; none if nobody can be.
+    fn patience(&self, identity: Option<&pb::Identity>) -> Option<Duration> {
+        let age = self.peers.echoes.age(identity?.heard_clock_ms);
+        self.request_timeout.checked_sub(age)
+    }
+}
+
+fn invalid(error: DecodeError) -> Status {
+    Status::invalid_argument(format!("the message {error}"))
+}
+
+fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("raft has stopped: {error}"))
+}
+
+fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
+    Ok(VoteRequest {
+        vote: types::vote_from_pb(request.vote)?,
+        last_log_id: types::optional_log_id_from_pb(request.last_log_id)?,
+        leadership_transfer: request.leader_transfer,
+    })
+}
+
+fn vote_response(response: openraft::raft::VoteResponse<TypeConfig>) -> pb::VoteResponse {
+    pb::VoteResponse {
+        vote: Some(types::vote_to_pb(&response.vote)),
+        granted: response.vote_granted,
+        last_log_id: response.last_log_id.as_ref().map(types::log_id_to_pb),
+    }
+}
+
+/// What a follower's clients want done, each for as long as it is waited for.
+fn proposals_from_pb(message: pb::ProposeRequest, patience: Duration) -> Vec<Proposal> {
+    let now = Instant::now();
+    let timeouts = message.timeouts_ms.into_iter().map(|ms| Duration::from_millis(ms.into()));
+    // Of an earlier version's commands nobody says how long they are waited for.
+    let timeouts = timeouts.chain(std::iter::repeat(patience));
+    let proposal = |(command, timeout): (_, Duration)| Proposal {
+        command: types::command_from_pb(command),
+        deadline: now + timeout.min(patience),
+    };
+    message.commands.into_iter().zip(timeouts).map(proposal).collect()
+}
+
+impl PeerService {
+    fn doorkeeper(&self) -> Doorkeeper {
+        Doorkeeper { peers: self.peers.clone(), request_timeout: self.request_timeout }
+    }
+
+    /// Whether others may take this member's state for the cluster's.
+    fn serves_as_leader(&self) -> bool {
+        self.raft.is_leader() && self.progress.out_of_service().is_none()
+    }
+
+    /// The same, as a quorum has confirmed it.
+    async fn confirm(&self) -> Option<Confirmed> {
+        if self.serves_as_leader() { self.confirmer.confirm().await } else { None }
+    }
+
+    fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
+        self.doorkeeper().admit(identity)
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type AppendStream = Answers<pb::AppendResponse>;
+    type FetchSnapshotStream = Answers<pb::SnapshotRequest>;
+    type ProposeStream = Answers<pb::ProposeResponse>;
+    type ReadIndexStream = Answers<pb::ReadIndexResponse>;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        self.serve_appends(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let response =
+            self.elections.vote(vote_request(message).map_err(invalid)?).await.map_err(stopped)?;
+        Ok(Response::new(vote_response(response)))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let response = self
+            .elections
+            .pre_vote(vote_request(message).map_err(invalid)?)
+            .await
+            .map_err(stopped)?;
+        Ok(Response::new(vote_response(response)))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<pb::SnapshotRequest>>,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
+        let mut parts = request.into_inner();
+        let first = parts.next().await.transpose()?.and_then(|message| message.part);
+        let Some(pb::snapshot_request::Part::Header(header)) = first else {
+            return Err(Status::invalid_argument("a snapshot begins with its header"));
+        };
+        let from = self.admit(header.identity.as_ref())?;
+        let received =
+            snapshot_stream::receive(&self.peers.snapshot_directory, from, header, parts)
+                .await
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Err(higher) = self.elections.heard_leader(received.vote) {
+            return Ok(Response::new(pb::SnapshotResponse {
+                vote: Some(types::vote_to_pb(&higher)),
+            }));
+        }
+        let response = self
+            .raft
+            .install_full_snapshot(received.vote, received.snapshot)
+            .await
+            .map_err(stopped)?;
+        Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&response.vote)) }))
+    }
+
+    async fn digests(
+        &self,
+        request: Request<pb::DigestsRequest>,
+    ) -> Result<Response<pb::DigestsResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let digests = self.handler.digests(&message.indices);
+        Ok(Response::new(pb::DigestsResponse { digests }))
+    }
+
+    async fn query(
+        &self,
+        request: Request<pb::QueryRequest>,
+    ) -> Result<Response<pb::QueryResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let Some(Confirmed { index, .. }) = self.confirm().await else {
+            return Ok(Response::new(pb::QueryResponse::default()));
+        };
+        self.progress.wait_applied(index).await;
+        let answer = self.handler.query(&message.query).map_err(stopped)?;
+        Ok(Response::new(pb::QueryResponse { answered: true, answer }))
+    }
+
+    async fn local_query(
+        &self,
+        request: Request<pb::QueryRequest>,
+    ) -> Result<Response<pb::QueryResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let answer = self.handler.local_query(message.query, message.applied_index).await;
+        let answered = answer.is_some();
+        Ok(Response::new(pb::QueryResponse { answered, answer: answer.unwrap_or_default() }))
+    }
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<pb::FetchSnapshotRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let from = self.admit(request.into_inner().identity.as_ref())?;
+        // A follower's state will do for a repair: the leader may be the damaged member, or there may be none.
+        if let Some(why) = self.progress.out_of_service() {
+            return Err(Status::failed_precondition(why.to_string()));
+        }
+        let snapshot = snapshot_of(self.views.latest()).map_err(stopped)?;
+        let snapshot = snapshot.ok_or_else(|| stopped("nothing was applied yet"))?;
+        let vote = self.raft.metrics().borrow_watched().vote;
+        let identity = self.peers.identity(from);
+        let (parts, report) =
+            snapshot_stream::send(&self.peers.snapshot_directory, identity, vote, snapshot)
+                .await
+                .map_err(stopped)?;
+        let end = futures_util::stream::poll_fn(move |_| {
+            report.finish_sent();
+            std::task::Poll::Ready(None)
+        });
+        Ok(Response::new(Box::pin(parts.map(Ok).chain(end))))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<pb::TransferLeaderRequest>,
+    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let transfer = TransferLeaderRequest::new(
+            types::vote_from_pb(message.from_leader).map_err(invalid)?,
+            message.to_member_id,
+            types::optional_log_id_from_pb(message.last_log_id).map_err(invalid)?,
+        );
+        // Whoever takes over waits until its log is on disk.
+        self.log_pace.hurry();
+        let answer = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
+        let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
+        Ok(Response::new(pb::TransferLeaderResponse { refusal }))
+    }
+
+    async fn propose(
+        &self,
+        request: Request<Streaming<pb::ProposeRequest>>,
+    ) -> Result<Response<Self::ProposeStream>, Status> {
+        let doorkeeper = self.doorkeeper();
+        let (progress, proposals) = (self.progress.clone(), self.proposals.clone());
+        let election_timeout = self.peers.election_timeout;
+        let answers = request.into_inner().and_then(move |message| {
+            let patience = doorkeeper
+                .admit(message.identity.as_ref())
+                .map(|_| doorkeeper.patience(message.identity.as_ref()));
+            // Otherwise they wait at the follower, which knows whether their clients still do.
+            let is_leader =
+                progress.is_leader() && progress.leader_id_within(election_timeout * 2).is_some();
+            let proposals = proposals.clone();
+            async move {
+                let patience = patience?.filter(|_| is_leader);
+                if let Some(patience) = patience {
+                    let batch = proposals_from_pb(message, patience);
+                    proposals.send(batch).await.map_err(stopped)?;
+                }
+                Ok(pb::ProposeResponse { accepted: patience.is_some() })
+            }
+        });
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<Streaming<pb::ReadIndexRequest>>,
+    ) -> Result<Response<Self::ReadIndexStream>, Status> {
+        let doorkeeper = self.doorkeeper();
+        let (raft, confirmer) = (self.raft.clone(), self.confirmer.clone());
+        let answers = request.into_inner().and_then(move |message| {
+            let admitted = doorkeeper.admit(message.identity.as_ref());
+            let (is_leader, confirmer) = (raft.is_leader(), confirmer.clone());
+            async move {
+                admitted?;
+                let confirmed = if is_leader { confirmer.confirm().await } else { None };
+                Ok(pb::ReadIndexResponse {
+                    confirmed: confirmed.is_some(),
+                    index: confirmed.map_or(0, |confirmed| confirmed.index),
+                })
+            }
+        });
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    /// Whoever keeps the leases' time answers, once it is certain that this member leads.
+    async fn lease_times(
+        &self,
+        request: Request<pb::LeaseTimesRequest>,
+    ) -> Result<Response<pb::LeaseTimesResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let Some(confirmed) = self.confirm().await else {
+            return Ok(Response::new(pb::LeaseTimesResponse::default()));
+        };
+        let times = self.handler.lease_times(message.asks, confirmed);
+        let times = tokio::time::timeout(self.request_timeout, times).await;
+        // An unconfirmed response makes the follower retry, with the new leader if there is one.
+        Ok(Response::new(times.ok().flatten().unwrap_or_default()))
+    }
+
+    async fn publish(
+        &self,
+        request: Request<pb::PublishRequest>,
+    ) -> Result<Response<pb::PublishResponse>, Status> {
+        let message = request.into_inner();
+        let from = self.admit(message.identity.as_ref())?;
+        let member = message.member.ok_or_else(|| invalid(DecodeError::Missing("member")))?;
+        let (id, member) = types::member_from_pb(member);
+        if id != from {
+            return Err(Status::permission_denied("a member publishes itself and no other"));
+        }
+        let accepted = self.membership.set_attributes(id, member).await;
+        Ok(Response::new(pb::PublishResponse { accepted }))
+    }
+
+    async fn change_membership(
+        &self,
+        request: Request<pb::ChangeMembershipRequest>,
+    ) -> Result<Response<pb::ChangeMembershipResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let Some(patience) = self.doorkeeper().patience(message.identity.as_ref()) else {
+            return Ok(Response::new(change_messages::attempt_to_pb(Attempt::NotNow)));
+        };
+        let change = message.change.ok_or_else(|| invalid(DecodeError::Missing("change")))?;
+        let change = change_messages::change_from_pb(change);
+        let attempt = tokio::time::timeout(patience, self.membership.change(&change));
+        let attempt = attempt.await.unwrap_or(Attempt::Unknown);
+        Ok(Response::new(change_messages::attempt_to_pb(attempt)))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<pb::DescribeRequest>,
+    ) -> Result<Response<pb::DescribeResponse>, Status> {
+        self.admit(request.into_inner().identity.as_ref())?;
+        Ok(Response::new(self.handler.describe()))
+    }
+
+    async fn members(
+        &self,
+        _request: Request<pb::MembersRequest>,
+    ) -> Result<Response<pb::MembersResponse>, Status> {
+        let membership = self.progress.applied_membership();
+        let nodes = membership.stored.nodes();
+        let requirements = self.handler.join_requirements();
+        let requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::MembersResponse {
+            cluster_id: self.peers.own.cluster_id,
+            members: nodes.map(|(id, member)| types::member_to_pb(*id, member)).collect(),
+            ..requirements
+        }))
+    }
+}

@@ -1,0 +1,4 @@
+//! HEADER
+
+pub(crate) mod changer;
+pub(crate) mod wire;

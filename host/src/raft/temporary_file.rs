@@ -1,0 +1,29 @@
+//! A snapshot file that is deleted when it is dropped.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A file that is gone when this value is.
+#[derive(Debug)]
+pub struct TemporaryFile(PathBuf);
+
+impl TemporaryFile {
+    /// Takes ownership of the file at `path`, which need not exist yet.
+    pub fn new(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_file(&self.0)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(file = %self.0.display(), error = %error, "cannot remove a temporary snapshot");
+        }
+    }
+}

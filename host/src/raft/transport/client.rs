@@ -1,0 +1,424 @@
+//! The client side of the peer connections.
+//!
+//! Each purpose has a connection of its own, so that a heartbeat never queues behind a snapshot. Every message names
+//! the cluster, both members and this member's data, because the receiver checks them first. A peer that cannot be
+//! reached is `Unreachable`, which makes openraft back off.
+
+mod append;
+mod connection;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
+use proto::instar::peer as pb;
+use proto::instar::peer::peer_client::PeerClient;
+use thiserror::Error;
+use tonic::transport::Channel;
+
+pub use self::connection::Network;
+use instar_config::limits;
+
+use super::connector::{self, Dialler};
+use super::lazy_replication::SpareSeats;
+use super::message_age::Echoes;
+use super::peer_state::PeerState;
+use super::snapshot::{self as snapshot_stream, Received};
+use super::stream_pool::Dialogues;
+use crate::raft::membership::MembershipChange;
+use crate::raft::reconfigure::changer::Attempt;
+use crate::raft::reconfigure::wire as change_messages;
+use crate::raft::status::{Expelled, Progress};
+use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership, TypeConfig};
+
+/// What a connection is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Append,
+    /// Also votes and leadership transfers.
+    Heartbeat,
+    Snapshot,
+    /// Proposals for the leader.
+    Forward,
+    Request,
+}
+
+impl Purpose {
+    /// How long a ping may stay unanswered; none where it could queue behind any amount of data. Heartbeats watch over
+    /// those connections (`peer_state`).
+    fn ping_timeout(self, election_timeout: Duration) -> Option<Duration> {
+        match self {
+            Self::Append | Self::Snapshot => None,
+            Self::Heartbeat | Self::Request => Some(election_timeout * 2),
+            Self::Forward => Some(election_timeout * 2 + limits::SLOW_PEER_ALLOWANCE),
+        }
+    }
+}
+
+/// Why a peer gave no answer.
+#[derive(Debug, Error)]
+pub enum PeerError {
+    #[error("member {0:x} is not in the membership")]
+    Unknown(u64),
+    #[error("the peer URL {url} of member {member_id:x} cannot be used: {reason}")]
+    BadUrl { member_id: u64, url: String, reason: String },
+    #[error("{}", describe(.0))]
+    Status(#[from] Box<tonic::Status>),
+    #[error("an answer of a peer {0}")]
+    Decode(#[from] DecodeError),
+    #[error("cannot make or read the snapshot: {0}")]
+    Snapshot(#[from] io::Error),
+    #[error("there is no leader to ask")]
+    NoLeader,
+    #[error("no answer within {0:?}")]
+    TimedOut(Duration),
+    #[error("the peer does not answer heartbeats, or makes no progress")]
+    Stalled,
+}
+
+/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the whole chain.
+pub fn describe(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+impl PeerError {
+    /// Whether the peer says that this member is none any more: `peer_service` has these codes for nothing else.
+    pub fn expulsion(&self) -> Option<Expelled> {
+        match self {
+            Self::Status(status) if status.code() == tonic::Code::NotFound => {
+                Some(Expelled::Removed)
+            }
+            Self::Status(status) if status.code() == tonic::Code::DataLoss => {
+                Some(Expelled::LostData)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the peer certainly never saw the request: there was no connection, and none could be made.
+    pub fn was_never_sent(&self) -> bool {
+        let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
+        let mut source = std::error::Error::source(status.as_ref());
+        while let Some(error) = source {
+            let refused = error.downcast_ref::<io::Error>().map(io::Error::kind);
+            if refused == Some(io::ErrorKind::ConnectionRefused) {
+                return true;
+            }
+            source = error.source();
+        }
+        false
+    }
+}
+
+impl From<tonic::Status> for PeerError {
+    fn from(status: tonic::Status) -> Self {
+        Self::Status(Box::new(status))
+    }
+}
+
+impl From<PeerError> for RPCError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        match error {
+            // The peer is there and said something wrong: no reason to back off, but none to hurry either.
+            PeerError::Decode(_) => Self::Network(NetworkError::new(&error)),
+            _ => Self::Unreachable(Unreachable::new(&error)),
+        }
+    }
+}
+
+impl From<PeerError> for StreamingError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        Self::Unreachable(Unreachable::new(&error))
+    }
+}
+
+/// Who this member is, to its peers.
+#[derive(Debug, Clone)]
+pub struct OwnIdentity {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub data_incarnation: [u8; 16],
+}
+
+/// The connections to all peers.
+pub struct Peers {
+    pub own: OwnIdentity,
+    pub echoes: Echoes,
+    pub progress: Arc<Progress>,
+    pub election_timeout: Duration,
+    /// Where snapshots lie while they are sent or received.
+    pub snapshot_directory: std::path::PathBuf,
+    dialler: Arc<Dialler>,
+    channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
+    heartbeats: Dialogues<pb::AppendRequest, pb::AppendResponse>,
+    proposals: Dialogues<pb::ProposeRequest, pb::ProposeResponse>,
+    read_indexes: Dialogues<pb::ReadIndexRequest, pb::ReadIndexResponse>,
+    spare_seats: Arc<SpareSeats>,
+    states: Mutex<BTreeMap<u64, Arc<PeerState>>>,
+}
+
+impl Peers {
+    pub fn new(
+        own: OwnIdentity,
+        progress: Arc<Progress>,
+        election_timeout: Duration,
+        snapshot_directory: std::path::PathBuf,
+        dialler: Arc<Dialler>,
+    ) -> Self {
+        Self {
+            own,
+            echoes: Echoes::new(),
+            spare_seats: Arc::new(SpareSeats::new(progress.clone())),
+            progress,
+            election_timeout,
+            snapshot_directory,
+            dialler,
+            channels: Mutex::default(),
+            heartbeats: Dialogues::default(),
+            proposals: Dialogues::default(),
+            read_indexes: Dialogues::default(),
+            states: Mutex::default(),
+        }
+    }
+
+    pub fn state(&self, member_id: u64) -> Arc<PeerState> {
+        let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        states.entry(member_id).or_insert_with(|| Arc::new(PeerState::new(member_id))).clone()
+    }
+
+    pub fn own_id(&self) -> u64 {
+        self.own.member_id
+    }
+
+    /// Asks the leader to take proposals in; false if it says that it does not lead.
+    pub async fn propose(&self, leader_id: u64, batch: &[Proposal]) -> Result<bool, PeerError> {
+        let now = Instant::now();
+        let timeout_ms = |proposal: &Proposal| {
+            let left = proposal.deadline.saturating_duration_since(now);
+            u32::try_from(left.as_millis()).unwrap_or(u32::MAX)
+        };
+        let command = |proposal: &Proposal| types::command_to_pb(&proposal.command);
+        let request = pb::ProposeRequest {
+            identity: Some(self.identity(leader_id)),
+            commands: batch.iter().map(command).collect(),
+            timeouts_ms: batch.iter().map(timeout_ms).collect(),
+        };
+        let mut client = self.client(leader_id, Purpose::Forward)?;
+        let open = |requests| async move { Ok(client.propose(requests).await?.into_inner()) };
+        Ok(self.proposals.ask(leader_id, request, open).await?.accepted)
+    }
+
+    /// Asks the leader for the index that a linearizable read has to wait for; none if it could not confirm that it
+    /// leads.
+    pub async fn read_index(&self, leader_id: u64) -> Result<Option<u64>, PeerError> {
+        let request = pb::ReadIndexRequest { identity: Some(self.identity(leader_id)) };
+        let mut client = self.client(leader_id, Purpose::Request)?;
+        let open = |requests| async move { Ok(client.read_index(requests).await?.into_inner()) };
+        let response = self.read_indexes.ask(leader_id, request, open).await?;
+        Ok(response.confirmed.then_some(response.index))
+    }
+
+    /// Asks the leader for the time of leases; none if it could not confirm that it leads.
+    pub async fn lease_times(
+        &self,
+        leader_id: u64,
+        asks: Vec<pb::LeaseAsk>,
+    ) -> Result<Option<pb::LeaseTimesResponse>, PeerError> {
+        let count = asks.len();
+        let request = pb::LeaseTimesRequest { identity: Some(self.identity(leader_id)), asks };
+        let response =
+            self.client(leader_id, Purpose::Request)?.lease_times(request).await?.into_inner();
+        if response.confirmed && response.times.len() != count {
+            return Err(DecodeError::Missing("times of all leases").into());
+        }
+        Ok(response.confirmed.then_some(response))
+    }
+
+    /// Asks the leader to write this member's attributes into the membership.
+    pub async fn publish(&self, leader_id: u64, member: &Member) -> Result<bool, PeerError> {
+        let request = pb::PublishRequest {
+            identity: Some(self.identity(leader_id)),
+            member: Some(types::member_to_pb(self.own.member_id, member)),
+        };
+        let response = self.client(leader_id, Purpose::Request)?.publish(request).await?;
+        Ok(response.into_inner().accepted)
+    }
+
+    /// Asks a peer for its state digests of these indices; it answers those that it has kept.
+    pub async fn digests(
+        &self,
+        peer_id: u64,
+        indices: &[u64],
+    ) -> Result<Vec<pb::Digest>, PeerError> {
+        let request = pb::DigestsRequest {
+            identity: Some(self.identity(peer_id)),
+            indices: indices.to_vec(),
+        };
+        let response = self.client(peer_id, Purpose::Request)?.digests(request).await?;
+        Ok(response.into_inner().digests)
+    }
+
+    /// Asks a peer what its binary supports; none if that binary is too old to know the request.
+    pub async fn describe(&self, peer_id: u64) -> Result<Option<pb::DescribeResponse>, PeerError> {
+        let request = pb::DescribeRequest { identity: Some(self.identity(peer_id)) };
+        match self.client(peer_id, Purpose::Request)?.describe(request).await {
+            Ok(response) => Ok(Some(response.into_inner())),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// Asks the leader's machine; none if it could not confirm that it leads.
+    pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
+        let request =
+            pb::QueryRequest { identity: Some(self.identity(leader_id)), query, applied_index: 0 };
+        let response = self.client(leader_id, Purpose::Request)?.query(request).await?.into_inner();
+        Ok(response.answered.then_some(response.answer))
+    }
+
+    /// Asks a peer's own machine; none if it has no answer (`LocalQueries`).
+    pub async fn local_query(
+        &self,
+        peer_id: u64,
+        query: Bytes,
+        applied_index: u64,
+    ) -> Result<Option<Bytes>, PeerError> {
+        let request =
+            pb::QueryRequest { identity: Some(self.identity(peer_id)), query, applied_index };
+        let response =
+            self.client(peer_id, Purpose::Request)?.local_query(request).await?.into_inner();
+        Ok(response.answered.then_some(response.answer))
+    }
+
+    /// Asks a peer for a snapshot of its state. It takes as long as it makes progress.
+    pub async fn fetch_snapshot(&self, peer_id: u64) -> Result<Received, PeerError> {
+        let request = pb::FetchSnapshotRequest { identity: Some(self.identity(peer_id)) };
+        let mut client = self.client(peer_id, Purpose::Snapshot)?;
+        let fetching = async {
+            let mut parts = client.fetch_snapshot(request).await?.into_inner();
+            let first = parts.next().await.transpose()?.and_then(|message| message.part);
+            let Some(pb::snapshot_request::Part::Header(header)) = first else {
+                return Err(DecodeError::Missing("header").into());
+            };
+            Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
+        };
+        // The peer sends nothing while it writes its file, so it is asked whether it lives.
+        let fetched = tokio::select! {
+            fetched = fetching => fetched,
+            () = self.wait_silent(peer_id) => Err(PeerError::Stalled),
+        };
+        fetched.inspect_err(|_| self.disconnect(peer_id, Purpose::Snapshot))
+    }
+
+    /// Waits until a peer has answered nothing for `limits::TRANSFER_STALL`.
+    async fn wait_silent(&self, peer_id: u64) {
+        let answered = || async {
+            loop {
+                tokio::time::sleep(self.election_timeout).await;
+                if self.digests(peer_id, &[]).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        while tokio::time::timeout(limits::TRANSFER_STALL, answered()).await.is_ok() {}
+    }
+
+    /// Asks the leader to change the membership.
+    pub async fn change_membership(
+        &self,
+        leader_id: u64,
+        change: &MembershipChange,
+    ) -> Result<Attempt, PeerError> {
+        let request = pb::ChangeMembershipRequest {
+            identity: Some(self.identity(leader_id)),
+            change: Some(change_messages::change_to_pb(change)),
+        };
+        let response = self.client(leader_id, Purpose::Request)?.change_membership(request).await?;
+        Ok(change_messages::attempt_from_pb(response.into_inner()))
+    }
+
+    /// Forgets the connections to members that are no longer there.
+    pub fn retain(&self, membership: &StoredMembership) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_member = |id: u64| membership.get_node(&id).is_some();
+        channels.retain(|(id, _), _| is_member(*id));
+        self.heartbeats.retain(is_member);
+        self.proposals.retain(is_member);
+        self.read_indexes.retain(is_member);
+        self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
+    }
+
+    /// Makes the next request use a new connection. TCP may take minutes to recover the old one after an outage.
+    fn disconnect(&self, member_id: u64, purpose: Purpose) {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(member_id, purpose));
+    }
+
+    pub fn identity(&self, to_member_id: u64) -> pb::Identity {
+        pb::Identity {
+            cluster_id: self.own.cluster_id,
+            from_member_id: self.own.member_id,
+            to_member_id,
+            data_incarnation: bytes::Bytes::copy_from_slice(&self.own.data_incarnation),
+            clock_ms: self.echoes.clock_ms(),
+            heard_clock_ms: self.echoes.heard_ms(to_member_id),
+        }
+    }
+
+    fn client(&self, member_id: u64, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
+        let membership = self.progress.membership();
+        let member = membership.get_node(&member_id).ok_or(PeerError::Unknown(member_id))?;
+        self.client_at(member_id, member, purpose)
+    }
+
+    fn client_at(
+        &self,
+        member_id: u64,
+        member: &Member,
+        purpose: Purpose,
+    ) -> Result<PeerClient<Channel>, PeerError> {
+        let url = member.attributes().peer_urls.first().cloned().unwrap_or_default();
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let channel = match channels.get(&(member_id, purpose)) {
+            Some((known, channel)) if *known == url => channel.clone(),
+            _ => {
+                let channel = self.connect(member_id, &url, purpose)?;
+                channels.insert((member_id, purpose), (url, channel.clone()));
+                channel
+            }
+        };
+        Ok(PeerClient::new(channel)
+            .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
+            .max_encoding_message_size(limits::PEER_MESSAGE_BYTES))
+    }
+
+    /// A connection that is made when it is first used.
+    fn connect(&self, member_id: u64, url: &str, purpose: Purpose) -> Result<Channel, PeerError> {
+        let endpoint = self.dialler.endpoint(url).map_err(|error| PeerError::BadUrl {
+            member_id,
+            url: url.to_owned(),
+            reason: error.to_string(),
+        })?;
+        let election_timeout = self.election_timeout;
+        let mut endpoint = endpoint
+            .tcp_nodelay(true)
+            .tcp_keepalive(Some(limits::TCP_KEEPALIVE))
+            .connect_timeout(election_timeout * 2)
+            .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2);
+        if let Some(timeout) = purpose.ping_timeout(election_timeout) {
+            endpoint = endpoint
+                .http2_keep_alive_interval(election_timeout)
+                .keep_alive_timeout(timeout)
+                .keep_alive_while_idle(true);
+        }
+        Ok(match connector::is_secure(url) {
+            true => self.dialler.secured(&endpoint),
+            false => endpoint.connect_lazy(),
+        })
+    }
+}

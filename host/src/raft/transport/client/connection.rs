@@ -1,0 +1,327 @@
+//! openraft's view of a peer: heartbeats, votes, snapshots and leadership transfers. Entries are in `append`.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
+use instar_config::limits;
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, stream_append_sequential};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use prost::Message;
+use proto::instar::peer as pb;
+use proto::instar::peer::peer_client::PeerClient;
+use tonic::transport::Channel;
+
+use super::append::{append_request, append_result};
+use super::{PeerError, Peers, Purpose};
+use crate::metrics::{member_label, metrics};
+use crate::raft::log::flush_callbacks::Flushes;
+use crate::raft::state_machine::{Snapshot, SnapshotData};
+use crate::raft::transport::peer_state::{PeerState, SentSnapshot};
+use crate::raft::transport::snapshot as snapshot_stream;
+use crate::raft::types::{self, Member, TypeConfig, Vote, end_of};
+
+/// Makes openraft's connections.
+pub struct Network {
+    pub peers: Arc<Peers>,
+    pub flushes: Arc<Flushes>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
+        self.connection(target, node, Purpose::Append)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Connection {
+        self.connection(target, node, Purpose::Heartbeat)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &Member) -> Connection {
+        self.connection(target, node, Purpose::Snapshot)
+    }
+}
+
+impl Network {
+    fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
+        let (peers, flushes) = (self.peers.clone(), self.flushes.clone());
+        Connection {
+            state: peers.state(target),
+            peers,
+            flushes,
+            target,
+            node: node.clone(),
+            purpose,
+        }
+    }
+}
+
+/// One connection of openraft to one peer.
+pub struct Connection {
+    pub(super) peers: Arc<Peers>,
+    pub(super) state: Arc<PeerState>,
+    pub(super) flushes: Arc<Flushes>,
+    pub(super) target: u64,
+    node: Member,
+    purpose: Purpose,
+}
+
+impl Connection {
+    /// At the URL that the member has now; openraft only knows the one that it had at first.
+    pub(super) fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
+        let membership = self.peers.progress.membership();
+        let member = membership.get_node(&self.target).unwrap_or(&self.node);
+        self.peers.client_at(self.target, member, purpose)
+    }
+
+    fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
+        pb::VoteRequest {
+            identity: Some(self.peers.identity(self.target)),
+            vote: Some(types::vote_to_pb(&request.vote)),
+            last_log_id: request.last_log_id.as_ref().map(types::log_id_to_pb),
+            leader_transfer: request.leadership_transfer,
+        }
+    }
+
+    fn vote_response(
+        &self,
+        answer: Result<tonic::Response<pb::VoteResponse>, PeerError>,
+    ) -> Result<VoteResponse<TypeConfig>, PeerError> {
+        // A member that was removed hears of it here first: nobody sends it the entry that says so.
+        if let Some(why) = answer.as_ref().err().and_then(PeerError::expulsion) {
+            self.peers.progress.set_expelled(why);
+        }
+        self.state.note_response(answer.as_ref().err());
+        let response = answer?.into_inner();
+        Ok(VoteResponse {
+            vote: types::vote_from_pb(response.vote)?,
+            vote_granted: response.granted,
+            last_log_id: types::optional_log_id_from_pb(response.last_log_id)?,
+        })
+    }
+
+    /// Sends one heartbeat and waits for its answer.
+    async fn heartbeat(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<StreamAppendResult<TypeConfig>, PeerError> {
+        let label = member_label(self.target);
+        let to = [label.as_str()];
+        let election_timeout = self.peers.election_timeout;
+        let sent = Instant::now();
+        // openraft sends no other heartbeat until this one is answered, but the follower has to keep hearing from its leader
+        // however long the round trip is. A copy is younger than the original, so its answer proves as much.
+        let first_answer = async {
+            let mut copies = FuturesUnordered::new();
+            loop {
+                copies.push(self.send_heartbeat(request));
+                let answer = tokio::time::timeout(election_timeout / 4, copies.next()).await;
+                if let Ok(Some(answer)) = answer {
+                    return answer;
+                }
+            }
+        };
+        let response = within(election_timeout * 2, first_answer).await;
+        self.state.note_response(response.as_ref().err());
+        let response =
+            response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
+        self.state.note_log_busy(response.log_busy);
+        let seconds = metrics().peers.round_trip_seconds.with_label_values(&to);
+        seconds.observe(sent.elapsed().as_secs_f64());
+        Ok(append_result(response)?)
+    }
+
+    async fn send_heartbeat(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<pb::AppendResponse, PeerError> {
+        let mut message = append_request(request, self.peers.identity(self.target));
+        message.heartbeat = true;
+        let traffic = metrics().peers.traffic(self.target);
+        traffic.sent_bytes.inc_by(message.encoded_len() as u64);
+        let mut client = self.client(Purpose::Heartbeat)?;
+        let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };
+        let response = self.peers.heartbeats.ask(self.target, message, open).await?;
+        traffic.received_bytes.inc_by(response.encoded_len() as u64);
+        Ok(response)
+    }
+
+    /// One snapshot transfer, from writing the file until the peer has installed it.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
+        let (directory, identity) =
+            (&self.peers.snapshot_directory, self.peers.identity(self.target));
+        let (parts, report) = snapshot_stream::send(directory, identity, vote, snapshot).await?;
+        let sending = async {
+            let response = self.client(Purpose::Snapshot)?.snapshot(parts).await?.into_inner();
+            Ok(SnapshotResponse { vote: types::vote_from_pb(response.vote)? })
+        };
+        let sent = tokio::select! {
+            sent = sending => sent,
+            () = self.state.wait_unreachable_for(limits::TRANSFER_STALL) => Err(PeerError::Stalled),
+        };
+        report.finish(sent.as_ref().err().map(|error| error as _));
+        sent
+    }
+}
+
+/// Keeps the log behind a snapshot (`retention`). Dropped without `arrived`, it releases the log.
+struct LogHold<'a>(&'a PeerState);
+
+impl<'a> LogHold<'a> {
+    fn new(state: &'a PeerState, index: u64) -> Self {
+        state.set_snapshot(Some(SentSnapshot { index, is_in_flight: true }));
+        Self(state)
+    }
+
+    fn arrived(self) {
+        let arrived = |sent| SentSnapshot { is_in_flight: false, ..sent };
+        self.0.set_snapshot(self.0.snapshot().map(arrived));
+    }
+}
+
+impl Drop for LogHold<'_> {
+    fn drop(&mut self) {
+        self.0.set_snapshot(self.0.snapshot().filter(|sent| !sent.is_in_flight));
+    }
+}
+
+async fn within<T, E: Into<PeerError>>(
+    limit: Duration,
+    exchange: impl Future<Output = Result<T, E>>,
+) -> Result<T, PeerError> {
+    match tokio::time::timeout(limit, exchange).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(PeerError::TimedOut(limit)),
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Connection {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let end = end_of(&request);
+        Ok(match self.heartbeat(&request).await? {
+            Ok(log_id) if log_id == end => AppendEntriesResponse::Success,
+            Ok(log_id) => AppendEntriesResponse::PartialSuccess(log_id),
+            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
+            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+        })
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.purpose == Purpose::Heartbeat {
+            return stream_append_sequential(self, input, option);
+        }
+        Box::pin(async move {
+            let results: BoxStream<'s, _> = self.append_stream(input).await?;
+            Ok(results)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let message = self.vote_request(&request);
+        let mut client = self.client(Purpose::Heartbeat)?;
+        Ok(self.vote_response(within(option.soft_ttl(), client.vote(message)).await)?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let message = self.vote_request(&request);
+        let mut client = self.client(Purpose::Heartbeat)?;
+        Ok(self.vote_response(within(option.soft_ttl(), client.pre_vote(message)).await)?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let election_timeout = self.peers.election_timeout;
+        let sending = async {
+            if !self.state.is_ready_for_snapshot() {
+                // openraft comes back with a newer snapshot; this one would keep old pages of the state meanwhile.
+                drop(snapshot);
+                drop(
+                    tokio::time::timeout(election_timeout, self.state.wait_ready_for_snapshot())
+                        .await,
+                );
+                return Err(PeerError::Stalled);
+            }
+            let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
+            let hold = LogHold::new(&self.state, index);
+            let sent = self.send_snapshot(vote, snapshot).await;
+            if sent.is_ok() {
+                hold.arrived();
+            } else {
+                drop(hold);
+                self.peers.disconnect(self.target, Purpose::Snapshot);
+                // Each attempt writes the whole state to a file.
+                tokio::time::sleep(election_timeout).await;
+            }
+            sent
+        };
+        tokio::select! {
+            result = sending => Ok(result?),
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let message = pb::TransferLeaderRequest {
+            identity: Some(self.peers.identity(self.target)),
+            from_leader: Some(types::vote_to_pb(request.from_leader())),
+            to_member_id: *request.to_node_id(),
+            last_log_id: request.last_log_id().map(types::log_id_to_pb),
+        };
+        let mut client = self.client(Purpose::Heartbeat)?;
+        let response =
+            within(option.soft_ttl(), client.transfer_leader(message)).await?.into_inner();
+        if response.refusal.is_empty() {
+            return Ok(Ok(()));
+        }
+        Err(PeerError::from(tonic::Status::failed_precondition(response.refusal)).into())
+    }
+}

@@ -1,0 +1,11 @@
+//! HEADER
+
+pub(crate) mod append_acks;
+pub(crate) mod client;
+pub(crate) mod connector;
+pub(crate) mod lazy_replication;
+pub(crate) mod message_age;
+pub(crate) mod peer_state;
+pub(crate) mod snapshot;
+pub(crate) mod snapshot_progress;
+pub(crate) mod stream_pool;

@@ -1,0 +1,199 @@
+//! Snapshots between members: a file on each side, chunks in between.
+//!
+//! The sender writes its view to a file of its own and removes it when the stream ends; the receiver verifies the whole
+//! file before openraft hears of it. A transfer may take any time, as long as chunks keep arriving.
+
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use instar_config::limits;
+use instar_storage::snapshot;
+use proto::instar::peer as pb;
+use tokio::sync::mpsc;
+
+use super::client::describe;
+use super::snapshot_progress::{Direction, TransferReport};
+use crate::raft::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
+use crate::raft::temporary_file::TemporaryFile;
+use crate::raft::types::{self, DecodeError, Vote};
+
+/// Files are named by a number that no other snapshot of this process has.
+static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
+
+fn new_file(directory: &Path, purpose: &str) -> PathBuf {
+    directory.join(format!("{purpose}-{}.tmp", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
+}
+
+/// Runs blocking file work on a thread of its own.
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+/// The messages that carry a snapshot, and the report that the caller finishes.
+pub async fn send(
+    directory: &Path,
+    identity: pb::Identity,
+    vote: Vote,
+    snapshot: Snapshot,
+) -> io::Result<(
+    impl Stream<Item = pb::SnapshotRequest> + Send + 'static + use<>,
+    Arc<TransferReport>,
+)> {
+    let SnapshotData::View(view) = snapshot.snapshot else {
+        return Err(io::Error::other("only a view of this member's own can be sent"));
+    };
+    let file = TemporaryFile::new(new_file(directory, "send"));
+    let (size_bytes, file) = on_thread(move || {
+        snapshot::write(&view, file.path()).map_err(io::Error::other)?;
+        Ok((std::fs::metadata(file.path())?.len(), file))
+    })
+    .await?;
+    let report =
+        Arc::new(TransferReport::begin(Direction::Send, identity.to_member_id, size_bytes));
+    let header = pb::SnapshotHeader {
+        identity: Some(identity),
+        vote: Some(types::vote_to_pb(&vote)),
+        last_log_id: snapshot.meta.last_log_id.as_ref().map(types::log_id_to_pb),
+        last_membership: Some(types::stored_membership_to_pb(&snapshot.meta.last_membership)),
+        size_bytes,
+    };
+    let (parts, stream) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = send_parts(file.path(), header, &parts) {
+            // The receiver sees a file that is too short, and refuses it.
+            tracing::warn!(error = %error, "cannot read the snapshot that is being sent");
+        }
+    });
+    let counted = Arc::downgrade(&report);
+    let stream = tokio_stream::wrappers::ReceiverStream::new(stream).inspect(move |message| {
+        if let Some(pb::snapshot_request::Part::Chunk(chunk)) = &message.part
+            && let Some(report) = counted.upgrade()
+        {
+            report.advance(chunk.len());
+        }
+    });
+    Ok((stream, report))
+}
+
+fn send_parts(
+    path: &Path,
+    header: pb::SnapshotHeader,
+    parts: &mpsc::Sender<pb::SnapshotRequest>,
+) -> io::Result<()> {
+    let mut file = std::fs::File::open(path)?;
+    let mut part = pb::snapshot_request::Part::Header(header);
+    loop {
+        if parts.blocking_send(pb::SnapshotRequest { part: Some(part) }).is_err() {
+            // The connection is gone, and has said so to openraft.
+            return Ok(());
+        }
+        let mut chunk = vec![0; limits::SNAPSHOT_CHUNK_BYTES];
+        let length = file.read(&mut chunk)?;
+        if length == 0 {
+            return Ok(());
+        }
+        chunk.truncate(length);
+        part = pb::snapshot_request::Part::Chunk(Bytes::from(chunk));
+    }
+}
+
+/// A snapshot that has arrived whole, with the vote of the leader that sent it.
+pub struct Received {
+    pub vote: Vote,
+    pub snapshot: Snapshot,
+}
+
+/// Takes the chunks after the header into a file and verifies it.
+///
+/// Fails if the stream breaks off or stalls, the file is not a whole snapshot, or it is not the one that the header announced.
+pub async fn receive<S>(
+    directory: &Path,
+    peer_id: u64,
+    header: pb::SnapshotHeader,
+    parts: S,
+) -> io::Result<Received>
+where
+    S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
+{
+    let report = TransferReport::begin(Direction::Receive, peer_id, header.size_bytes);
+    let received = receive_file(directory, header, parts, &report).await;
+    report.finish(received.as_ref().err().map(|error| error as _));
+    received
+}
+
+/// One step of a transfer: waiting for a chunk, or for the disk to take it.
+async fn unless_stalled<T>(step: impl Future<Output = T>) -> io::Result<T> {
+    let limit = limits::TRANSFER_STALL;
+    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no progress for {limit:?}"));
+    tokio::time::timeout(limit, step).await.map_err(stalled)
+}
+
+async fn receive_file<S>(
+    directory: &Path,
+    header: pb::SnapshotHeader,
+    mut parts: S,
+    report: &TransferReport,
+) -> io::Result<Received>
+where
+    S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
+{
+    let invalid = |error: DecodeError| io::Error::new(io::ErrorKind::InvalidData, error);
+    let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
+    let last_log_id = types::optional_log_id_from_pb(header.last_log_id).map_err(invalid)?;
+
+    let file = TemporaryFile::new(new_file(directory, "receive"));
+    let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
+    let size_bytes = header.size_bytes;
+    // The thread owns the file, so that it is removed even if the transfer ends before the thread has created it.
+    let writing = on_thread(move || write_chunks(file.path(), queue, size_bytes).map(|()| file));
+    let feeding = async move {
+        while let Some(part) = unless_stalled(parts.next()).await? {
+            let part = part.map_err(|status| io::Error::other(describe(&status)))?;
+            let Some(pb::snapshot_request::Part::Chunk(chunk)) = part.part else {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "a snapshot has one header",
+                ));
+            };
+            report.advance(chunk.len());
+            if unless_stalled(chunks.send(chunk)).await?.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let ((), file) = tokio::try_join!(feeding, writing)?;
+    let path = file.path().to_owned();
+    let mark = on_thread(move || snapshot::verify(&path).map_err(io::Error::other)).await?;
+    let (applied, last_membership) = applied_state(&mark)?;
+    if applied != last_log_id || applied.is_none() {
+        let reason = "the snapshot is not the one that its header announces";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    let meta = SnapshotMeta { last_log_id: applied, last_membership };
+    let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
+    Ok(Received { vote, snapshot })
+}
+
+fn write_chunks(path: &Path, mut queue: mpsc::Receiver<Bytes>, size_bytes: u64) -> io::Result<()> {
+    let mut file = instar_storage::create_private(path)?;
+    let mut written = 0;
+    while let Some(chunk) = queue.blocking_recv() {
+        written += chunk.len() as u64;
+        if written > size_bytes {
+            break;
+        }
+        file.write_all(&chunk)?;
+    }
+    if written != size_bytes {
+        let reason = format!("the snapshot has {written} bytes of {size_bytes}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    file.sync_all()
+}

@@ -1,0 +1,372 @@
+//! A backup: the state as a database file of etcd's, so that etcd's own tools check and restore it, and nobody is locked
+//! in.
+//!
+//! The tables that have the name of one of etcd's buckets are that bucket, row by row. Users and roles are rows of `meta` to
+//! the machine, and have buckets of their own in etcd (`auth_buckets`). What etcd's server itself adds (raft's position, the
+//! members, the versions) is added here. All other replicated state goes to buckets that etcd ignores (`extra_buckets`).
+//!
+//! The file is written in one pass from a view, with bounded
+//! memory, on a thread that may block; it has no name any more when the first byte is sent. It is a file, and not sent as
+//! it is made, because a slow client would hold the view: what is overwritten meanwhile could not be reused, and the
+//! state would grow for good. Where the disk has no room for both, the client is told to ask another member.
+
+mod extra_buckets;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, ErrorKind, Seek, SeekFrom, Write};
+use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use instar_config::{ETCD_CLUSTER_VERSION, limits};
+use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_meta_row};
+use instar_storage::{StorageError, TableId, Tables, View};
+use thiserror::Error;
+
+use crate::api::SnapshotFile;
+use crate::raft::{self, MemberRecord};
+
+/// etcd's buckets, in the order in which they are written.
+const BUCKETS: [&str; 10] = [
+    "key",
+    "meta",
+    "lease",
+    "alarm",
+    "cluster",
+    "members",
+    "members_removed",
+    "auth",
+    "authUsers",
+    "authRoles",
+];
+
+/// Files are named by a number that no other one of this process has.
+static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
+
+/// Why there is no backup.
+#[derive(Debug, Error)]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("cannot write the snapshot: {0}")]
+    File(#[from] io::Error),
+    #[error("the state cannot be written as a database of etcd's: {0}")]
+    Format(bolt::WriteError),
+}
+
+impl From<bolt::WriteError> for SnapshotError {
+    fn from(error: bolt::WriteError) -> Self {
+        match error {
+            bolt::WriteError::Io(error) => Self::File(error),
+            other => Self::Format(other),
+        }
+    }
+}
+
+/// Rows of a bucket that are added to those of a table, or replace them.
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Writes a view to a file in this directory. `first_machine` is the component that the cluster's log begins with, if known.
+pub fn write_backup(
+    view: &View,
+    first_machine: Option<&[u8]>,
+    directory: &Path,
+) -> Result<SnapshotFile, SnapshotError> {
+    let number = NEXT_FILE.fetch_add(1, Ordering::Relaxed);
+    let path = directory.join(format!("client-{number}.tmp"));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    // It goes with its last user, even if the process dies.
+    fs::remove_file(&path)?;
+    check_room(&file, view.size_in_use_bytes())?;
+    let added = added_rows(view)?;
+    let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, Sparing(file));
+    let mut writer = bolt::Writer::seeking(sink)?;
+    for bucket in BUCKETS {
+        writer.bucket(bucket.as_bytes())?;
+        let added = added.get(bucket);
+        let table = if AUTH_BUCKETS.contains(&bucket) { META } else { bucket };
+        match view.table_named(table).filter(|_| TABLE_BUCKETS.contains(&table)) {
+            Some(table) => write_table(view, (table, bucket), added, &mut writer)?,
+            None => {
+                for (key, value) in added.into_iter().flatten() {
+                    writer.row(key, value)?;
+                }
+            }
+        }
+    }
+    extra_buckets::write(view, first_machine, &mut writer)?;
+    let (layout, sink) = writer.finish_seeking()?;
+    let Sparing(mut file) = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
+    file.rewind()?;
+    Ok(SnapshotFile { file, size_bytes: layout.bytes() })
+}
+
+/// A file that takes no room that the server itself may need, whoever else writes at the same time.
+struct Sparing(File);
+
+impl Write for Sparing {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        check_room(&self.0, bytes.len() as u64)?;
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl Seek for Sparing {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.0.seek(position)
+    }
+}
+
+fn check_room(file: &File, bytes: u64) -> io::Result<()> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if free_bytes >= bytes.saturating_add(limits::CLIENT_SNAPSHOT_SPARED_BYTES) {
+        return Ok(());
+    }
+    let free_mib = free_bytes >> 20;
+    let reason = format!(
+        "the disk of this member's data directory has {free_mib} MiB left, which the member itself may need; \
+         make room there, or save the snapshot from another member"
+    );
+    Err(io::Error::new(ErrorKind::StorageFull, reason))
+}
+
+/// The key that a row has in a bucket; none if it is not there.
+fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
+    if bucket != META && !AUTH_BUCKETS.contains(&bucket) {
+        return Some(key);
+    }
+    match place_of_meta_row(key) {
+        Place::Etcd(place, key) if place == bucket => Some(key),
+        _ => None,
+    }
+}
+
+/// Writes the rows of a table that are in this bucket, and those that are added.
+fn write_table<W: Write + Seek>(
+    view: &View,
+    (table, bucket): (TableId, &str),
+    added: Option<&Rows>,
+    writer: &mut bolt::Writer<W>,
+) -> Result<(), SnapshotError> {
+    let none = Rows::new();
+    let mut added = added.unwrap_or(&none).iter().peekable();
+    let mut failure = None;
+    view.scan(table, &[], &[], false, &mut |key, value| {
+        let Some(key) = key_in(bucket, key) else { return ControlFlow::Continue(()) };
+        let mut write = || {
+            while let Some((before, value)) = added.next_if(|(before, _)| before.as_slice() < key) {
+                writer.row(before, value)?;
+            }
+            if added.peek().is_some_and(|(same, _)| same.as_slice() == key) {
+                return Ok(());
+            }
+            writer.row(key, value)
+        };
+        match write() {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(error) => {
+                failure = Some(error);
+                ControlFlow::Break(())
+            }
+        }
+    })?;
+    if let Some(error) = failure {
+        return Err(error.into());
+    }
+    for (key, value) in added {
+        writer.row(key, value)?;
+    }
+    Ok(())
+}
+
+/// What etcd's server keeps beside the tables.
+fn added_rows(view: &View) -> Result<BTreeMap<&'static str, Rows>, SnapshotError> {
+    let applied = view.mark().applied;
+    let (index, term) = applied.map_or((0, 0), |applied| (applied.index, applied.term));
+    let members = raft::recorded_members(view.mark())?;
+    let row = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
+    let meta = Rows::from([
+        row("confState", conf_state(&members).to_string().as_bytes()),
+        row("consistent_index", &index.to_be_bytes()),
+        row("storageVersion", ETCD_CLUSTER_VERSION.as_bytes()),
+        row("term", &term.to_be_bytes()),
+    ]);
+    let members = members
+        .iter()
+        .map(|member| row(&format!("{:x}", member.id), attributes(member).to_string().as_bytes()));
+    let members = members.collect();
+    let removed = raft::removed_members(view.mark())?;
+    let removed = removed.iter().map(|id| row(&format!("{id:x}"), b"removed")).collect();
+    let cluster = Rows::from([row("clusterVersion", ETCD_CLUSTER_VERSION.as_bytes())]);
+    // A store that was never under authentication has these rows in etcd, too.
+    let mut auth = Rows::from([row("authEnabled", &[0]), row("authRevision", &1u64.to_be_bytes())]);
+    if let Some(table) = view.table_named(META) {
+        for key in auth.keys().cloned().collect::<Vec<_>>() {
+            view.get(table, &key, &mut |own| {
+                auth.insert(key.clone(), own.to_vec());
+            })?;
+        }
+    }
+    Ok(BTreeMap::from([
+        (META, meta),
+        ("members", members),
+        ("members_removed", removed),
+        ("cluster", cluster),
+        (AUTH_BUCKETS[0], auth),
+    ]))
+}
+
+/// raftpb.ConfState as Go writes it.
+fn conf_state(members: &[MemberRecord]) -> serde_json::Value {
+    let ids = |learners: bool| {
+        let of_kind = members.iter().filter(|member| member.is_learner == learners);
+        of_kind.map(|member| member.id).collect::<Vec<u64>>()
+    };
+    let mut state = serde_json::json!({ "voters": ids(false), "auto_leave": false });
+    if !ids(true).is_empty() {
+        state["learners"] = ids(true).into();
+    }
+    state
+}
+
+/// membership.Member as Go writes it.
+fn attributes(member: &MemberRecord) -> serde_json::Value {
+    let mut value = serde_json::json!({ "id": member.id, "peerURLs": member.peer_urls });
+    if !member.name.is_empty() {
+        value["name"] = member.name.as_str().into();
+    }
+    if !member.client_urls.is_empty() {
+        value["clientURLs"] = member.client_urls.clone().into();
+    }
+    if member.is_learner {
+        value["isLearner"] = true.into();
+    }
+    value
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use proto::instar::log::StoredMembership;
+
+    use super::*;
+    use instar_config::InitialCluster;
+    use instar_storage::backup::extra_buckets::{BUCKET, Manifest, pack};
+    use instar_storage::host_table::{HOST_TABLE, TOKEN_KEY_ROW, with_host_tables};
+    use instar_storage::initial_log;
+    use instar_storage::{Mark, State, TableKind, TableSpec, files};
+
+    /// The state has always known them, and the bucket was empty.
+    #[test]
+    fn those_who_were_removed_are_told_of() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
+        let begun = initial_log(&cluster, 0);
+        let mut membership = StoredMembership::decode(begun.membership).expect("a membership");
+        membership.removed_member_ids = vec![0xac7c, 7];
+        let mark = Mark { membership: membership.encode_to_vec().into(), ..Mark::default() };
+        let mut state = State::open(directory.path(), &files(), &[]).expect("a state");
+        let view = state.commit(state.overlay().into_writes(), mark).expect("a commit");
+
+        let SnapshotFile { file, size_bytes } =
+            write_backup(&view, None, directory.path()).expect("written");
+        assert_eq!(file.metadata().expect("a file").len(), size_bytes);
+        let database = bolt::Database::open(file).expect("a database");
+        database.verify().expect("sound");
+        let mut rows = database.rows(b"members_removed").expect("rows").expect("a bucket");
+        for id in [&b"7"[..], b"ac7c"] {
+            assert_eq!(rows.next().expect("a row"), Some((id, &b"removed"[..])));
+        }
+        assert_eq!(rows.next().expect("the end"), None);
+    }
+
+    #[test]
+    fn users_and_roles_have_buckets_of_their_own() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
+        let membership = initial_log(&cluster, 0).membership;
+        let table = TableSpec { id: 2, name: META.into(), kind: TableKind::Durable };
+        let mut state = State::open(directory.path(), &files(), &[table]).expect("a state");
+        let mut overlay = state.overlay();
+        for key in ["authEnabled", "authRoles/r", "authUsers/a", "authUsers/b", "compactionCursor"]
+        {
+            overlay.put(2, key.as_bytes(), b"\x01").expect("a row");
+        }
+        let mark = Mark { membership, ..Mark::default() };
+        let view = state.commit(overlay.into_writes(), mark).expect("a commit");
+
+        let file = write_backup(&view, None, directory.path()).expect("written").file;
+        let database = bolt::Database::open(file).expect("a database");
+        let keys = |bucket: &str| {
+            let mut rows = database.rows(bucket.as_bytes()).expect("rows").expect("a bucket");
+            let mut keys = Vec::new();
+            while let Some((key, value)) = rows.next().expect("a row") {
+                keys.push((String::from_utf8_lossy(key).into_owned(), value.len()));
+            }
+            keys
+        };
+        let row = |key: &str, bytes| (key.to_owned(), bytes);
+        // Nobody has counted yet: etcd would be at 1.
+        assert_eq!(keys("auth"), [row("authEnabled", 1), row("authRevision", 8)]);
+        assert_eq!(keys("authRoles"), [row("r", 1)]);
+        assert_eq!(keys("authUsers"), [row("a", 1), row("b", 1)]);
+        let meta: Vec<String> = keys(META).into_iter().map(|(key, _)| key).collect();
+        assert_eq!(meta, ["confState", "consistent_index", "storageVersion", "term"]);
+    }
+
+    #[test]
+    fn every_other_row_is_in_an_extra_bucket_except_the_token_key() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
+        let membership = initial_log(&cluster, 0).membership;
+        let table = |id, name: &str| TableSpec { id, name: name.into(), kind: TableKind::Durable };
+        // A custom machine may name a table like a bucket of etcd's server.
+        let tables = with_host_tables(&[table(2, META), table(20, "members")]);
+        let mut state = State::open(directory.path(), &files(), &tables).expect("a state");
+        let long = vec![b'k'; bolt::KEY_BYTES_MAX + 1];
+        let kept: [(TableId, &[u8]); 4] =
+            [(2, b"term"), (20, b""), (20, &long), (HOST_TABLE, b"\x11queue\0last")];
+        let mut overlay = state.overlay();
+        for (table, key) in kept {
+            overlay.put(table, key, b"kept").expect("a row");
+        }
+        overlay.put(HOST_TABLE, TOKEN_KEY_ROW, b"the secret").expect("a row");
+        let mark = Mark { membership, revision: 9, time_ms: 77, ..Mark::default() };
+        let view = state.commit(overlay.into_writes(), mark).expect("a commit");
+
+        let mut bytes = Vec::new();
+        let mut file = write_backup(&view, None, directory.path()).expect("written").file;
+        io::copy(&mut file, &mut bytes).expect("read");
+        assert!(!bytes.windows(10).any(|window| window == b"the secret"));
+        let database = bolt::Database::open(bytes).expect("a database");
+        let values = |bucket: &str| {
+            let mut rows = database.rows(bucket.as_bytes()).expect("rows").expect("a bucket");
+            std::iter::from_fn(|| Some(rows.next().expect("a row")?.1.to_vec())).collect::<Vec<_>>()
+        };
+        let manifest = values(BUCKET).pop().expect("a manifest");
+        let manifest: Manifest = serde_json::from_slice(&manifest).expect("JSON");
+        assert_eq!((manifest.revision, manifest.time_ms), (9, 77));
+        let rows = manifest
+            .tables
+            .iter()
+            .flat_map(|table| values(&table.bucket()).into_iter().map(|packed| (table.id, packed)));
+        let expected = kept.map(|(table, key)| (table, pack(key, b"kept")));
+        assert_eq!(rows.collect::<Vec<_>>(), expected);
+        assert_eq!(values("members").len(), 1, "etcd's bucket has the one member only");
+    }
+
+    #[test]
+    fn the_member_itself_keeps_room() {
+        let file = tempfile::tempfile().expect("a file");
+        let refused = check_room(&file, u64::MAX).expect_err("no disk is as large");
+        assert!(refused.kind() == ErrorKind::StorageFull, "{refused}");
+        assert!(refused.to_string().contains("save the snapshot from another member"), "{refused}");
+    }
+}

@@ -1,0 +1,312 @@
+//! What operators ask of machines: bringing one into the state, waiting until everyone has it, and switching.
+
+pub(crate) mod standby;
+pub(crate) mod upgrade;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use instar_config::limits;
+use instar_storage::{View, component_digest};
+use proto::AlarmKind;
+use proto::instar::log::host_command::Kind;
+use proto::instar::{log as log_pb, v1 as pb};
+
+use super::Shared;
+use crate::api::{MachineRequest, RequestError};
+use crate::apply::{self, Handle, MachineDigest};
+use crate::node::kv_requests;
+use crate::runtime::{Fault, Machines, Rejection};
+
+/// How often it is looked whether the voters are ready.
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// How long they may take: as long as a slow machine compiles.
+pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// gRPC's codes.
+pub(crate) const INVALID_ARGUMENT: u32 = 3;
+pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
+pub(crate) const NOT_FOUND: u32 = 5;
+pub(crate) const FAILED_PRECONDITION: u32 = 9;
+pub(crate) const INTERNAL: u32 = 13;
+
+pub(crate) fn refuse(code: u32, message: impl std::fmt::Display) -> RequestError {
+    RequestError::Rejected(Rejection { code, message: format!("instar: {message}") })
+}
+
+pub(crate) fn broken(error: impl std::fmt::Display) -> RequestError {
+    RequestError::Unavailable(error.to_string())
+}
+
+/// Serves one request. All are answered with how it stands afterwards.
+pub async fn serve(
+    shared: &Shared,
+    shard: &Handle,
+    request: MachineRequest,
+) -> Result<pb::Machines, RequestError> {
+    if matches!(request, MachineRequest::Put(_) | MachineRequest::Activate { .. }) {
+        upgrade::check_upload(shared).await?;
+    }
+    match request {
+        MachineRequest::List => shard.read_index().await?,
+        MachineRequest::Put(component) => put(shared, shard, component).await?,
+        MachineRequest::Prepare(digest) => {
+            shard.read_index().await?;
+            prepare(shared, digest_of(&digest)?).await?;
+        }
+        MachineRequest::Activate { digest, expected_active } => {
+            let digest = Bytes::copy_from_slice(&digest_of(&digest)?);
+            let expected_active = or_active(shared, shard, expected_active).await?;
+            propose(shard, Kind::Activate(log_pb::Activate { digest, expected_active })).await?;
+        }
+        MachineRequest::Rollback { expected_active } => {
+            let expected_active = or_active(shared, shard, expected_active).await?;
+            propose(shard, Kind::Rollback(log_pb::Rollback { expected_active })).await?;
+        }
+        MachineRequest::Finalise { expected_active } => {
+            let expected_active = or_active(shared, shard, expected_active).await?;
+            propose(shard, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
+        }
+    }
+    let mut machines = list(shared)?;
+    note_silent(shared, &mut machines).await;
+    Ok(machines)
+}
+
+/// The active machine does not run where nobody answers.
+async fn note_silent(shared: &Shared, machines: &mut pb::Machines) {
+    let active = machines.components.iter_mut().find(|it| it.digest == machines.active);
+    let Some(active) = active else { return };
+    let answering =
+        active.voters.iter().map(|voter| shared.node.raft.is_answering(voter.member_id));
+    let answering = join_all(answering).await;
+    for (voter, _) in active.voters.iter_mut().zip(answering).filter(|(_, answers)| !answers) {
+        voter.ready = false;
+        voter.refusal = "it does not answer".to_owned();
+    }
+}
+
+async fn or_active(
+    shared: &Shared,
+    shard: &Handle,
+    expected: Bytes,
+) -> Result<Bytes, RequestError> {
+    if expected.is_empty() {
+        shard.read_index().await?;
+        return Ok(Bytes::copy_from_slice(&shared.machines.active().digest()));
+    }
+    Ok(expected)
+}
+
+pub(crate) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
+    bytes.try_into().map_err(|_| refuse(INVALID_ARGUMENT, "a machine's digest has 32 bytes"))
+}
+
+pub(crate) async fn propose(shard: &Handle, kind: Kind) -> Result<(), RequestError> {
+    let outcome = shard.propose_for_host(kind).await?;
+    outcome.response.map(drop).map_err(RequestError::Rejected)
+}
+
+/// Checks and compiles the component here before any of it goes to the log. The active machine's component goes with the
+/// first, so that there is a way back.
+async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), RequestError> {
+    let machines = shared.machines.clone();
+    check(machines, component.clone()).await?;
+    shard.read_index().await?;
+    let active = shared.machines.active().digest();
+    if let Some(component) = shared.machines.component(&active) {
+        send(shared, shard, active, &component, false).await?;
+    }
+    send(shared, shard, component_digest(&component), &component, false).await
+}
+
+async fn check(machines: Arc<Machines>, component: Bytes) -> Result<(), RequestError> {
+    let compiling = tokio::task::spawn_blocking(move || machines.try_out(component));
+    match compiling.await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(refuse(INVALID_ARGUMENT, error)),
+        Err(_) => Err(RequestError::Stopped),
+    }
+}
+
+/// Brings what is missing of a component into the state.
+pub(crate) async fn send(
+    shared: &Shared,
+    shard: &Handle,
+    digest: MachineDigest,
+    component: &Bytes,
+    for_module: bool,
+) -> Result<(), RequestError> {
+    let view = shared.views.latest();
+    let known = apply::blobs(&*view).map_err(broken)?;
+    let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
+    drop(view);
+    if for_module && offset == component.len() {
+        // Its end is sent again, which makes it the one that came last: that one is activated.
+        offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
+    }
+    while offset < component.len() {
+        let end = component.len().min(offset + limits::MACHINE_CHUNK_BYTES);
+        let chunk = log_pb::PutChunk {
+            digest: Bytes::copy_from_slice(&digest),
+            size_bytes: component.len() as u64,
+            offset: offset as u64,
+            data: component.slice(offset..end),
+            for_module,
+        };
+        propose(shard, Kind::PutChunk(chunk)).await?;
+        offset = end;
+    }
+    Ok(())
+}
+
+/// Waits until every voter has said that it is ready.
+async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestError> {
+    let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
+    loop {
+        let machines = list(shared)?;
+        let component = machines.components.iter().find(|it| it.digest == digest.as_slice());
+        let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
+            let name = instar_storage::host_table::name_of(&digest);
+            return Err(refuse(
+                NOT_FOUND,
+                format!("{name} is not there, or not whole: put it first"),
+            ));
+        };
+        check_successor(shared, &digest)?;
+        if let Some(voter) = component.voters.iter().find(|voter| !voter.refusal.is_empty()) {
+            let (id, reason) = (voter.member_id, &voter.refusal);
+            let message = format!("member {id:x} cannot run this machine: {reason}");
+            return Err(refuse(FAILED_PRECONDITION, message));
+        }
+        let Some(late) = component.voters.iter().find(|voter| !voter.ready) else { return Ok(()) };
+        if tokio::time::Instant::now() >= deadline {
+            let message = format!(
+                "member {:x} has not compiled the machine in time: see whether it runs, and prepare again",
+                late.member_id
+            );
+            return Err(refuse(DEADLINE_EXCEEDED, message));
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Refuses early what the activation would refuse.
+fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), RequestError> {
+    let view = shared.views.latest();
+    let slots = apply::slots(&*view).map_err(broken)?;
+    let readiness = apply::readiness(&*view, digest).map_err(broken)?;
+    let active = shared.machines.active();
+    let mut ready = readiness.values().filter(|ready| ready.refusal.is_empty());
+    if digest == &active.digest() {
+        return Ok(());
+    }
+    let checked =
+        ready.try_for_each(|ready| apply::check_successor(&slots, active.description(), ready));
+    checked.map_err(|reason| {
+        refuse(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
+    })
+}
+
+fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
+    let view = shared.views.latest();
+    let slots = apply::slots(&*view).map_err(broken)?;
+    // Before the first activation the slots name none, and its component need not be in the state.
+    let active = MachineDigest::try_from(&slots.active[..]);
+    let active = active.unwrap_or_else(|_| shared.machines.active().digest());
+    let mut blobs = apply::blobs(&*view).map_err(broken)?;
+    blobs.entry(active).or_insert_with(|| {
+        let size_bytes = shared.machines.component(&active).map_or(0, |it| it.len() as u64);
+        log_pb::Blob { size_bytes, received_bytes: size_bytes, ..Default::default() }
+    });
+    let members = shared.node.raft.members();
+    let voters: Vec<u64> = members.iter().filter(|it| !it.is_learner).map(|it| it.id).collect();
+    let mut components = Vec::new();
+    for (digest, blob) in blobs.into_iter().filter(|(_, blob)| !blob.for_module) {
+        let readiness = match digest == active {
+            true => running(shared, &view, &voters),
+            false => apply::readiness(&*view, &digest).map_err(broken)?,
+        };
+        let is_current = |ready: &log_pb::Ready| {
+            digest == active || apply::check_rehearsed(&slots, ready).is_ok()
+        };
+        components.push(component(&digest, &blob, &readiness, &voters, is_current));
+    }
+    Ok(pb::Machines {
+        active: Bytes::copy_from_slice(&active),
+        previous: slots.previous,
+        on_probation: slots.on_probation,
+        components,
+        schema_version: slots.schema_version,
+        migration: slots.migration.map(|migration| pb::Migration {
+            from_schema: migration.from_schema,
+            steps: migration.steps,
+            cursor: migration.cursor,
+            failure: Fault::explain(&migration.failure).to_owned(),
+        }),
+    })
+}
+
+/// A component as it is listed, with what the voters have said of it, and whether that holds for the rows as they are.
+fn component(
+    digest: &MachineDigest,
+    blob: &log_pb::Blob,
+    readiness: &BTreeMap<u64, log_pb::Ready>,
+    voters: &[u64],
+    is_current: impl Fn(&log_pb::Ready) -> bool,
+) -> pb::Component {
+    let described = readiness.values().find(|ready| ready.refusal.is_empty()).cloned();
+    let described = described.unwrap_or_default();
+    let voter = |id: &u64| {
+        let told = readiness.get(id);
+        let refusal = told.map(|ready| ready.refusal.clone()).unwrap_or_default();
+        let ready = told.is_some_and(&is_current) && refusal.is_empty();
+        let rehearsal = told.and_then(|ready| ready.rehearsal).map(|it| pb::Rehearsal {
+            steps: it.steps,
+            took_us: it.took_us,
+            longest_us: it.longest_us,
+            is_whole: it.is_whole,
+            index: it.index,
+            written: it.written,
+            entries: it.entries,
+        });
+        pb::Readiness { member_id: *id, ready, refusal, rehearsal }
+    };
+    pb::Component {
+        digest: Bytes::copy_from_slice(digest),
+        name: described.name,
+        version: described.version,
+        schema_version: described.schema_version,
+        size_bytes: blob.size_bytes,
+        received_bytes: blob.received_bytes,
+        voters: voters.iter().map(voter).collect(),
+    }
+}
+
+/// On which voters the active machine runs, if they run at all: whoever applies entries runs it, and who cannot has raised
+/// an alarm.
+fn running(shared: &Shared, view: &Arc<View>, voters: &[u64]) -> BTreeMap<u64, log_pb::Ready> {
+    // A machine that does not answer is listed all the same: it is the one to be replaced.
+    let answer = shared.machines.reader().query(view, &kv_requests::list_alarms());
+    let alarms = answer.map(|answer| kv_requests::alarms(&answer.body)).unwrap_or_default();
+    let machine = shared.machines.active();
+    let description = machine.description();
+    let ready = |member_id: u64| {
+        let is_hindered =
+            alarms.iter().any(|it| it.member_id == member_id && it.kind != AlarmKind::NoSpace);
+        let refusal =
+            if is_hindered { "it is out of service, and its status says why" } else { "" };
+        log_pb::Ready {
+            member_id,
+            refusal: refusal.to_owned(),
+            name: description.name.clone(),
+            version: description.version.clone(),
+            schema_version: description.schema_version,
+            ..log_pb::Ready::default()
+        }
+    };
+    voters.iter().map(|id| (*id, ready(*id))).collect()
+}

@@ -1,0 +1,39 @@
+//! Finds the machines that are asked about permissions although they are not active (`raft::Standby`).
+
+use super::{FAILED_PRECONDITION, Shared, broken, check_successor, digest_of, refuse};
+use crate::api::RequestError;
+use crate::apply::{self, MachineDigest, Standby};
+use crate::runtime::Machine;
+
+/// The machine that a rollback would make active, as of this member's state.
+pub async fn previous(shared: &Shared) -> Result<Option<Standby>, RequestError> {
+    let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
+    let Ok(digest) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(None) };
+    let machine = compiled(shared, digest).await?;
+    Ok(machine.map(|machine| Standby { machine, views: shared.views.clone() }))
+}
+
+/// A machine that is to be activated. None if it is missing or knows no users: the log refuses both, and says why.
+pub async fn candidate(shared: &Shared, digest: &[u8]) -> Result<Option<Standby>, RequestError> {
+    let digest = digest_of(digest)?;
+    check_successor(shared, &digest)?;
+    let Some(machine) = compiled(shared, digest).await? else { return Ok(None) };
+    let knows_users = apply::knows_authentication(&machine).map_err(broken)?;
+    Ok(knows_users.then(|| Standby { machine, views: shared.views.clone() }))
+}
+
+/// A member that has just started may have to compile it first. None if the state lacks the component.
+async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machine>, RequestError> {
+    if let Some(machine) = shared.machines.compiled(&digest) {
+        return Ok(Some(machine));
+    }
+    let component = apply::component(&*shared.views.latest(), &digest).map_err(broken)?;
+    let Some(component) = component else { return Ok(None) };
+    let machines = shared.machines.clone();
+    match tokio::task::spawn_blocking(move || machines.try_out(component.into())).await {
+        Ok(Ok(machine)) => Ok(Some(machine)),
+        Ok(Err(error)) if error.is_of_this_member() => Err(broken(error)),
+        Ok(Err(error)) => Err(refuse(FAILED_PRECONDITION, error)),
+        Err(_) => Err(RequestError::Stopped),
+    }
+}

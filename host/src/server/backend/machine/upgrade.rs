@@ -1,0 +1,68 @@
+//! Requests that depend on what all members run: the status of an upgrade, its finalisation, and the right to upload code.
+
+use instar_config::Environment;
+use proto::instar::log::host_command::Kind;
+use proto::instar::v1 as pb;
+
+use super::{FAILED_PRECONDITION, Shared, broken, propose, refuse};
+use crate::api::RequestError;
+use crate::apply::{self, Handle};
+
+/// gRPC's code.
+const PERMISSION_DENIED: u32 = 7;
+
+/// The cluster's environment, as of this member's state.
+pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
+    Ok(apply::environment_of(&apply::slots(&*shared.views.latest()).map_err(broken)?))
+}
+
+pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> {
+    let members = shared.node.upgrade.survey().await;
+    let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
+    let environment = apply::environment_of(&slots);
+    Ok(pb::UpgradeStatus {
+        environment: environment.to_string(),
+        newest: Environment::NEWEST.to_string(),
+        finalised: environment == Environment::NEWEST,
+        architecture: slots.architecture,
+        members,
+    })
+}
+
+/// Moves the cluster to the newest environment, unless a member would be left behind.
+pub async fn finalise(shared: &Shared, shard: &Handle) -> Result<pb::UpgradeStatus, RequestError> {
+    let before = status(shared).await?;
+    if before.finalised {
+        return Ok(before);
+    }
+    let hindered = before.members.iter().filter(|member| !member.obstacle.is_empty());
+    let obstacles: Vec<String> = hindered
+        .map(|member| format!("member {} {}", proto::member_label(member), member.obstacle))
+        .collect();
+    if !obstacles.is_empty() {
+        let message = format!("the upgrade cannot be finalised: {}", obstacles.join("; "));
+        return Err(refuse(FAILED_PRECONDITION, message));
+    }
+    let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
+    let settle = apply::settle_command(&slots, Environment::NEWEST);
+    let proposed = propose(shard, Kind::Settle(settle)).await;
+    // Another operator may have been faster, which is as good.
+    if environment(shared)? != Environment::NEWEST {
+        proposed?;
+    }
+    status(shared).await
+}
+
+/// Refuses new code on a member that accepts it only because it listens on loopback, if another member denies it: the code would
+/// run there too.
+pub async fn check_upload(shared: &Shared) -> Result<(), RequestError> {
+    let upgrade = &shared.node.upgrade;
+    if upgrade.uploads() != pb::Uploads::Loopback || !environment(shared)?.shares_upload_denial() {
+        return Ok(());
+    }
+    let Some(disagreement) = proto::upload_disagreement(&upgrade.survey().await) else {
+        return Ok(());
+    };
+    let message = format!("{disagreement}; start the members with --machine-upgrades to allow it");
+    Err(refuse(PERMISSION_DENIED, message))
+}

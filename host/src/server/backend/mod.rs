@@ -1,0 +1,494 @@
+//! What the API asks, answered by raft, the machine and the storage.
+
+pub mod backup;
+pub(crate) mod machine;
+pub(crate) mod module;
+pub(crate) mod query_pool;
+pub(crate) mod shadow;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use instar_storage::{StorageError, Views, free_bytes};
+use prost::Message;
+use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
+use proto::instar::log::host_command::Kind;
+use proto::instar::v1::{
+    CallModuleRequest, CallModuleResponse, Machines, Modules, ShadowReport, ShadowRequest,
+    UpgradeStatus,
+};
+use proto::instar::{kv, log as log_pb};
+use proto::{Alarm, AlarmKind};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::backend::{
+    backup as database_snapshot, machine as machine_service, module as module_service,
+    shadow as shadow_service,
+};
+use crate::api::{
+    Answered, Coordinator, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, Proposed,
+    RequestError, SnapshotFile, Standing,
+};
+use crate::apply::{self, Handle, MachineDigest, Standby, TokenKey, WatchEvent};
+use crate::lease::Leases;
+use crate::metrics::{MachineFigure, metrics};
+use crate::node::{Node, kv_requests};
+use crate::panics;
+use crate::raft::error::MoveLeaderError;
+use crate::raft::{self, ChangeError, MembershipChange, OutOfService};
+use crate::runtime::{
+    self, ActiveReader, Admission, Answer, CallError, Journal, LocalFailure, QueryError,
+};
+use crate::watch::{History, HistoryError, Hub};
+use machine::{standby, upgrade};
+use query_pool::QueryPool;
+
+/// Of a store that was never written to, of which the machine has not said anything yet. etcd's.
+const FIRST_REVISION: u64 = 1;
+
+/// What all coordinators have in common.
+#[derive(Clone)]
+pub struct Shared {
+    pub node: Arc<Node>,
+    pub views: Views,
+    pub machines: Arc<runtime::Machines>,
+    /// The data directory's.
+    pub files: PathBuf,
+    /// Where a client's snapshot lies while it is sent.
+    pub snapshot_directory: PathBuf,
+    pub max_txn_ops: u32,
+    pub request_timeout: Duration,
+}
+
+/// One client runtime's way to the rest of the server.
+pub struct ClientCoordinator {
+    pub shared: Shared,
+    pub shard: Arc<Handle>,
+    /// A warm instance, used by this runtime's thread alone: the lock is never waited for.
+    pub reader: Mutex<ActiveReader>,
+    pub query_pool: QueryPool,
+    pub leases: Leases,
+    /// How many snapshots may be written at the same time.
+    pub snapshots: Arc<Semaphore>,
+    pub watches: Hub,
+}
+
+impl ClientCoordinator {
+    fn with_reader<T>(&self, work: impl FnOnce(&mut ActiveReader) -> T) -> T {
+        work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// A member whose files cannot be read stops, or is out of service until it has repaired them.
+    fn refused(&self, error: QueryError) -> RequestError {
+        match error {
+            QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
+            QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
+                self.unreadable(&error)
+            }
+            other => RequestError::Unavailable(other.to_string()),
+        }
+    }
+
+    fn unreadable(&self, error: &StorageError) -> RequestError {
+        self.shared.node.progress.storage_failed(error);
+        match error.is_damage() {
+            true => RequestError::Unavailable(error.to_string()),
+            false => RequestError::Stopped,
+        }
+    }
+
+    /// Refuses everything while this member is out of service.
+    fn check_service(&self) -> Result<(), RequestError> {
+        self.shared.node.progress.out_of_service().map_or(Ok(()), |why| Err(why.into()))
+    }
+
+    /// The alarms as of this member's state, and its own if it is out of service: it cannot apply that one.
+    fn alarms(&self) -> Vec<Alarm> {
+        let view = self.shared.views.latest();
+        let query = kv_requests::list_alarms();
+        let answer = self.with_reader(|reader| reader.query(&view, &query));
+        let mut alarms = match answer.map_err(|error| self.refused(error)) {
+            Ok(answer) => kv_requests::alarms(&answer.body),
+            Err(error) => {
+                tracing::warn!(error = %error, "the alarms cannot be read");
+                Vec::new()
+            }
+        };
+        let own = self.shared.node.progress.out_of_service().map(|why| Alarm {
+            member_id: self.shared.node.member_id(),
+            kind: match why {
+                OutOfService::Corrupt => AlarmKind::Corrupt,
+                OutOfService::Damaged(_) | OutOfService::Stalled(_) => AlarmKind::Stalled,
+            },
+        });
+        alarms.extend(own.filter(|own| !alarms.contains(own)));
+        alarms
+    }
+
+    /// The revision of the last compaction that has removed all its rows.
+    fn finished_compaction(&self) -> Result<i64, RequestError> {
+        let view = self.shared.views.latest();
+        let query = kv_requests::compaction_progress();
+        let answer = self.with_reader(|reader| reader.query(&view, &query));
+        let body = answer.map_err(|error| self.refused(error))?.body;
+        kv_requests::finished_compaction(&body)
+            .ok_or_else(|| RequestError::Unavailable("the machine knows no compactions".to_owned()))
+    }
+}
+
+impl From<raft::error::RequestError> for RequestError {
+    fn from(error: raft::error::RequestError) -> Self {
+        match error {
+            raft::error::RequestError::TooManyRequests => Self::TooManyRequests,
+            raft::error::RequestError::NotProposed => Self::NotProposed,
+            raft::error::RequestError::TimedOut => Self::Timeout,
+            raft::error::RequestError::LeaderLost | raft::error::RequestError::TermOver => {
+                Self::TimeoutLeaderFailed
+            }
+            raft::error::RequestError::ConnectionLost => Self::TimeoutConnectionLost,
+            raft::error::RequestError::DiskStalled(reason) => Self::Unavailable(reason.to_string()),
+            raft::error::RequestError::Stopped => Self::Stopped,
+            raft::error::RequestError::OutOfService(why) => why.into(),
+        }
+    }
+}
+
+impl From<OutOfService> for RequestError {
+    fn from(why: OutOfService) -> Self {
+        match why {
+            OutOfService::Corrupt => Self::Corrupt,
+            OutOfService::Damaged(_) | OutOfService::Stalled(_) => {
+                Self::Unavailable(why.to_string())
+            }
+        }
+    }
+}
+
+/// Counts a proposal as failed when it is dropped: also when the client has not waited for the answer, as in etcd.
+struct Unanswered;
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        metrics().proposals_failed.inc();
+    }
+}
+
+fn answered(answer: Answer) -> Answered {
+    Answered { revision: answer.revision, body: answer.body, next: answer.next }
+}
+
+fn info(member: raft::MemberRecord) -> MemberInfo {
+    MemberInfo {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+        is_learner: member.is_learner,
+    }
+}
+
+impl Coordinator for ClientCoordinator {
+    fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
+        self.with_reader(|reader| reader.admit(request, self.shared.max_txn_ops))
+            .map_err(|error| self.refused(error))
+    }
+
+    async fn propose(&self, request: Bytes) -> Result<Proposed, RequestError> {
+        self.check_service()?;
+        let unanswered = Unanswered;
+        let outcome = self.shard.propose(request).await?;
+        std::mem::forget(unanswered);
+        match outcome.response {
+            Ok(body) => Ok(Proposed { revision: outcome.revision, body }),
+            Err(rejection) => Err(RequestError::Rejected(rejection)),
+        }
+    }
+
+    async fn query(&self, request: Bytes, heavy: bool) -> Result<Answered, RequestError> {
+        self.check_service()?;
+        let view = self.shared.views.latest();
+        let answer = if heavy {
+            self.query_pool.query(view, request.clone()).await?
+        } else {
+            self.with_reader(|reader| reader.query(&view, &request))
+        };
+        let answer = answer.map_err(|error| self.refused(error))?;
+        apply::count_answered(&request, &answer.body);
+        Ok(answered(answer))
+    }
+
+    async fn read_index(&self) -> Result<(), RequestError> {
+        self.check_service()?;
+        let confirmed = self.shard.read_index().await;
+        Ok(confirmed.inspect_err(|_| metrics().read_indexes_failed.inc())?)
+    }
+
+    async fn renew_lease(&self, id: i64) -> Result<Option<i64>, RequestError> {
+        self.check_service()?;
+        Ok(self.leases.renew(id).await?)
+    }
+
+    async fn lease_remaining(&self, id: i64) -> Result<Option<i64>, RequestError> {
+        self.check_service()?;
+        Ok(self.leases.remaining(id).await?)
+    }
+
+    /// The machine compacts in steps that the log carries: each of them may be the last.
+    async fn compacted(&self, revision: i64) -> Result<(), RequestError> {
+        loop {
+            let applied_index = self.shared.node.progress.applied_index();
+            if self.finished_compaction()? >= revision {
+                return Ok(());
+            }
+            self.check_service()?;
+            let next = self.shared.node.progress.wait_applied(applied_index + 1);
+            tokio::time::timeout(self.shared.request_timeout, next)
+                .await
+                .map_err(|_| RequestError::Timeout)?;
+        }
+    }
+
+    fn db_size_bytes(&self) -> u64 {
+        self.shared.views.latest().size_bytes()
+    }
+
+    fn disk_free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.shared.files).ok()
+    }
+
+    async fn defragment(&self) -> Result<(), RequestError> {
+        self.shared.node.defragment().await.map_err(RequestError::Unavailable)
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
+        self.check_service()?;
+        let turn = self.snapshots.clone().try_acquire_owned();
+        let turn = turn.map_err(|_| RequestError::TooManyRequests)?;
+        let view = self.shared.views.latest();
+        let directory = self.shared.snapshot_directory.clone();
+        let first_machine = self.shared.machines.first();
+        let written = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            let _timer = metrics().works.snapshot_seconds.start_timer();
+            database_snapshot::write_backup(&view, first_machine.as_deref(), &directory)
+        });
+        let written = written.await.map_err(|_| RequestError::Stopped)?;
+        written.map_err(|error| RequestError::Unavailable(error.to_string()))
+    }
+
+    fn standing(&self) -> Standing {
+        Standing {
+            raft_term: self.raft_term(),
+            leader: self.shared.node.raft.leader_id().unwrap_or(0),
+            is_learner: self.shared.node.raft.is_learner(),
+        }
+    }
+
+    fn raft_term(&self) -> u64 {
+        self.shared.node.progress.term()
+    }
+
+    async fn out_of_service(&self) -> RequestError {
+        let why = self.shared.node.progress.wait_out_of_service().await;
+        RequestError::Unavailable(why.to_string())
+    }
+
+    async fn in_service(&self) {
+        self.shared.node.progress.wait_in_service().await;
+    }
+
+    fn status(&self) -> NodeStatus {
+        let view = self.shared.views.latest();
+        NodeStatus {
+            standing: self.standing(),
+            revision: self.revision(),
+            raft_index: self.shared.node.progress.committed_index(),
+            raft_applied_index: self.shared.node.progress.applied_index(),
+            db_size_bytes: view.size_bytes(),
+            db_size_in_use_bytes: view.size_in_use_bytes(),
+            alarms: self.alarms(),
+            errors: match self.shared.node.progress.out_of_service() {
+                None | Some(OutOfService::Corrupt) => {
+                    self.shared.node.progress.disk.stall().iter().map(ToString::to_string).collect()
+                }
+                Some(why) => vec![why.to_string()],
+            },
+        }
+    }
+
+    fn revision(&self) -> u64 {
+        self.shared.views.latest().mark().revision.max(FIRST_REVISION)
+    }
+
+    fn machine_figures(&self) -> Vec<MachineFigure> {
+        let view = self.shared.views.latest();
+        let figures = self.with_reader(|reader| reader.figures(&view));
+        figures.map_err(|error| self.refused(error)).unwrap_or_else(|error| {
+            tracing::warn!(error = %error, "the machine's figures cannot be read");
+            Vec::new()
+        })
+    }
+
+    fn watches(&self) -> &Hub {
+        &self.watches
+    }
+
+    /// The value at the revision before the event's.
+    fn previous(&self, event: &WatchEvent) -> Option<Bytes> {
+        let range = RangeRequest {
+            key: Bytes::copy_from_slice(event.key()),
+            revision: event.revision - 1,
+            ..RangeRequest::default()
+        };
+        let etcd = InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() };
+        // Whoever watches the key was permitted to.
+        let request = apply::by_host(kv::request::Kind::Etcd(etcd));
+        let view = self.shared.views.latest();
+        match self.with_reader(|reader| reader.query(&view, &request)) {
+            Ok(answer) => {
+                let response = RangeResponse::decode(answer.body).ok()?;
+                Some(response.kvs.into_iter().next()?.encode_to_vec().into())
+            }
+            // It is compacted.
+            Err(QueryError::Rejected(_)) => None,
+            Err(error) => {
+                tracing::warn!(%error, "an event goes out without the value before it");
+                None
+            }
+        }
+    }
+
+    fn is_authentication_on(&self) -> Result<bool, RequestError> {
+        let view = self.shared.views.latest();
+        apply::is_authentication_enabled(&view).map_err(|error| self.unreadable(&error))
+    }
+
+    fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+        let view = self.shared.views.latest();
+        let answer = self.with_reader(|reader| reader.query(&view, request));
+        Ok(answer.map_err(|error| self.refused(error))?.body)
+    }
+
+    fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
+        let view = self.shared.views.latest();
+        apply::token_key(&*view).map_err(|error| self.unreadable(&error))
+    }
+
+    async fn make_token_key(&self) -> Result<(), RequestError> {
+        let key = Bytes::copy_from_slice(&rand::random::<TokenKey>());
+        let command = log_pb::PutTokenKey { key };
+        machine_service::propose(&self.shard, Kind::PutTokenKey(command)).await
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.shared.node.raft.time_ms()
+    }
+
+    fn check_way_back(&self) -> Result<(), RequestError> {
+        let view = self.shared.views.latest();
+        let slots = apply::slots(&*view).map_err(|error| self.unreadable(&error))?;
+        let Ok(previous) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(()) };
+        let is_known = apply::is_authentication_known(&*view, &previous);
+        if is_known.map_err(|error| self.unreadable(&error))? {
+            return Ok(());
+        }
+        let message = "authentication cannot be turned on while the cluster can go back to a machine that knows none, and \
+                       would serve everybody: finalise the active one first (`instarctl machine finalise`)";
+        Err(machine_service::refuse(machine_service::FAILED_PRECONDITION, message))
+    }
+
+    fn pending_proposals(&self) -> u64 {
+        let shards = (0..).map_while(|number| self.shared.node.shard(number));
+        shards.map(|shard| shard.pending() as u64).sum()
+    }
+
+    fn members(&self) -> Vec<MemberInfo> {
+        self.shared.node.raft.members().into_iter().map(info).collect()
+    }
+
+    async fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> Result<Vec<MemberInfo>, RequestError> {
+        match self.shared.node.raft.change_membership(change).await {
+            Ok(members) => Ok(members.into_iter().map(info).collect()),
+            Err(ChangeError::Refused(refused)) => Err(refused.into()),
+            Err(ChangeError::Request(error)) => Err(error.into()),
+        }
+    }
+
+    async fn machine(&self, request: MachineRequest) -> Result<Machines, RequestError> {
+        self.check_service()?;
+        machine_service::serve(&self.shared, &self.shard, request).await
+    }
+
+    async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
+        standby::previous(&self.shared).await
+    }
+
+    async fn candidate_machine(&self, digest: &[u8]) -> Result<Option<Standby>, RequestError> {
+        standby::candidate(&self.shared, digest).await
+    }
+
+    async fn upgrade_status(&self) -> Result<UpgradeStatus, RequestError> {
+        self.read_index().await?;
+        upgrade::status(&self.shared).await
+    }
+
+    async fn finalise_upgrade(&self) -> Result<UpgradeStatus, RequestError> {
+        self.read_index().await?;
+        upgrade::finalise(&self.shared, &self.shard).await
+    }
+
+    async fn shadow(
+        &self,
+        request: ShadowRequest,
+    ) -> Result<mpsc::Receiver<ShadowReport>, RequestError> {
+        self.check_service()?;
+        shadow_service::begin(&self.shared, &self.shard, request).await
+    }
+
+    async fn module(&self, request: ModuleRequest) -> Result<Modules, RequestError> {
+        self.check_service()?;
+        module_service::serve(&self.shared, &self.shard, request).await
+    }
+
+    async fn call_module(
+        &self,
+        call: CallModuleRequest,
+    ) -> Result<CallModuleResponse, RequestError> {
+        self.check_service()?;
+        module_service::call(&self.shared, &self.shard, call).await
+    }
+
+    fn module_journal(&self) -> Option<Arc<Journal>> {
+        Some(self.shared.machines.journal())
+    }
+
+    async fn move_leader(&self, to: u64) -> Result<(), RequestError> {
+        self.shared.node.raft.move_leader(to).await.map_err(|error| match error {
+            MoveLeaderError::NotLeader => RequestError::NotLeader,
+            MoveLeaderError::BadTransferee => RequestError::BadLeaderTransferee,
+            MoveLeaderError::TimedOut => RequestError::TimeoutLeaderTransfer,
+        })
+    }
+
+    async fn run(self: Arc<Self>) {
+        // A task each: in one, all would be looked at whenever one of them is woken.
+        let (for_leases, for_watches) = (self.clone(), self.clone());
+        tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
+        tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));
+        self.shard.run().await;
+    }
+}
+
+impl History for ClientCoordinator {
+    async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
+        self.check_service().map_err(|error| HistoryError(error.to_string()))?;
+        let answer = self.query_pool.query(self.shared.views.latest(), request).await;
+        let answer = answer.map_err(|error| HistoryError(error.to_string()))?;
+        Ok(answer.map_err(|error| HistoryError(error.to_string()))?.body)
+    }
+}

@@ -1,0 +1,27 @@
+//! The host's own table in the state. It holds components, module records and the token key.
+//!
+//! Only the rows that offline tools need are named here; the server defines the others.
+
+use instar_config::limits;
+
+use crate::tables::{TableId, TableKind, TableSpec};
+
+/// The table's ID. A state machine's tables have lower IDs.
+pub const HOST_TABLE: TableId = limits::HOST_TABLES_FROM;
+/// The key of the row that names the active and the previous state machine.
+pub const SLOTS_ROW: &[u8] = &[0];
+/// The key of the row that holds the token-signing key.
+pub const TOKEN_KEY_ROW: &[u8] = &[32];
+
+/// The tables of a machine and the host's.
+pub fn with_host_tables(machine: &[TableSpec]) -> Vec<TableSpec> {
+    let own =
+        TableSpec { id: HOST_TABLE, name: "instar-machines".to_owned(), kind: TableKind::Durable };
+    machine.iter().cloned().chain([own]).collect()
+}
+
+/// `sha256:` and its digits, as operators name a machine.
+pub fn name_of(digest: &[u8]) -> String {
+    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("sha256:{hex}")
+}

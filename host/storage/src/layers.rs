@@ -1,0 +1,51 @@
+//! Rows that were written, over those that were there before.
+
+use std::ops::ControlFlow;
+
+use crate::StorageError;
+use crate::tables::Visit;
+
+/// Shows the rows of a range in order: those `written` (without a value where a row was removed), and of those that
+/// `below` shows the ones that none of them hides. Both are of that range, and descend if `reverse`.
+pub(super) fn scan<'a>(
+    written: impl DoubleEndedIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    reverse: bool,
+    below: impl FnOnce(Visit<'_>) -> Result<(), StorageError>,
+    visit: Visit<'_>,
+) -> Result<(), StorageError> {
+    match reverse {
+        true => merge(written.rev(), |next, key| next >= key, below, visit),
+        false => merge(written, |next, key| next <= key, below, visit),
+    }
+}
+
+fn merge<'a>(
+    written: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    is_due: impl Fn(&[u8], &[u8]) -> bool,
+    below: impl FnOnce(Visit<'_>) -> Result<(), StorageError>,
+    visit: Visit<'_>,
+) -> Result<(), StorageError> {
+    let mut written = written.peekable();
+    let mut flow = ControlFlow::Continue(());
+    below(&mut |key, value| {
+        while let Some((next, row)) = written.next_if(|(next, _)| is_due(next, key)) {
+            if let Some(row) = row {
+                flow = visit(next, row);
+            }
+            if next == key || flow.is_break() {
+                return flow;
+            }
+        }
+        flow = visit(key, value);
+        flow
+    })?;
+    for (key, row) in written {
+        if flow.is_break() {
+            break;
+        }
+        if let Some(row) = row {
+            flow = visit(key, row);
+        }
+    }
+    Ok(())
+}

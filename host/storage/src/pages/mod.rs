@@ -1,0 +1,220 @@
+//! Verifies every page that redb reads from a file, so that redb never sees damaged bytes.
+//!
+//! A page that this process wrote is compared with a hash taken when it was written. An older page is compared with the
+//! checksum in its parent (`format`): redb reaches a page only through its parent, so the parent was read and verified
+//! first, and the header's checksum covers the roots. Nothing is added to the file, and opening it reads only the header.
+//!
+//! Invariants:
+//! - A read returns the bytes that were written, or fails.
+//! - The first damage is remembered, and reported before the read that found it returns. A damaged file stays damaged.
+//! - The table of expected checksums takes 16 bytes for each 4 KiB of the file that is in use.
+
+mod format;
+mod scrub;
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{fmt, io};
+
+use redb::StorageBackend;
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::format::{Commit, HEADER_BYTES, PAGE_BYTES, PageRef, Tree};
+pub use self::scrub::{Scrub, Scrubbed};
+use crate::StorageError;
+use crate::write_behind::OrderedFile;
+
+/// Called once, on the thread that finds the damage. It must be short, and must not use the file.
+pub type DamageListener = Arc<dyn Fn(&StorageError) + Send + Sync>;
+
+/// The backend that redb is given. Clones are the same file.
+#[derive(Clone)]
+pub struct VerifiedFile(Arc<Inner>);
+
+struct Inner {
+    name: String,
+    file: OrderedFile,
+    /// Pages that this process did not write are all before this offset.
+    length_at_open: u64,
+    /// By the offset of a page, in units of `PAGE_BYTES`.
+    expected: Mutex<Vec<Expected>>,
+    /// What the header says. It changes before any page of the commit before can be overwritten.
+    commit: Mutex<Commit>,
+    damage: OnceLock<StorageError>,
+    listener: Mutex<Option<DamageListener>>,
+}
+
+#[derive(Clone, Copy)]
+enum Expected {
+    /// No verified page refers to this offset.
+    Nothing,
+    /// XXH3-64 of all that this process wrote there.
+    Written(u64),
+    /// The checksum in its parent.
+    Referenced(u64, Tree),
+}
+
+impl VerifiedFile {
+    /// Reads the header, unless the file is new. `name` is what errors call the file.
+    pub fn open(name: &str, file: OrderedFile) -> Result<Self, StorageError> {
+        let failed = |error| match is_unreadable(&error) {
+            true => StorageError::corrupt(name, error),
+            false => StorageError::io(name, error),
+        };
+        let length = file.len().map_err(failed)?;
+        let mut commit = Commit::default();
+        if length > 0 {
+            let mut header = vec![0; length.min(HEADER_BYTES as u64) as usize];
+            file.read(0, &mut header).map_err(failed)?;
+            commit = Commit::of_header(&header).map_err(|why| StorageError::corrupt(name, why))?;
+        }
+        let inner = Inner {
+            name: name.to_owned(),
+            file,
+            length_at_open: length,
+            expected: Mutex::default(),
+            commit: Mutex::new(commit),
+            damage: OnceLock::new(),
+            listener: Mutex::default(),
+        };
+        inner.expect(commit.tables.into_iter().chain(commit.system));
+        Ok(Self(Arc::new(inner)))
+    }
+
+    /// The file itself.
+    pub fn ordered(&self) -> &OrderedFile {
+        &self.0.file
+    }
+
+    /// The first damage that was found.
+    pub fn damage(&self) -> Option<&StorageError> {
+        self.0.damage.get()
+    }
+
+    /// The damage in place of an error that it has caused: after one failed read redb fails all others with "previous I/O error".
+    pub fn explain(&self, error: StorageError) -> StorageError {
+        match (&error, self.damage()) {
+            (StorageError::Io { .. } | StorageError::Corrupt { .. }, Some(damage)) => {
+                damage.clone()
+            }
+            _ => error,
+        }
+    }
+
+    pub fn set_listener(&self, listener: Option<DamageListener>) {
+        *lock(&self.0.listener) = listener;
+    }
+
+    fn commit(&self) -> Commit {
+        *lock(&self.0.commit)
+    }
+
+    fn report(&self, offset: u64, problem: impl fmt::Display) -> StorageError {
+        // Under the lock, so that no reader returns with the damage before the listener has been called.
+        let mut listener = lock(&self.0.listener);
+        let damage = self.0.damage.get_or_init(|| StorageError::Damaged {
+            file: self.0.name.clone(),
+            reason: format!("the page at byte {offset} {problem}"),
+        });
+        if let Some(listener) = listener.take() {
+            listener(damage);
+        }
+        damage.clone()
+    }
+}
+
+impl Inner {
+    /// Notes what a verified parent says about its children.
+    fn expect(&self, pages: impl Iterator<Item = PageRef>) {
+        let mut expected = lock(&self.expected);
+        for page in pages.filter(|page| page.offset < self.length_at_open) {
+            let entry = entry(&mut expected, page.offset);
+            if !matches!(entry, Expected::Written(_)) {
+                *entry = Expected::Referenced(page.checksum, page.tree);
+            }
+        }
+    }
+
+    fn is_intact(&self, offset: u64, page: &[u8]) -> bool {
+        let expected = lock(&self.expected).get((offset / PAGE_BYTES) as usize).copied();
+        match expected.unwrap_or(Expected::Nothing) {
+            Expected::Nothing => false,
+            Expected::Written(hash) => xxh3_64(page) == hash,
+            Expected::Referenced(checksum, tree) => {
+                let Some(children) = format::verify(page, checksum, tree) else { return false };
+                if !children.is_empty() {
+                    self.expect(children.iter().map(|child| child.page));
+                }
+                true
+            }
+        }
+    }
+}
+
+fn entry(expected: &mut Vec<Expected>, offset: u64) -> &mut Expected {
+    let at = (offset / PAGE_BYTES) as usize;
+    if at >= expected.len() {
+        expected.resize(at + 1, Expected::Nothing);
+    }
+    &mut expected[at]
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const WRONG_CHECKSUM: &str = "has the wrong checksum";
+
+/// Whether the data is lost, as in a bad sector or a truncated file. Other errors say nothing about the data.
+fn is_unreadable(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof
+        || error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+}
+
+impl StorageBackend for VerifiedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.0.file.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let damage = match self.0.file.read(offset, out) {
+            // redb reads the header only when it opens the file, and `open` has checked it.
+            Ok(()) if offset == 0 || self.0.is_intact(offset, out) => return Ok(()),
+            Ok(()) => self.report(offset, WRONG_CHECKSUM),
+            Err(error) if is_unreadable(&error) => {
+                self.report(offset, format_args!("cannot be read: {error}"))
+            }
+            Err(error) => return Err(error),
+        };
+        Err(io::Error::new(io::ErrorKind::InvalidData, damage))
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.file.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.file.sync_data()
+    }
+
+    /// redb writes the header or one whole page.
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if offset == 0 {
+            // The first header of a new file has no magic number yet, and no commit.
+            *lock(&self.0.commit) = Commit::of_header(data).unwrap_or_default();
+        } else {
+            let hash = xxh3_64(data);
+            *entry(&mut lock(&self.0.expected), offset) = Expected::Written(hash);
+        }
+        self.0.file.write(offset, data)
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.0.file.close()
+    }
+}
+
+impl fmt::Debug for VerifiedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.file.fmt(f)
+    }
+}

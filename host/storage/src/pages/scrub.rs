@@ -1,0 +1,172 @@
+//! The scrub: verifies every page of the state's last durable commit, in small steps, to find damage that nobody reads.
+//!
+//! It reads the file itself, past redb's cache, and asks the kernel to drop each page from its cache first. It holds no
+//! transaction, so it never delays the reuse of a page. redb does not overwrite a page of the last durable commit before the
+//! next one is in the header; so a mismatch is damage if the header is unchanged, and is otherwise retried in the next step.
+//!
+//! The position is a table and a key, not a page: it stays valid across commits, defragmentations and snapshots.
+
+use std::fs::File;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+
+use redb::StorageBackend;
+use rustix::fs::{Advice, fadvise};
+
+use super::format::{self, PageRef};
+use super::{VerifiedFile, WRONG_CHECKSUM, is_unreadable};
+use crate::state_file::FILE;
+use crate::{StorageError, Views};
+
+/// A pass over the state, and how far it has come.
+pub struct Scrub {
+    path: PathBuf,
+    views: Views,
+    position: Position,
+}
+
+/// What a step did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scrubbed {
+    pub bytes: u64,
+    /// The next step begins another pass.
+    pub ends_pass: bool,
+}
+
+#[derive(Default)]
+struct Position {
+    /// Whether redb's own tables are done. They are small, and are verified in one step.
+    is_past_system: bool,
+    /// Tables with a lesser name are done.
+    table: Vec<u8>,
+    /// The rows of that table are done through this key.
+    through: Option<Vec<u8>>,
+}
+
+/// Why a step ends before the pass does.
+enum Stop {
+    BudgetUsed,
+    Suspect { offset: u64, problem: String },
+    Failed(std::io::Error),
+}
+
+impl Scrub {
+    /// For the state in this directory.
+    pub fn new(directory: &Path, views: Views) -> Self {
+        Self { path: directory.join(FILE), views, position: Position::default() }
+    }
+
+    /// Verifies about `budget_bytes` of rows, and the pages above them. It waits for the disk.
+    ///
+    /// # Errors
+    /// Damage, which has been reported to the state's listener too, or a failure of the disk.
+    pub fn step(&mut self, budget_bytes: u64) -> Result<Scrubbed, StorageError> {
+        let file = self.views.latest().stored.file.clone();
+        let commit = file.commit();
+        let mut walk = Walk {
+            file: &file,
+            // Only for advice to the kernel. A state in memory has no such file.
+            cached: File::open(&self.path).ok(),
+            position: &mut self.position,
+            budget_bytes,
+            bytes: 0,
+        };
+        let walked = walk.commit(commit.system, commit.tables);
+        let bytes = walk.bytes;
+        match walked {
+            Ok(()) => {
+                self.position = Position::default();
+                Ok(Scrubbed { bytes, ends_pass: true })
+            }
+            Err(Stop::Suspect { offset, problem }) if file.commit() == commit => {
+                Err(file.report(offset, problem))
+            }
+            Err(Stop::Failed(error)) => Err(StorageError::io(FILE, error)),
+            Err(Stop::BudgetUsed | Stop::Suspect { .. }) => {
+                Ok(Scrubbed { bytes, ends_pass: false })
+            }
+        }
+    }
+}
+
+struct Walk<'a> {
+    file: &'a VerifiedFile,
+    cached: Option<File>,
+    position: &'a mut Position,
+    /// What is left for leaves. Branches do not count, so every step makes progress.
+    budget_bytes: u64,
+    bytes: u64,
+}
+
+/// A child, and the key that `format::Child` describes.
+type Children = Vec<(Option<Vec<u8>>, PageRef)>;
+
+impl Walk<'_> {
+    fn commit(&mut self, system: Option<PageRef>, tables: Option<PageRef>) -> Result<(), Stop> {
+        if !self.position.is_past_system {
+            system.map_or(Ok(()), |root| self.whole_tree(root))?;
+            self.position.is_past_system = true;
+        }
+        tables.map_or(Ok(()), |root| self.directory(root))
+    }
+
+    fn whole_tree(&mut self, page: PageRef) -> Result<(), Stop> {
+        self.read(page)?.into_iter().try_for_each(|(_, child)| self.whole_tree(child))
+    }
+
+    fn directory(&mut self, page: PageRef) -> Result<(), Stop> {
+        for (name, child) in self.read(page)? {
+            match name {
+                Some(name) if name < self.position.table => {}
+                Some(name) if !child.tree.is_directory => {
+                    if name != self.position.table {
+                        (self.position.table, self.position.through) = (name, None);
+                    }
+                    self.rows(child)?;
+                }
+                _ => self.directory(child)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The keys of all our tables are ordered as bytes.
+    fn rows(&mut self, page: PageRef) -> Result<(), Stop> {
+        let children = self.read(page)?;
+        if children.is_empty() {
+            self.budget_bytes = self.budget_bytes.saturating_sub(page.bytes);
+        }
+        for (bound, child) in children {
+            if bound.is_some() && bound <= self.position.through {
+                continue;
+            }
+            self.rows(child)?;
+            if bound.is_some() {
+                self.position.through = bound;
+                if self.budget_bytes == 0 {
+                    return Err(Stop::BudgetUsed);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, page: PageRef) -> Result<Children, Stop> {
+        let PageRef { offset, bytes, checksum, tree } = page;
+        if let Some(cached) = &self.cached {
+            fadvise(cached, offset, NonZeroU64::new(bytes), Advice::DontNeed)
+                .map_err(|error| Stop::Failed(error.into()))?;
+        }
+        let mut content = vec![0; bytes as usize];
+        self.file.ordered().read(offset, &mut content).map_err(|error| {
+            match is_unreadable(&error) {
+                true => Stop::Suspect { offset, problem: format!("cannot be read: {error}") },
+                false => Stop::Failed(error),
+            }
+        })?;
+        self.bytes += bytes;
+        let children = format::verify(&content, checksum, tree)
+            .ok_or_else(|| Stop::Suspect { offset, problem: WRONG_CHECKSUM.to_owned() })?;
+        Ok(children.into_iter().map(|it| (it.key.map(<[u8]>::to_vec), it.page)).collect())
+    }
+}

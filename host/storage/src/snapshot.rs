@@ -1,0 +1,330 @@
+//! The state as a file: what a member that fell behind is sent, and what a restored one begins with.
+//!
+//! Written in one pass from a view, with bounded memory. Reading trusts nothing: every length is checked against a
+//! limit and against the file before it is believed, and the checksum at the end against everything before it.
+//! The format is in `docs/on-disk-format.md`.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, ErrorKind, Read, Write};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use instar_config::limits;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::chunk::{Portion, ROW_HEAD_BYTES, fields, row_head};
+use crate::private::create_private;
+use crate::state_file::sync_directory;
+use crate::tables::{TableId, TableSpec, Tables};
+use crate::view::View;
+use crate::{Mark, StorageError};
+
+const MAGIC: &[u8; 8] = b"INSTARSN";
+const VERSION: u32 = 2;
+/// In the place of a table's number: the rows are over.
+const END: u32 = u32::MAX;
+const END_BYTES: usize = size_of::<TableId>();
+
+/// Writes a view to a new file and brings it to disk: the file, and its name.
+pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
+    let failed = |error| StorageError::path(path, error);
+    let file = create_private(path).map_err(failed)?;
+    let mut inner = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
+    let tables = view.durable_tables();
+    let head = head(view.mark(), &tables);
+    inner.write_all(&head).map_err(failed)?;
+    let mut writer = Summing { inner, sum: Xxh3::new() };
+
+    let mut count = 0u64;
+    for table in &tables {
+        count += write_table(view, table.id, &mut writer).map_err(|error| match error {
+            Either::Storage(error) => error,
+            Either::File(error) => failed(error),
+        })?;
+    }
+    let Summing { mut inner, sum } = writer;
+    inner.write_all(&end(sum, &head, count)).map_err(failed)?;
+    inner.flush().map_err(failed)?;
+    inner.get_ref().sync_all().map_err(failed)?;
+    sync_directory(path).map_err(failed)
+}
+
+/// What stands before the rows. Marks of the same membership take the same room in it.
+pub(super) fn head(mark: &Mark, tables: &[TableSpec]) -> Vec<u8> {
+    let mark = mark.encode();
+    let mut head = Vec::with_capacity(64 + mark.len());
+    head.extend_from_slice(MAGIC);
+    head.extend_from_slice(&VERSION.to_le_bytes());
+    head.extend_from_slice(&(mark.len() as u32).to_le_bytes());
+    head.extend_from_slice(&mark);
+    head.extend_from_slice(&(tables.len() as u32).to_le_bytes());
+    for table in tables {
+        head.extend_from_slice(&table.id.to_le_bytes());
+        head.extend_from_slice(&(table.name.len() as u32).to_le_bytes());
+        head.extend_from_slice(table.name.as_bytes());
+    }
+    head
+}
+
+/// What stands behind the rows: how many there are, and the checksum. That is of the rows, for which `sum` stands, and then
+/// of all else, so that a head may be written that speaks of them.
+pub(super) fn end(mut sum: Xxh3, head: &[u8], rows: u64) -> Vec<u8> {
+    let mut end = [&END.to_le_bytes()[..], &rows.to_le_bytes()].concat();
+    sum.update(head);
+    sum.update(&end);
+    end.extend_from_slice(&sum.digest().to_le_bytes());
+    end
+}
+
+enum Either {
+    Storage(StorageError),
+    File(std::io::Error),
+}
+
+fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u64, Either> {
+    let mut count = 0;
+    let mut failure = None;
+    view.scan(table, &[], &[], false, &mut |key, value| {
+        count += 1;
+        let written = writer
+            .write_all(&row_head(table, key, value))
+            .and_then(|()| writer.write_all(key))
+            .and_then(|()| writer.write_all(value));
+        match written {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(error) => {
+                failure = Some(error);
+                ControlFlow::Break(())
+            }
+        }
+    })
+    .map_err(Either::Storage)?;
+    failure.map_or(Ok(count), |error| Err(Either::File(error)))
+}
+
+/// Passes bytes on and sums them up.
+struct Summing<T> {
+    inner: T,
+    sum: Xxh3,
+}
+
+impl<T: Write> Write for Summing<T> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        let written = self.inner.write(bytes)?;
+        self.sum.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// Reads a whole snapshot, checks everything, and gives its mark.
+pub fn verify(path: &Path) -> Result<Mark, StorageError> {
+    let mut reader = SnapshotReader::open(path)?;
+    let mut portion = Portion::default();
+    while reader.next_rows(&mut portion, limits::SNAPSHOT_PORTION_BYTES)? {}
+    Ok(reader.mark)
+}
+
+/// Reads a snapshot from its beginning to its end.
+pub struct SnapshotReader {
+    path: PathBuf,
+    reader: BufReader<File>,
+    /// What is around the rows, and is summed up after them.
+    around: Vec<u8>,
+    sum: Xxh3,
+    offset: u64,
+    size: u64,
+    rows: u64,
+    mark: Mark,
+    tables: Vec<(TableId, String)>,
+    /// The table and key of the last row: rows only ascend.
+    last: Option<(TableId, Vec<u8>)>,
+    ended: bool,
+}
+
+impl SnapshotReader {
+    /// Opens a snapshot and reads its head. Nothing of it is certain before `next_rows` has reached the end.
+    pub fn open(path: &Path) -> Result<Self, StorageError> {
+        let failed = |error| StorageError::path(path, error);
+        let file = File::open(path).map_err(failed)?;
+        let size = file.metadata().map_err(failed)?.len();
+        let mut reader = Self {
+            path: path.to_owned(),
+            reader: BufReader::with_capacity(1 << 20, file),
+            around: Vec::new(),
+            sum: Xxh3::new(),
+            offset: 0,
+            size,
+            rows: 0,
+            mark: Mark::default(),
+            tables: Vec::new(),
+            last: None,
+            ended: false,
+        };
+        reader.read_head()?;
+        Ok(reader)
+    }
+
+    fn read_head(&mut self) -> Result<(), StorageError> {
+        if &self.array::<8>()? != MAGIC {
+            return Err(self.bad("it does not begin as a snapshot does"));
+        }
+        let version = self.number()?;
+        if version != VERSION {
+            return Err(self.bad(&format!("its version is {version}, known is {VERSION}")));
+        }
+        let length = self.number()?;
+        let mark = self.bytes(length, limits::SNAPSHOT_MARK_BYTES)?;
+        self.mark =
+            Mark::decode(&mark).ok_or_else(|| self.bad("its mark is of no known version"))?;
+        let count = self.number()?;
+        if count as usize > limits::STATE_TABLES {
+            return Err(self.bad(&format!("{count} tables are more than a machine may have")));
+        }
+        for _ in 0..count {
+            let id = self.number()?;
+            let length = self.number()?;
+            let name = self.bytes(length, limits::MACHINE_NAME_BYTES)?;
+            let name =
+                String::from_utf8(name).map_err(|_| self.bad("a table's name is no text"))?;
+            if id == END || self.tables.last().is_some_and(|(last, _)| *last >= id) {
+                return Err(self.bad(&format!("table {id} is out of order")));
+            }
+            self.tables.push((id, name));
+        }
+        Ok(())
+    }
+
+    pub fn mark(&self) -> &Mark {
+        &self.mark
+    }
+
+    /// The durable tables of the machine whose state it is: ids, ascending, and names.
+    pub fn tables(&self) -> &[(TableId, String)] {
+        &self.tables
+    }
+
+    /// Reads the next rows into a portion, until they exceed `max_bytes`. False at the end, when the checksum was right,
+    /// and the portion is empty. It holds at most `max_bytes` and one row.
+    pub fn next_rows(
+        &mut self,
+        portion: &mut Portion,
+        max_bytes: usize,
+    ) -> Result<bool, StorageError> {
+        portion.clear();
+        while portion.bytes().len() < max_bytes && !self.ended {
+            let mut head = [0; ROW_HEAD_BYTES];
+            self.read(&mut head[..END_BYTES])?;
+            if head[..END_BYTES] == END.to_le_bytes() {
+                self.sum.update(portion.bytes());
+                self.around.extend_from_slice(&head[..END_BYTES]);
+                self.end()?;
+                return Ok(!portion.is_empty());
+            }
+            self.read(&mut head[END_BYTES..])?;
+            self.read_row(head, portion)?;
+        }
+        self.sum.update(portion.bytes());
+        Ok(!portion.is_empty())
+    }
+
+    fn read_row(
+        &mut self,
+        head: [u8; ROW_HEAD_BYTES],
+        portion: &mut Portion,
+    ) -> Result<(), StorageError> {
+        let [table, key_bytes, value_bytes] = fields(&head);
+        let key_bytes = self.check_length(key_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
+        let value_bytes = self.check_length(value_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
+        let content = portion.push_row(head, key_bytes + value_bytes);
+        self.read(content)?;
+        self.check_order(table, &content[..key_bytes])?;
+        self.rows += 1;
+        Ok(())
+    }
+
+    fn check_order(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
+        if !self.tables.iter().any(|(id, _)| *id == table) {
+            return Err(self.bad(&format!("a row is of table {table}, which is not declared")));
+        }
+        let ascends = self
+            .last
+            .as_ref()
+            .is_none_or(|(last, before)| (*last, before.as_slice()) < (table, key));
+        if !ascends {
+            return Err(self.bad("its rows are out of order"));
+        }
+        let last = self.last.get_or_insert_default();
+        last.0 = table;
+        last.1.clear();
+        last.1.extend_from_slice(key);
+        Ok(())
+    }
+
+    fn end(&mut self) -> Result<(), StorageError> {
+        let count = u64::from_le_bytes(self.array()?);
+        if count != self.rows {
+            return Err(self.bad(&format!("it has {} rows and says {count}", self.rows)));
+        }
+        self.sum.update(&self.around);
+        let expected = self.sum.digest();
+        let found = u64::from_le_bytes(self.array()?);
+        if found != expected {
+            return Err(self.bad("its checksum is wrong"));
+        }
+        if self.offset != self.size {
+            return Err(self.bad("there is more behind its end"));
+        }
+        self.ended = true;
+        Ok(())
+    }
+
+    fn number(&mut self) -> Result<u32, StorageError> {
+        Ok(u32::from_le_bytes(self.array()?))
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], StorageError> {
+        let mut bytes = [0; N];
+        self.fill(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn bytes(&mut self, length: u32, limit: usize) -> Result<Vec<u8>, StorageError> {
+        let mut bytes = vec![0; self.check_length(length, limit)?];
+        self.fill(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// No length is believed that the file cannot have.
+    fn check_length(&self, length: u32, limit: usize) -> Result<usize, StorageError> {
+        let length = length as usize;
+        if length > limit || self.offset + length as u64 > self.size {
+            return Err(self.bad(&format!("{length} bytes are more than there are, or may be")));
+        }
+        Ok(length)
+    }
+
+    /// Reads a part of what is around the rows.
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
+        self.read(bytes)?;
+        self.around.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn read(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
+        self.reader.read_exact(bytes).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => self.bad("it ends too early"),
+            _ => StorageError::path(&self.path, error),
+        })?;
+        self.offset += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn bad(&self, reason: &str) -> StorageError {
+        let file = self.path.display().to_string();
+        StorageError::Corrupt { file, reason: format!("at byte {}: {reason}", self.offset) }
+    }
+}

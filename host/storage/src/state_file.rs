@@ -1,0 +1,280 @@
+//! The file under the state: opening it, its tables, and filling a new one from a snapshot.
+//!
+//! What is in the file is described in `docs/on-disk-format.md`.
+
+use std::convert::Infallible;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock};
+
+use instar_config::limits;
+use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
+
+use crate::catch_panic::{Guarded, guarded, without_report};
+use crate::chunk::Portion;
+use crate::pages::VerifiedFile;
+use crate::snapshot::SnapshotReader;
+use crate::tables::{TableId, TableKind, TableSpec};
+use crate::view::Stored;
+use crate::write_behind::OrderedFile;
+use crate::{Backends, Mark, StorageError, catalog};
+
+pub(super) const FILE: &str = "state.redb";
+pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
+const MARK: &str = "mark";
+const ROWS_BYTES: &str = "rows_bytes";
+
+pub(super) fn failed(error: impl std::fmt::Display) -> StorageError {
+    StorageError::io(FILE, error)
+}
+
+/// The redb table of a machine's table.
+pub(super) fn table_name(id: TableId) -> String {
+    format!("durable-{id}")
+}
+
+/// Whether the state in a directory can be opened. Nothing of the file changes, whatever the answer: so that the log is
+/// not touched beside a state that is damaged.
+pub(super) fn check_database(path: &Path, backends: &Backends) -> Result<(), StorageError> {
+    let io = |error| StorageError::path(path, error);
+    let backend = OrderedFile::holding_back(backends(path).map_err(io)?).map_err(io)?;
+    open_shielded(path, backend, 0).map(drop)
+}
+
+/// Opens a redb file, or makes one. A file that is not redb's, or that is cut short, is refused.
+pub(super) fn open_database(
+    path: &Path,
+    backends: &Backends,
+    cache_bytes: usize,
+) -> Result<Guarded, StorageError> {
+    let io = |error| StorageError::path(path, error);
+    let backend = OrderedFile::holding_back(backends(path).map_err(io)?).map_err(io)?;
+    let database = open_shielded(path, backend, cache_bytes)?;
+    database.file().let_through().map_err(io)?;
+    Ok(database)
+}
+
+/// Opens the state's own file. Whoever writes to it does not wait for the disk.
+pub(super) fn open_state(path: &Path, backends: &Backends) -> Result<Guarded, StorageError> {
+    let database = open_database(path, backends, limits::STATE_CACHE_BYTES)?;
+    database.file().write_behind().map_err(|error| StorageError::path(path, error))?;
+    Ok(database)
+}
+
+/// Opens a file whose backend still holds back what is written to it.
+fn open_shielded(
+    path: &Path,
+    backend: OrderedFile,
+    cache_bytes: usize,
+) -> Result<Guarded, StorageError> {
+    let file = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let backend = VerifiedFile::open(&file, backend)?;
+    let opened = without_report(|| {
+        redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend.clone())
+    });
+    if let Some(damage) = backend.damage() {
+        return Err(damage.clone());
+    }
+    match opened {
+        Ok(Ok(database)) => Ok(Guarded::new(database, backend)),
+        Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(error))))
+            if error.kind() != std::io::ErrorKind::InvalidData
+                && error.kind() != std::io::ErrorKind::UnexpectedEof =>
+        {
+            Err(StorageError::path(path, error))
+        }
+        Ok(Err(error)) => Err(StorageError::corrupt(&file, error)),
+        Err(_) => Err(StorageError::corrupt(&file, "its content contradicts itself")),
+    }
+}
+
+/// Makes a whole, empty redb file, so that a crash later cannot leave half of one.
+pub(super) fn create_database(path: &Path, backends: &Backends) -> Result<(), StorageError> {
+    let database = open_database(path, backends, 0)?;
+    let mut transaction = database.begin_write().map_err(failed)?;
+    transaction.set_durability(Durability::Immediate).map_err(failed)?;
+    transaction.commit().map_err(failed)
+}
+
+/// What the durable tables hold.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) rows: u64,
+    /// Keys and values.
+    pub(super) bytes: u64,
+}
+
+/// What a state begins with.
+pub(super) struct Prepared {
+    pub(super) mark: Mark,
+    pub(super) totals: Totals,
+    /// The tables that were asked for, and those that the file tells of.
+    pub(super) specs: Arc<[TableSpec]>,
+    /// Whether the file tells of any.
+    pub(super) are_recorded: bool,
+}
+
+/// Reads the mark and which tables there are, and makes those that are not there yet.
+pub(super) fn prepare(database: &Database, specs: &[TableSpec]) -> Result<Prepared, StorageError> {
+    guarded(FILE, || prepare_tables(database, specs))
+}
+
+fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, StorageError> {
+    let mut transaction = database.begin_write().map_err(failed)?;
+    transaction.set_durability(Durability::None).map_err(failed)?;
+    let (mark, rows_bytes, recorded) = {
+        let meta = transaction.open_table(META).map_err(failed)?;
+        let mark = meta.get(MARK).map_err(failed)?.map(|row| row.value().to_vec());
+        let bytes = meta.get(ROWS_BYTES).map_err(failed)?.map(|row| row.value().to_vec());
+        (mark, bytes, catalog::recorded(&meta)?)
+    };
+    let are_recorded = !recorded.is_empty();
+    let specs: Arc<[TableSpec]> = catalog::joined(specs, recorded)?.into();
+    let rows = catalog::create(&transaction, &specs)?;
+    transaction.commit().map_err(failed)?;
+    let (Some(mark), Some(rows_bytes)) = (mark, rows_bytes) else {
+        let totals = Totals { rows, bytes: 0 };
+        return Ok(Prepared { mark: Mark::default(), totals, specs, are_recorded });
+    };
+    let mark = Mark::decode(&mark)
+        .ok_or_else(|| StorageError::corrupt(FILE, "its mark is of no known version"))?;
+    let rows_bytes = rows_bytes
+        .try_into()
+        .map_err(|_| StorageError::corrupt(FILE, "its row count is not a number"))?;
+    let totals = Totals { rows, bytes: u64::from_le_bytes(rows_bytes) };
+    Ok(Prepared { mark, totals, specs, are_recorded })
+}
+
+pub(super) fn write_mark(
+    transaction: &redb::WriteTransaction,
+    mark: &Mark,
+    rows_bytes: u64,
+) -> Result<(), StorageError> {
+    let mut meta = transaction.open_table(META).map_err(failed)?;
+    meta.insert(MARK, mark.encode().as_slice()).map_err(failed)?;
+    meta.insert(ROWS_BYTES, rows_bytes.to_le_bytes().as_slice()).map_err(failed)?;
+    Ok(())
+}
+
+/// What the file has now.
+pub(super) fn read(
+    database: &Guarded,
+    specs: &[TableSpec],
+    in_use: &Sender<Infallible>,
+) -> Result<Arc<Stored>, StorageError> {
+    let transaction = database.begin_read().map_err(failed)?;
+    let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
+    let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
+    let file = database.pages().clone();
+    Ok(Arc::new(Stored { transaction, tables, file, _in_use: in_use.clone() }))
+}
+
+/// What the state takes, as etcd's `dbSize` and `dbSizeInUse` mean it: the file with what it could give back, and
+/// without. What redb needs for itself whatever it holds is counted in neither.
+#[derive(Debug)]
+pub(super) struct Size {
+    on_disk_bytes: Arc<AtomicU64>,
+    totals: Totals,
+}
+
+impl Size {
+    /// What an empty state is said to use, and what it is rounded to: four of etcd's pages.
+    const EMPTY_BYTES: u64 = 16 << 10;
+    const PAGE_BYTES: u64 = 4 << 10;
+    /// What a row takes in its page beside its key and its value; measured with rows of 30 to 300 bytes.
+    const ROW_BYTES: u64 = 13;
+
+    pub(super) fn bytes(&self) -> u64 {
+        let on_disk_bytes = self.on_disk_bytes.load(Ordering::Relaxed);
+        on_disk_bytes.saturating_sub(limits::STATE_OVERHEAD_BYTES).max(self.in_use_bytes())
+    }
+
+    pub(super) fn in_use_bytes(&self) -> u64 {
+        let used = self.totals.bytes + self.totals.rows * Self::ROW_BYTES;
+        Self::EMPTY_BYTES + used.next_multiple_of(Self::PAGE_BYTES)
+    }
+}
+
+/// What the file takes on the disk, as of the last time that somebody looked. Clones know the same.
+#[derive(Clone)]
+pub(super) struct Gauge {
+    path: Arc<Path>,
+    on_disk_bytes: Arc<AtomicU64>,
+}
+
+impl Gauge {
+    pub(super) fn new(path: &Path) -> Self {
+        let gauge = Self { path: path.into(), on_disk_bytes: Arc::default() };
+        gauge.read();
+        gauge
+    }
+
+    /// To be called whenever something was written. The file's length says nothing, because redb doubles it in advance: what
+    /// counts is what it takes on the disk. A test's file in memory takes nothing.
+    pub(super) fn read(&self) {
+        let bytes = fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks() * 512);
+        self.on_disk_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn size(&self, totals: Totals) -> Size {
+        Size { on_disk_bytes: self.on_disk_bytes.clone(), totals }
+    }
+}
+
+/// Fills a new file from a snapshot, and brings it to disk. It tells of its tables if the file before did, or if they are
+/// more. The snapshot is whole if this succeeds: its checksum has been compared before the last transaction, the only one
+/// that counts.
+pub(super) fn fill(
+    database: &Database,
+    reader: &mut SnapshotReader,
+    known: (&[TableSpec], bool),
+) -> Result<(), StorageError> {
+    guarded("state.new", || fill_tables(database, reader, known))
+}
+
+fn fill_tables(
+    database: &Database,
+    reader: &mut SnapshotReader,
+    (specs, are_recorded): (&[TableSpec], bool),
+) -> Result<(), StorageError> {
+    let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
+    let joined = catalog::joined(specs, tables)
+        .map_err(|error| StorageError::corrupt("the snapshot", error))?;
+    let (mut rows_bytes, mut portion) = (0, Portion::default());
+    loop {
+        let last = !reader.next_rows(&mut portion, limits::SNAPSHOT_PORTION_BYTES)?;
+        let mut transaction = database.begin_write().map_err(failed)?;
+        let durability = if last { Durability::Immediate } else { Durability::None };
+        transaction.set_durability(durability).map_err(failed)?;
+        rows_bytes += portion.append_to(&transaction)?;
+        if last {
+            transaction.set_quick_repair(true);
+            if are_recorded || joined.len() > specs.len() {
+                catalog::record(&transaction, &joined)?;
+            }
+            write_mark(&transaction, reader.mark(), rows_bytes)?;
+        }
+        transaction.commit().map_err(failed)?;
+        if last {
+            return Ok(());
+        }
+    }
+}
+
+pub(super) fn remove_if_there(path: &Path) -> Result<(), StorageError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(StorageError::path(path, error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Makes a rename durable: `path` is the new name.
+pub(super) fn sync_directory(path: &Path) -> std::io::Result<()> {
+    let directory = path.parent().unwrap_or_else(|| Path::new("."));
+    fs::File::open(directory)?.sync_all()
+}

@@ -1,0 +1,312 @@
+//! Whose directory it is, in every state that a directory can be in.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::specs;
+use crate::{
+    DataDir, DataDirError, Identity, Log, LogBatch, Mark, State, TableKind, TableSpec, Tables,
+    files, snapshot,
+};
+
+const OURS: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1, incarnation: [9; 16] };
+
+fn open(path: &Path) -> Result<DataDir, DataDirError> {
+    DataDir::open(path, OURS)
+}
+
+/// Everything in a directory: names, contents, permissions.
+fn everything(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+    let mut found = BTreeMap::new();
+    let mut waiting = vec![path.to_owned()];
+    while let Some(next) = waiting.pop() {
+        let metadata = fs::metadata(&next).unwrap();
+        let mut content = Vec::new();
+        if metadata.is_dir() {
+            waiting.extend(fs::read_dir(&next).unwrap().map(|entry| entry.unwrap().path()));
+        } else {
+            content = fs::read(&next).unwrap();
+        }
+        found.insert(next, (metadata.permissions().mode(), content));
+    }
+    found
+}
+
+/// Opening is refused with this sentence, and changes nothing.
+fn refuse(path: &Path, identity: Identity, words: &str) -> DataDirError {
+    let before = everything(path);
+    let error = DataDir::open(path, identity).expect_err("it is refused");
+    let text = error.to_string();
+    assert!(text.contains(words) && !text.contains('\n'), "{text}");
+    assert!(everything(path) == before, "something has changed: {text}");
+    error
+}
+
+#[test]
+fn a_directory_remembers_whose_it_is() {
+    let parent = tempfile::tempdir().unwrap();
+    let path = parent.path().join("deep").join("data");
+    assert!(!DataDir::exists(&path));
+    let made = open(&path).unwrap();
+    assert!(made.is_new() && DataDir::exists(&path));
+    assert_eq!(*made.identity(), OURS);
+    for private in [&path, &path.join("member")] {
+        assert_eq!(fs::metadata(private).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+    fs::write(made.snapshots().join("left over"), b"x").unwrap();
+    fs::write(made.machines().join("compiled"), b"x").unwrap();
+    fs::write(made.files().join("state.new"), b"x").unwrap();
+    Log::open(made.files(), &files()).expect("a log");
+    State::open(made.files(), &files(), &[]).expect("a state");
+    drop(made);
+
+    let again =
+        DataDir::open(&path, Identity { incarnation: [1; 16], ..OURS }).expect("it is ours");
+    assert!(!again.is_new());
+    assert_eq!(*again.identity(), OURS, "the incarnation is that of the data");
+    assert_eq!(fs::read_dir(again.snapshots()).unwrap().count(), 0);
+    assert!(again.machines().join("compiled").exists());
+    assert!(!again.files().join("state.new").exists());
+}
+
+#[test]
+fn a_directory_in_use_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let held = open(directory.path()).unwrap();
+    refuse(directory.path(), OURS, "in use by another process");
+    drop(held);
+    open(directory.path()).expect("it is free again");
+}
+
+#[test]
+fn another_clusters_or_members_directory_is_told_from_ours() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path()).unwrap());
+    let cluster = Identity { cluster_id: 0xc2, ..OURS };
+    let member = Identity { member_id: 0xa2, ..OURS };
+    let data = DataDir::open(directory.path(), cluster).expect("it says itself whose it is");
+    assert_eq!(*data.identity(), OURS);
+    let differs = |described| data.compare(&described).expect_err("it differs").to_string();
+    let expected = "belongs to cluster c1, and the flags describe cluster c2";
+    assert!(differs(cluster).contains(expected), "{}", differs(cluster));
+    assert!(differs(member).contains("belongs to member a1 of this cluster"));
+    data.compare(&Identity { incarnation: [1; 16], ..OURS }).expect("it is ours");
+}
+
+#[test]
+fn what_is_not_ours_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = directory.path().join("member");
+    fs::create_dir_all(member.join("snap")).unwrap();
+    fs::write(member.join("snap/db"), b"bolt").unwrap();
+    refuse(directory.path(), OURS, "it is a data directory of etcd");
+
+    let directory = tempfile::tempdir().unwrap();
+    fs::create_dir(directory.path().join("member")).unwrap();
+    fs::write(directory.path().join("member/log.wal"), b"x").unwrap();
+    refuse(directory.path(), OURS, "no identity file, but log.wal");
+
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("member"), b"a file").unwrap();
+    refuse(directory.path(), OURS, "cannot use");
+    refuse(&directory.path().join("member"), OURS, "not a directory");
+}
+
+#[test]
+fn a_damaged_identity_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path()).unwrap());
+    let path = directory.path().join("member/identity");
+    let whole = fs::read(&path).unwrap();
+    // docs/on-disk-format.md
+    assert!(whole.len() == 52 && whole.starts_with(b"INSTARID\x01\0\0\0\xc1\0\0\0\0\0\0\0\xa1"));
+    for length in 0..whole.len() {
+        fs::write(&path, &whole[..length]).unwrap();
+        refuse(directory.path(), OURS, "is damaged");
+    }
+    for at in 0..whole.len() {
+        let mut damaged = whole.clone();
+        damaged[at] ^= 0x10;
+        fs::write(&path, damaged).unwrap();
+        refuse(directory.path(), OURS, "is damaged");
+    }
+    fs::write(&path, whole).unwrap();
+    open(directory.path()).expect("it is whole again");
+}
+
+/// A member without its log has forgotten whom it voted for.
+#[test]
+fn lost_or_foreign_files_are_refused() {
+    for name in ["log.wal", "state.redb"] {
+        let directory = tempfile::tempdir().unwrap();
+        drop(open(directory.path()).unwrap());
+        let path = directory.path().join("member").join(name);
+        for (content, words) in
+            [(&b"not a database"[..], "does not begin as it should"), (b"", "cut short")]
+        {
+            fs::write(&path, content).unwrap();
+            refuse(directory.path(), OURS, words);
+        }
+        fs::remove_file(&path).unwrap();
+        refuse(directory.path(), OURS, "it is missing");
+    }
+}
+
+/// What a backup held becomes the state when the directory is first opened, whatever a crash has left there.
+#[test]
+fn a_restored_directory_gets_its_state() {
+    let tables = [(1, "key"), (2, "meta")];
+    let kind = TableKind::Durable;
+    let tables = tables.map(|(id, name)| TableSpec { id, name: name.to_owned(), kind });
+    let mark = Mark { membership: Bytes::from_static(b"members"), ..Mark::default() };
+    let restore = || {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        DataDir::create(path, &OURS, (mark.clone(), tables.to_vec()), |mut restoration| {
+            for (table, key) in [(1, b"a"), (1, b"b"), (2, b"a")] {
+                restoration.put(table, key, b"value")?;
+            }
+            Ok(restoration.finish(7, &LogBatch::default())?)
+        })
+        .expect("it is restored");
+        directory
+    };
+    let check = |path: &Path| {
+        let data = open(path).expect("it is opened");
+        assert!(!data.files().join("state.restored").exists());
+        let state = State::open(data.files(), &files(), &tables).expect("a state");
+        let view = state.view();
+        assert_eq!((view.mark().revision, &view.mark().membership), (7, &mark.membership));
+        assert_ne!(view.mark().digest, 0);
+        assert_eq!([1, 2].map(|table| view.count(table, b"", b"").unwrap()), [2, 1]);
+    };
+    let directory = restore();
+    check(directory.path());
+    check(directory.path());
+
+    let directory = restore();
+    let member = directory.path().join("member");
+    let restored = fs::read(member.join("state.restored")).unwrap();
+    let mut damaged = restored.clone();
+    damaged[restored.len() / 2] ^= 1;
+    fs::write(member.join("state.restored"), damaged).unwrap();
+    refuse(directory.path(), OURS, "state.restored is damaged");
+    fs::write(member.join("state.new"), b"half of one").unwrap();
+    fs::write(member.join("state.restored"), &restored).unwrap();
+    check(directory.path());
+    // The crash came before it was removed: the state has gone on since.
+    fs::write(member.join("state.restored"), b"whatever").unwrap();
+    check(directory.path());
+}
+
+/// `--wal-dir`: the log is there afterwards, whole, and is found without being asked for again.
+#[test]
+fn a_log_moves_to_another_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    let (path, place) = (parent.path().join("data"), parent.path().join("wal"));
+    let data = open(&path).unwrap();
+    let vote = Some(Bytes::from_static(b"for a1"));
+    let batch = LogBatch { vote: vote.clone(), ..LogBatch::default() };
+    Log::open(data.files(), &files()).unwrap().0.write(&batch).unwrap();
+    // Half of a copy, as a crash may have left it.
+    fs::create_dir(&place).unwrap();
+    fs::write(place.join("09".repeat(16) + ".wal"), b"INST").unwrap();
+    let other = parent.path().join("deep").join("wal");
+    for directory in [&place, &place, &other] {
+        data.place_log(directory).expect("it moves");
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 1);
+        assert_eq!(Log::open(data.files(), &files()).unwrap().1.vote, vote);
+    }
+    assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
+    drop(data);
+    drop(open(&path).expect("it has all its files"));
+    // As a disk that is not mounted: no damage, which would be an advice to throw the rest away.
+    fs::remove_dir_all(&other).unwrap();
+    let error = open(&path).expect_err("there is no log").to_string();
+    assert!(error.contains("deep/wal") && error.contains("No such file"), "{error}");
+}
+
+/// Wherever a crash stopped the making of a directory, it is made again.
+#[test]
+fn a_directory_half_made_is_made_again() {
+    let made = tempfile::tempdir().unwrap();
+    drop(open(made.path()).unwrap());
+    let member = made.path().join("member");
+    let identity = fs::read(member.join("identity")).unwrap();
+    let log = fs::read(member.join("log.wal")).unwrap();
+    // In the order of their making, the last one torn; and `member`, empty, as an operator may have made it.
+    let steps: &[&[(&str, &[u8])]] = &[
+        &[],
+        &[("log.wal", b"")],
+        &[("log.wal", &log[..3000])],
+        &[("log.wal", &log), ("state.redb", &log[..100])],
+        &[("log.wal", &log), ("state.redb", &log), ("identity", &identity[..10])],
+        &[("log.wal", &log), ("state.redb", &log), ("identity", &identity)],
+    ];
+    for files in steps {
+        let directory = tempfile::tempdir().unwrap();
+        let unfinished = directory.path().join("member.new");
+        fs::create_dir(&unfinished).unwrap();
+        fs::create_dir(directory.path().join("member")).unwrap();
+        for (name, content) in *files {
+            fs::write(unfinished.join(name), content).unwrap();
+        }
+        let data = open(directory.path()).expect("it is made again");
+        assert!(data.is_new() && !unfinished.exists());
+        Log::open(data.files(), &super::data_dir::files()).expect("a log");
+        drop(data);
+        assert!(!open(directory.path()).expect("it is whole").is_new());
+    }
+}
+
+#[test]
+fn a_directory_without_permission_is_refused() {
+    let parent = tempfile::tempdir().unwrap();
+    let locked = parent.path().join("locked");
+    fs::create_dir(&locked).unwrap();
+    fs::set_permissions(&locked, fs::Permissions::from_mode(0o500)).unwrap();
+    // Whoever may do everything is not held up.
+    if fs::write(locked.join("probe"), b"").is_err() {
+        refuse(&locked, OURS, "check its permissions");
+        assert!(open(&locked.join("data")).is_err());
+    }
+    fs::set_permissions(&locked, fs::Permissions::from_mode(0o700)).unwrap();
+}
+
+#[test]
+fn files_are_for_their_owner_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("data");
+    let open_to_others = || {
+        let mut modes: Vec<_> =
+            everything(&root).into_iter().map(|(path, (mode, _))| (path, mode)).collect();
+        modes.retain(|(_, mode)| mode & 0o077 != 0);
+        modes.into_iter().map(|(path, _)| path).collect::<Vec<_>>()
+    };
+    let loosen = || {
+        for path in everything(&root).into_keys() {
+            let mode = if path.is_dir() { 0o755 } else { 0o644 };
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+    };
+    let data = open(&root).unwrap();
+    data.keep_first_machine(b"a component").unwrap();
+    let state = State::open(data.files(), &files(), &specs()).unwrap();
+    snapshot::write(&state.view(), &data.snapshots().join("one")).unwrap();
+    assert_eq!(open_to_others(), Vec::<PathBuf>::new());
+    drop((state, data));
+
+    loosen();
+    drop(open(&root).unwrap());
+    assert_eq!(open_to_others(), Vec::<PathBuf>::new());
+
+    // A directory that is shared with other things stays as it is.
+    fs::write(root.join("letter"), "dear reader").unwrap();
+    loosen();
+    drop(open(&root).unwrap());
+    assert_eq!(open_to_others(), [root.clone(), root.join("letter")]);
+}

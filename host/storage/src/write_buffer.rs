@@ -1,0 +1,106 @@
+//! Durable rows that are committed, but not in the state's file yet.
+//!
+//! A transaction of the file costs as much as hundreds of rows do. So small batches are kept here, in memory, and written
+//! together: when there are many, when a large batch comes, or when everything is brought to disk. Views show them over
+//! the rows of the file.
+
+use std::ops::Bound;
+
+use imbl::OrdMap;
+use instar_config::limits;
+
+use crate::overlay::Writes;
+use crate::row_set::Row;
+use crate::tables::TableId;
+
+/// One table's, and whether each is there or was removed. A clone is a snapshot, so each batch copies some dozens of them: that
+/// is one count a row.
+#[derive(Clone, Default)]
+pub(super) struct RecentRows(OrdMap<Row, bool>);
+
+impl RecentRows {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// What was written under a key: its value, or that it was removed.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        self.0.get_key_value(key).map(written).map(|(_, value)| value)
+    }
+
+    /// The lowest key.
+    pub(super) fn first(&self) -> Option<&[u8]> {
+        self.0.get_min().map(|(row, _)| row.key())
+    }
+
+    pub(super) fn rows(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
+        self.range((Bound::Unbounded, Bound::Unbounded))
+    }
+
+    pub(super) fn range(
+        &self,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
+        self.0.range::<_, [u8]>(bounds).map(written)
+    }
+}
+
+fn written<'a>((row, is_there): (&'a Row, &bool)) -> (&'a [u8], Option<&'a [u8]>) {
+    let (key, value) = row.split();
+    (key, is_there.then_some(value))
+}
+
+/// The rows of all durable tables that have any.
+#[derive(Default)]
+pub(super) struct Recent {
+    tables: Vec<(TableId, RecentRows)>,
+    /// Of all batches; a row that two of them wrote counts twice.
+    rows: usize,
+    /// What keys and values took, counted likewise.
+    bytes: usize,
+}
+
+impl Recent {
+    pub(super) fn table(&self, table: TableId) -> RecentRows {
+        let found = self.tables.iter().find(|(id, _)| *id == table);
+        found.map(|(_, rows)| rows.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn tables(&self) -> &[(TableId, RecentRows)] {
+        &self.tables
+    }
+
+    pub(super) fn rows(&self) -> usize {
+        self.rows
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether there is room for so many rows more, and bytes. There is none for a batch that is worth a transaction.
+    pub(super) fn has_room(&self, rows: usize, bytes: usize) -> bool {
+        rows <= limits::SMALL_BATCH_ROWS
+            && self.rows + rows <= limits::RECENT_ROWS
+            && self.bytes + bytes <= limits::RECENT_BYTES
+    }
+
+    /// Adds what a batch has written to durable tables.
+    pub(super) fn add(&mut self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
+        for (table, rows) in &writes.0 {
+            if rows.is_empty() || !is_durable(*table) {
+                continue;
+            }
+            let at = self.tables.iter().position(|(id, _)| id == table).unwrap_or_else(|| {
+                self.tables.push((*table, RecentRows::default()));
+                self.tables.len() - 1
+            });
+            for (key, value) in rows {
+                let content = value.as_deref().unwrap_or(&[]);
+                self.rows += 1;
+                self.bytes += key.len() + content.len();
+                self.tables[at].1.0.insert(Row::new(key, content), value.is_some());
+            }
+        }
+    }
+}
