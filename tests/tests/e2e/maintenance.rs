@@ -1,5 +1,5 @@
-//! Alarms, the quota, defragmentation, backups, and a member that goes another way: beside the real etcd where etcd does
-//! the same.
+//! Tests of the Maintenance service: alarms, the quota, defragmentation, backups and diverged
+//! members. Where etcd behaves the same, responses are compared with a real etcd.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -17,19 +17,19 @@ use tonic::Status;
 
 use crate::locks::Services;
 
-/// Longer than a test takes.
+/// Long enough that no lease expires during a test.
 const LEASE_TTL_S: i64 = 600;
 
-/// What a program answered: as text, with its own ids taken out.
-fn told<T: std::fmt::Debug>(id: u64, answer: Result<T, Status>) -> String {
-    match answer {
-        Ok(answer) => format!("{answer:?}").replace(&id.to_string(), "ID"),
+/// Formats a response as text, with the member ID masked.
+fn describe<T: std::fmt::Debug>(id: u64, response: Result<T, Status>) -> String {
+    match response {
+        Ok(response) => format!("{response:?}").replace(&id.to_string(), "ID"),
         Err(status) => format!("{:?}: {}", status.code(), status.message()),
     }
 }
 
-/// etcd prints an alarm with spaces at random.
-fn words(text: &str) -> String {
+/// Normalises whitespace: etcd formats alarms with random spacing.
+fn normalize_spaces(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -78,10 +78,10 @@ fn range_op(key: &str) -> Request {
     Request::RequestRange(pb::RangeRequest { key: key.to_owned().into(), ..Default::default() })
 }
 
-/// Everything that an alarm has a say in, and what was answered.
-async fn everything_under_alarms(client: &Client) -> Result<Vec<String>> {
+/// Sends every kind of request that an alarm affects, and returns the responses.
+async fn responses_under_alarms(client: &Client) -> Result<Vec<String>> {
     let id = client.status().await?.header.unwrap_or_default().member_id;
-    let mut told_all = Vec::new();
+    let mut responses = Vec::new();
     for (kind, other) in [(1, 0x77), (2, id)] {
         client.put("a", "1").await?;
         client.grant(1, LEASE_TTL_S).await?;
@@ -94,10 +94,10 @@ async fn everything_under_alarms(client: &Client) -> Result<Vec<String>> {
             (0, 0, kind),
             (0, 0, 3 - kind),
         ] {
-            let answer = alarm(client, action, member, kind).await.map(without_header);
-            told_all.push(told(id, answer));
+            let response = alarm(client, action, member, kind).await.map(without_header);
+            responses.push(describe(id, response));
         }
-        told_all.push(told(id, client.put("a", "3").await.map(|_| ())));
+        responses.push(describe(id, client.put("a", "3").await.map(|_| ())));
         for request in [
             txn(vec![put_op("b")], vec![]),
             txn(vec![range_op("a")], vec![put_op("b")]),
@@ -105,45 +105,48 @@ async fn everything_under_alarms(client: &Client) -> Result<Vec<String>> {
             txn(vec![Request::RequestDeleteRange(Default::default())], vec![]),
             txn(vec![Request::RequestTxn(txn(vec![], vec![put_op("b")]))], vec![]),
         ] {
-            told_all.push(told(id, client.txn(request).await.map(|response| response.succeeded)));
+            responses
+                .push(describe(id, client.txn(request).await.map(|response| response.succeeded)));
         }
-        told_all.push(told(id, client.get("a").await.map(|response| response.kvs)));
-        told_all.push(told(id, client.get_serializable("a").await.map(|response| response.kvs)));
-        told_all.push(told(id, delete(client, "a").await));
-        told_all.push(told(id, compact(client, revision).await));
-        told_all.push(told(id, client.grant(2, LEASE_TTL_S).await.map(|_| ())));
-        told_all.push(told(id, client.revoke(1).await.map(|_| ())));
-        told_all.push(told(id, client.hash_kv(0).await.map(|hash| hash.compact_revision)));
+        responses.push(describe(id, client.get("a").await.map(|response| response.kvs)));
+        responses
+            .push(describe(id, client.get_serializable("a").await.map(|response| response.kvs)));
+        responses.push(describe(id, delete(client, "a").await));
+        responses.push(describe(id, compact(client, revision).await));
+        responses.push(describe(id, client.grant(2, LEASE_TTL_S).await.map(|_| ())));
+        responses.push(describe(id, client.revoke(1).await.map(|_| ())));
+        responses.push(describe(id, client.hash_kv(0).await.map(|hash| hash.compact_revision)));
         let status = client.status().await;
         let errors = |status: &pb::StatusResponse| {
-            let mut errors: Vec<String> = status.errors.iter().map(|it| words(it)).collect();
+            let mut errors: Vec<String> =
+                status.errors.iter().map(|it| normalize_spaces(it)).collect();
             errors.sort();
             errors
         };
-        told_all.push(told(id, status.map(|status| (errors(&status), status.db_size_quota))));
+        responses.push(describe(id, status.map(|status| (errors(&status), status.db_size_quota))));
         for (action, member, kind) in
             [(2, other + 1, kind), (2, other, 0), (2, other, kind), (2, other, kind), (0, 0, 0)]
         {
-            let answer = alarm(client, action, member, kind).await.map(without_header);
-            told_all.push(told(id, answer));
+            let response = alarm(client, action, member, kind).await.map(without_header);
+            responses.push(describe(id, response));
         }
-        told_all.push(told(id, client.put("a", "4").await.map(|_| ())));
-        told_all.push(told(id, client.grant(3, LEASE_TTL_S).await.map(|_| ())));
+        responses.push(describe(id, client.put("a", "4").await.map(|_| ())));
+        responses.push(describe(id, client.grant(3, LEASE_TTL_S).await.map(|_| ())));
         for lease in [1, 2, 3] {
-            told_all.push(told(id, client.revoke(lease).await.map(|_| ())));
+            responses.push(describe(id, client.revoke(lease).await.map(|_| ())));
         }
     }
     for (action, version) in
         [(0, ""), (0, "x"), (1, "3.x"), (0, "3.7"), (1, "4.0.0"), (2, ""), (9, "")]
     {
         let request = pb::DowngradeRequest { action, version: version.to_owned() };
-        let answer = client.maintenance.clone().downgrade(request).await;
-        told_all.push(told(id, answer.map(|answer| answer.into_inner().version)));
+        let response = client.maintenance.clone().downgrade(request).await;
+        responses.push(describe(id, response.map(|response| response.into_inner().version)));
     }
-    Ok(told_all)
+    Ok(responses)
 }
 
-async fn both(scene: &Scene, flag: &str, value: &str) -> Result<[Cluster; 2]> {
+async fn start_both(scene: &Scene, flag: &str, value: &str) -> Result<[Cluster; 2]> {
     let start = |program, name| {
         Plan::new(program, 1, &scene.directory.join(name)).flag(flag, value).start()
     };
@@ -152,54 +155,55 @@ async fn both(scene: &Scene, flag: &str, value: &str) -> Result<[Cluster; 2]> {
     Ok([etcd, subject])
 }
 
-/// Alarms and what is refused under them, and downgrades, are answered as by etcd.
-pub async fn alarms_are_etcds(scene: Scene) -> Result<Verdict> {
+/// Alarm requests, requests rejected under an alarm, and downgrades get the same responses as from
+/// etcd.
+pub async fn alarms_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let [etcd, subject] = both(&scene, "quota-backend-bytes", "0").await?;
-    let expected = everything_under_alarms(&etcd.client(0)).await?;
-    let told = everything_under_alarms(&subject.client(0)).await?;
-    for (number, (expected, told)) in expected.iter().zip(&told).enumerate() {
-        ensure!(expected == told, "answer {number}\n  etcd: {expected}\n  here: {told}");
+    let [etcd, subject] = start_both(&scene, "quota-backend-bytes", "0").await?;
+    let expected = responses_under_alarms(&etcd.client(0)).await?;
+    let actual = responses_under_alarms(&subject.client(0)).await?;
+    for (number, (expected, actual)) in expected.iter().zip(&actual).enumerate() {
+        ensure!(expected == actual, "response {number}\n  etcd: {expected}\n  here: {actual}");
     }
-    scene.note(format!("{} answers are equal", told.len()));
+    scene.note(format!("{} responses match", actual.len()));
     Ok(Verdict::Passed)
 }
 
 const QUOTA_BYTES: i64 = 4 << 20;
-/// With its key it fits into a page of 32 KiB: redb takes powers of two.
+/// A value and its key fit in a 32 KiB page; redb rounds page sizes up to powers of two.
 const VALUE_BYTES: usize = 30 << 10;
 
-/// What a full store said.
+/// The result of filling a store to its quota.
 struct Filled {
-    /// What was answered from the first refusal on.
-    answers: Vec<String>,
-    /// How many values were acknowledged.
+    /// The responses from the first rejection onwards.
+    responses: Vec<String>,
+    /// The number of acknowledged puts.
     fitted: usize,
-    /// How many there were.
+    /// The number of keys that the store actually held.
     deleted: usize,
 }
 
-/// Fills a store until it is refused, and makes room again.
-async fn fill_and_make_room(client: &Client) -> Result<Filled> {
+/// Fills a store until a put is rejected, then frees space again.
+async fn fill_and_recover(client: &Client) -> Result<Filled> {
     let value = "v".repeat(VALUE_BYTES);
     let mut fitted = 0;
-    let refused = loop {
+    let rejected = loop {
         match client.put(&format!("fill/{fitted}"), &value).await {
             Ok(_) => fitted += 1,
             Err(status) => break status,
         }
-        ensure!(fitted * VALUE_BYTES < 4 * QUOTA_BYTES as usize, "there is no quota");
+        ensure!(fitted * VALUE_BYTES < 4 * QUOTA_BYTES as usize, "the quota is not enforced");
     };
     let id = client.status().await?.header.unwrap_or_default().member_id;
-    let mut answers = vec![told::<()>(id, Err(refused))];
-    // The alarm makes no difference between small and large.
-    answers.push(told(id, client.put("small", "").await.map(|_| ())));
-    answers.push(told(id, client.txn(txn(vec![put_op("b")], vec![])).await.map(|_| ())));
-    answers.push(told(id, client.txn(txn(vec![range_op("b")], vec![])).await.map(|_| ())));
-    answers.push(told(id, client.grant(1, LEASE_TTL_S).await.map(|_| ())));
-    answers.push(told(id, alarm(client, 0, 0, 0).await.map(|answer| answer.alarms)));
+    let mut responses = vec![describe::<()>(id, Err(rejected))];
+    // The alarm rejects small writes too.
+    responses.push(describe(id, client.put("small", "").await.map(|_| ())));
+    responses.push(describe(id, client.txn(txn(vec![put_op("b")], vec![])).await.map(|_| ())));
+    responses.push(describe(id, client.txn(txn(vec![range_op("b")], vec![])).await.map(|_| ())));
+    responses.push(describe(id, client.grant(1, LEASE_TTL_S).await.map(|_| ())));
+    responses.push(describe(id, alarm(client, 0, 0, 0).await.map(|response| response.alarms)));
     let status = client.status().await?;
     ensure!(status.db_size > QUOTA_BYTES / 2, "the size is {}", status.db_size);
     ensure!(status.db_size_in_use <= status.db_size, "{status:?}");
@@ -211,52 +215,60 @@ async fn fill_and_make_room(client: &Client) -> Result<Filled> {
     defragment(client).await?;
     let after = client.status().await?;
     ensure!(after.db_size < status.db_size / 4, "from {} to {}", status.db_size, after.db_size);
-    answers.push(told(id, client.put("small", "").await.map(|_| ())));
-    answers.push(told(id, alarm(client, 2, id, 1).await.map(|answer| answer.alarms)));
-    answers.push(told(id, client.put("small", "").await.map(|_| ())));
-    answers.push(told(id, alarm(client, 0, 0, 0).await.map(|answer| answer.alarms)));
-    Ok(Filled { answers, fitted, deleted: deleted.deleted as usize })
+    responses.push(describe(id, client.put("small", "").await.map(|_| ())));
+    responses.push(describe(id, alarm(client, 2, id, 1).await.map(|response| response.alarms)));
+    responses.push(describe(id, client.put("small", "").await.map(|_| ())));
+    responses.push(describe(id, alarm(client, 0, 0, 0).await.map(|response| response.alarms)));
+    Ok(Filled { responses, fitted, deleted: deleted.deleted as usize })
 }
 
-/// Fills a store by what a leader proclaims, until that is refused. Gives what is then said.
-async fn fill_by_speeches(cluster: &Cluster) -> Result<String> {
+/// Fills a store with Proclaim calls, and returns the first rejection.
+async fn fill_with_proclaim(cluster: &Cluster) -> Result<String> {
     let services = Services::of(cluster, 0)?;
     cluster.client(0).grant(7, LEASE_TTL_S).await?;
     let leader = services.campaign("seat", 7, "").await?.leader;
-    let speech = "v".repeat(VALUE_BYTES);
+    let value = "v".repeat(VALUE_BYTES);
     for _ in 0..4 * QUOTA_BYTES as usize / VALUE_BYTES {
-        if let Err(status) = services.proclaim(leader.clone(), &speech).await {
-            return Ok(told::<()>(0, Err(status)));
+        if let Err(status) = services.proclaim(leader.clone(), &value).await {
+            return Ok(describe::<()>(0, Err(status)));
         }
     }
-    bail!("there is no quota for what a leader proclaims")
+    bail!("the quota is not enforced for Proclaim")
 }
 
-/// A full database refuses as etcd's does, and takes writes again when there is room and the alarm is disarmed.
-pub async fn a_full_database(scene: Scene) -> Result<Verdict> {
+/// A full database rejects writes as etcd does, and accepts them again once space is freed and the
+/// alarm is disarmed.
+pub async fn quota_matches_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let [etcd, subject] = both(&scene, "quota-backend-bytes", &QUOTA_BYTES.to_string()).await?;
-    let expected = fill_and_make_room(&etcd.client(0)).await?;
-    let Filled { answers, fitted, deleted } = fill_and_make_room(&subject.client(0)).await?;
-    ensure!(expected.answers == answers, "  etcd: {:#?}\n  here: {answers:#?}", expected.answers);
+    let [etcd, subject] =
+        start_both(&scene, "quota-backend-bytes", &QUOTA_BYTES.to_string()).await?;
+    let expected = fill_and_recover(&etcd.client(0)).await?;
+    let Filled { responses, fitted, deleted } = fill_and_recover(&subject.client(0)).await?;
+    ensure!(
+        expected.responses == responses,
+        "  etcd: {:#?}\n  here: {responses:#?}",
+        expected.responses
+    );
     ensure!(deleted == fitted, "{fitted} were acknowledged, and {deleted} deleted");
-    // This failed once in many runs: where etcd's file grows between its two looks at the quota, before the proposal and
-    // as it is applied, it writes the value and refuses it all the same (`quotaApplierV3.Put`).
+    // etcd checks the quota before proposing and again when applying. If its file grows in between,
+    // it writes the value but still returns an error (`quotaApplierV3.Put`).
     let written = expected.fitted..=expected.fitted + 1;
     ensure!(written.contains(&expected.deleted), "etcd wrote {} of {written:?}", expected.deleted);
     scene.note(format!("{fitted} values fitted, and {} in etcd", expected.fitted));
-    let (expected, told) = (fill_by_speeches(&etcd).await?, fill_by_speeches(&subject).await?);
-    ensure!(expected == told, "  etcd: {expected}\n  here: {told}");
-    // etcd looks at what it has written to its file, which it does ten times a second: more may fit there.
+    let (expected, actual) =
+        (fill_with_proclaim(&etcd).await?, fill_with_proclaim(&subject).await?);
+    ensure!(expected == actual, "  etcd: {expected}\n  here: {actual}");
+    // etcd checks the size of its file, which it commits ten times per second, so more may fit in
+    // etcd.
     let room = QUOTA_BYTES as usize / VALUE_BYTES;
     ensure!(fitted * 4 > room * 3, "only {fitted} values fitted where there is room for {room}");
     Ok(Verdict::Passed)
 }
 
-/// The sizes that a fresh member reports are etcd's own order.
-pub async fn a_fresh_member_is_small(scene: Scene) -> Result<Verdict> {
+/// A new member reports a database size of the same order as etcd's.
+pub async fn new_database_is_small(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let client = cluster.client(0);
     for number in 0..20 {
@@ -271,9 +283,9 @@ pub async fn a_fresh_member_is_small(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Defragmentations under load, in each of which a member is killed at some point: nothing is lost, and the others do
-/// not notice.
-pub async fn kills_while_defragmenting(scene: Scene) -> Result<Verdict> {
+/// Killing a member at various points of a defragmentation under load loses no data and does not
+/// affect the other members.
+pub async fn kills_during_defragment_lose_no_writes(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
     let client = cluster.client(0);
@@ -286,10 +298,10 @@ pub async fn kills_while_defragmenting(scene: Scene) -> Result<Verdict> {
         let victim = (round % 3) as usize;
         let victims_client = cluster.client(victim);
         let work = tokio::spawn(async move { defragment(&victims_client).await });
-        // From "hardly begun" to "over".
+        // The delays range from the start of the defragmentation to after its end.
         tokio::time::sleep(Duration::from_millis(round % 8 * 12)).await;
         cluster.members[victim].kill();
-        drop(work.await.context("the request's task")?);
+        drop(work.await.context("join the defragment task")?);
         cluster.members[victim].start().await?;
         ledger.wait_progress(100).await?;
     }
@@ -314,8 +326,9 @@ async fn run(program: &Path, arguments: &[&str]) -> Result<String> {
     Ok(out)
 }
 
-/// A backup taken under load is a database of etcd's: etcd's tools accept it, and the real etcd serves what was in it.
-pub async fn a_backup_is_etcds(scene: Scene) -> Result<Verdict> {
+/// A backup taken under load is a valid etcd database: etcd's tools accept it, and etcd serves its
+/// content.
+pub async fn backup_restores_into_etcd(scene: Scene) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -366,22 +379,26 @@ pub async fn a_backup_is_etcds(scene: Scene) -> Result<Verdict> {
         }
     }
     plan.start_all().await?;
-    let there = plan.client(0);
-    let hash = there.hash_kv(revision).await?;
+    let etcd_client = plan.client(0);
+    let hash = etcd_client.hash_kv(revision).await?;
     let own = client.hash_kv(revision).await?;
     ensure!(
         (hash.hash, hash.compact_revision) == (own.hash, own.compact_revision),
-        "HashKV at {revision}: {hash:?} there, {own:?} here"
+        "HashKV at {revision}: {hash:?} on etcd, {own:?} on the source"
     );
-    ensure!(there.leases().await? == [1, i64::MAX], "the leases are {:?}", there.leases().await?);
-    let lease = there.time_to_live(1).await?;
+    ensure!(
+        etcd_client.leases().await? == [1, i64::MAX],
+        "the leases are {:?}",
+        etcd_client.leases().await?
+    );
+    let lease = etcd_client.time_to_live(1).await?;
     ensure!(lease.granted_ttl == LEASE_TTL_S && lease.keys == ["leased"], "{lease:?}");
-    there.put("and", "it takes writes").await?;
+    etcd_client.put("and", "it takes writes").await?;
     Ok(Verdict::Passed)
 }
 
-/// The commands of the real etcdctl for all of this.
-pub async fn etcdctl_maintains(scene: Scene) -> Result<Verdict> {
+/// etcdctl's `alarm`, `defrag` and `endpoint` commands work.
+pub async fn etcdctl_commands_work(scene: Scene) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => &programs.etcdctl,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -389,28 +406,28 @@ pub async fn etcdctl_maintains(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let endpoints: Vec<&str> = cluster.members.iter().map(|it| it.address.as_str()).collect();
     let endpoints = format!("--endpoints={}", endpoints.join(","));
-    let ask = async |line: &str| {
+    let ctl = async |line: &str| {
         let arguments: Vec<&str> =
             std::iter::once(endpoints.as_str()).chain(line.split(' ')).collect();
         run(etcdctl, &arguments).await
     };
-    ensure!(ask("alarm list").await?.is_empty(), "there is an alarm");
+    ensure!(ctl("alarm list").await?.is_empty(), "unexpected alarm");
     let client = cluster.client(1);
     let id = client.status().await?.header.unwrap_or_default().member_id;
     alarm(&client, 1, id, 1).await?;
     let listed = format!("memberID:{id} alarm:NOSPACE");
-    ensure!(words(&ask("alarm list").await?) == listed, "{}", ask("alarm list").await?);
-    ensure!(client.put("a", "1").await.is_err(), "it takes a put without space");
-    let table = ask("endpoint status -w json").await?;
+    ensure!(normalize_spaces(&ctl("alarm list").await?) == listed, "{}", ctl("alarm list").await?);
+    ensure!(client.put("a", "1").await.is_err(), "a put succeeded under NOSPACE");
+    let table = ctl("endpoint status -w json").await?;
     ensure!(table.matches("alarm:NOSPACE").count() == 3, "{table}");
-    ensure!(words(&ask("alarm disarm").await?) == listed, "it is not disarmed");
+    ensure!(normalize_spaces(&ctl("alarm disarm").await?) == listed, "the alarm was not disarmed");
     client.put("a", "1").await?;
-    let defragmented = ask("defrag").await?;
+    let defragmented = ctl("defrag").await?;
     ensure!(defragmented.matches("Finished defragmenting").count() == 3, "{defragmented}");
-    let cluster_wide = ask("defrag --cluster").await?;
+    let cluster_wide = ctl("defrag --cluster").await?;
     ensure!(cluster_wide.matches("Finished defragmenting").count() == 3, "{cluster_wide}");
     cluster.wait_equal().await?;
-    let hashes: serde_json::Value = serde_json::from_str(&ask("endpoint hashkv -w json").await?)?;
+    let hashes: serde_json::Value = serde_json::from_str(&ctl("endpoint hashkv -w json").await?)?;
     let hashes: Vec<_> = hashes.as_array().context("a list")?.iter().collect();
     ensure!(hashes.len() == 3, "{hashes:?}");
     ensure!(
@@ -420,11 +437,11 @@ pub async fn etcdctl_maintains(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Writes other versions into the rows of a member that does not run, as a bad disk might.
+/// Simulates silent disk corruption by changing the version of every key of a stopped member.
 pub fn corrupt(directory: &Path) -> Result<()> {
     use host::storage::{State, TableKind, TableSpec, Tables, files};
     use prost::Message;
-    // The one table that has to be known: the others keep what they have.
+    // Only this table has to be declared; the others keep their content.
     const KEY: u32 = 1;
     let key = TableSpec { id: KEY, name: "key".to_owned(), kind: TableKind::Durable };
     let mut state = State::open(&directory.join("member"), &files(), &[key])?;
@@ -449,86 +466,97 @@ async fn wait_until(
     what: &str,
     mut condition: impl AsyncFnMut() -> Result<bool, Status>,
 ) -> Result<()> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         if let Ok(true) = condition().await {
             return Ok(());
         }
-        if began.elapsed() > READY_WITHIN {
-            bail!("waited in vain until {what}");
+        if started.elapsed() > READY_WITHIN {
+            bail!("timed out waiting until {what}");
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
-/// A member whose state goes another way finds out, serves nobody, and takes over the leader's state when it is told to.
-pub async fn a_member_that_goes_another_way(scene: Scene) -> Result<Verdict> {
+/// A diverged member detects it, stops serving, and adopts the leader's state once the alarm is
+/// disarmed.
+pub async fn diverged_member_is_detected_and_repaired(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd compares its members in another way".to_owned()));
+        return Ok(Verdict::Skipped("etcd detects corruption differently".to_owned()));
     }
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let leader = cluster.leader().await?;
-    let (wrong, right) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (diverged, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.client(leader).put("a", "1").await?;
     cluster.wait_equal().await?;
-    cluster.members[wrong].terminate().await?;
-    corrupt(&cluster.members[wrong].data_directory)?;
-    cluster.members[wrong].start().await?;
-    let client = cluster.client(right);
+    cluster.members[diverged].terminate().await?;
+    corrupt(&cluster.members[diverged].data_directory)?;
+    cluster.members[diverged].start().await?;
+    let client = cluster.client(healthy);
     let watch = async || {
-        let channel = channel(&cluster.members[wrong].address);
+        let channel = channel(&cluster.members[diverged].address);
         let request = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
         Watching::open(channel, request).await
     };
     let watching = watch().await?;
     // From here on the members differ.
     client.put("a", "2").await?;
-    let wrong_client = cluster.client(wrong);
-    let id = wrong_client.status().await?.header.unwrap_or_default().member_id;
+    let diverged_client = cluster.client(diverged);
+    let id = diverged_client.status().await?.header.unwrap_or_default().member_id;
     wait_until("the alarm is raised", async || {
         let alarms = alarm(&client, 0, 0, 0).await?.alarms;
         Ok(alarms == [pb::AlarmMember { member_id: id, alarm: 2 }])
     })
     .await?;
-    let refused = wrong_client.get_serializable("a").await.err().context("it serves reads")?;
-    ensure!(refused.message() == "etcdserver: corrupt cluster", "{refused}");
-    // Clients go elsewhere when they are told so: a watch that is silent for ever is the worst that can happen to them.
+    let rejected = diverged_client
+        .get_serializable("a")
+        .await
+        .err()
+        .context("the diverged member served a read")?;
+    ensure!(rejected.message() == "etcdserver: corrupt cluster", "{rejected}");
+    // The watch must end with `Unavailable` so that its client fails over, rather than stay silent
+    // forever.
     let end = watching.ended().await?;
-    ensure!(end.code() == tonic::Code::Unavailable, "its watch ended with {end}");
-    let refused = watch().await.err().context("it serves watches")?;
-    ensure!(refused.code() == tonic::Code::Unavailable, "{refused}");
-    let errors = wrong_client.status().await?.errors;
+    ensure!(end.code() == tonic::Code::Unavailable, "the watch ended with {end}");
+    let rejected = watch().await.err().context("the diverged member accepted a watch")?;
+    ensure!(rejected.code() == tonic::Code::Unavailable, "{rejected}");
+    let errors = diverged_client.status().await?.errors;
     ensure!(errors.iter().any(|error| error.contains("CORRUPT")), "{errors:?}");
-    let refused = client.put("a", "3").await.err().context("the cluster takes writes")?;
-    ensure!(refused.code() == tonic::Code::DataLoss, "{refused}");
-    ensure!(client.get("a").await?.kvs[0].value == "2", "the others do not serve reads");
+    let rejected = client.put("a", "3").await.err().context("a put succeeded under CORRUPT")?;
+    ensure!(rejected.code() == tonic::Code::DataLoss, "{rejected}");
+    ensure!(client.get("a").await?.kvs[0].value == "2", "a healthy member returned a wrong value");
 
-    let said = "the alarm CORRUPT is raised for this member";
-    wait_until("the member knows that", async || Ok(cluster.members[wrong].log().contains(said)))
-        .await?;
+    let log_line = "the alarm CORRUPT is raised for this member";
+    wait_until("the member logs the alarm", async || {
+        Ok(cluster.members[diverged].log().contains(log_line))
+    })
+    .await?;
     alarm(&client, 2, id, 2).await?;
     client.put("a", "4").await?;
-    wait_until("it serves again", async || Ok(wrong_client.get("a").await?.kvs[0].value == "4"))
-        .await?;
+    wait_until("the member serves again", async || {
+        Ok(diverged_client.get("a").await?.kvs[0].value == "4")
+    })
+    .await?;
     let watching = watch().await?;
     client.put("a", "5").await?;
-    watching.wait("what is put from then on", |log| log.events(0) == 1).await?;
+    watching.wait("the event of the new put", |log| log.events(0) == 1).await?;
     cluster.wait_equal().await?;
-    // It is so after a restart, too.
-    cluster.members[wrong].terminate().await?;
-    cluster.members[wrong].start().await?;
-    cluster.client(wrong).put("a", "6").await?;
+    // The repair survives a restart.
+    cluster.members[diverged].terminate().await?;
+    cluster.members[diverged].start().await?;
+    cluster.client(diverged).put("a", "6").await?;
     cluster.wait_equal().await?;
-    ensure!(alarm(&client, 0, 0, 0).await?.alarms.is_empty(), "there is an alarm again");
+    ensure!(alarm(&client, 0, 0, 0).await?.alarms.is_empty(), "the alarm was raised again");
     Ok(Verdict::Passed)
 }
 
-/// Pages of the database are damaged while the member is down: it serves what is right, or stops with one sentence.
-pub async fn damaged_pages(scene: Scene) -> Result<Verdict> {
+/// After a page of its database is overwritten, a member either serves or exits with a clear error.
+/// It never panics.
+pub async fn damaged_pages_cause_no_panic(scene: Scene) -> Result<Verdict> {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd's own files are damaged in etcd's own tests".to_owned()));
+        return Ok(Verdict::Skipped("specific to Instar's database file".to_owned()));
     }
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let client = cluster.client(0);
@@ -537,12 +565,12 @@ pub async fn damaged_pages(scene: Scene) -> Result<Verdict> {
     }
     cluster.members[0].terminate().await?;
     let file = cluster.members[0].data_directory.join("member/state.redb");
-    let whole = std::fs::read(&file)?;
+    let intact = std::fs::read(&file)?;
     let mut random = StdRng::seed_from_u64(scene.seed);
     let (mut served, mut stopped) = (0, 0);
     for _ in 0..12 * scene.campaign {
-        let mut damaged = whole.clone();
-        let page = random.random_range(1..whole.len() / 4096) * 4096;
+        let mut damaged = intact.clone();
+        let page = random.random_range(1..intact.len() / 4096) * 4096;
         random.fill(&mut damaged[page..page + 4096]);
         std::fs::write(&file, &damaged)?;
         let member = &mut cluster.members[0];
@@ -557,27 +585,27 @@ pub async fn damaged_pages(scene: Scene) -> Result<Verdict> {
             served += 1;
         } else {
             let exit = member.wait_exit(READY_WITHIN).await?;
-            ensure!(exit.status.code() == Some(1), "it ended with {}", exit.status);
+            ensure!(exit.status.code() == Some(1), "the member exited with {}", exit.status);
             let log = member.log();
-            ensure!(log.contains("is damaged"), "there is no sentence in {log}");
+            ensure!(log.contains("is damaged"), "the log does not report the damage: {log}");
             stopped += 1;
         }
         let log = cluster.members[0].log();
         ensure!(!log.contains("panicked"), "a panic: {log}");
     }
-    scene.note(format!("{served} times it served, {stopped} times it said why not"));
+    scene.note(format!("served {served} times, exited with an error {stopped} times"));
     Ok(Verdict::Passed)
 }
 
-/// Automatic compaction by time: what is older than that cannot be read any more.
-pub async fn automatic_compaction(scene: Scene) -> Result<Verdict> {
+/// Periodic auto-compaction removes revisions older than the retention period.
+pub async fn periodic_auto_compaction_works(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory)
         .flag("auto-compaction-mode", "periodic")
         .flag("auto-compaction-retention", "1s");
     let cluster = plan.start().await?;
     let client = cluster.client(0);
     let revision = client.put("a", "1").await?.header.unwrap_or_default().revision;
-    let began = Instant::now();
+    let started = Instant::now();
     wait_until("the revision is compacted", async || {
         client.put("a", "2").await?;
         let request = pb::RangeRequest { key: "a".into(), revision, ..Default::default() };
@@ -587,7 +615,7 @@ pub async fn automatic_compaction(scene: Scene) -> Result<Verdict> {
         }
     })
     .await?;
-    ensure!(began.elapsed() >= Duration::from_millis(900), "after {:?}", began.elapsed());
+    ensure!(started.elapsed() >= Duration::from_millis(900), "after {:?}", started.elapsed());
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }

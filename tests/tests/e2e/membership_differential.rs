@@ -1,4 +1,4 @@
-//! Changes of the membership beside etcd's: what is refused and how, and what etcdctl and instarctl print.
+//! Compares membership changes with etcd: the rejections, and the output of etcdctl and instarctl.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -15,17 +15,18 @@ use tonic::{Code, Status};
 use super::maintenance::alarm;
 
 const FORMATS: [&str; 4] = ["simple", "json", "table", "fields"];
-/// An id that nobody has.
-const NOBODY: u64 = 0x1234;
+/// A member ID that does not exist.
+const UNKNOWN_ID: u64 = 0x1234;
 
-type Told = Result<String, (Code, String)>;
+type Outcome = Result<String, (Code, String)>;
 
-fn told(answer: Result<String, Status>) -> Told {
-    answer.map_err(|status| (status.code(), status.message().to_owned()))
+fn outcome(response: Result<String, Status>) -> Outcome {
+    response.map_err(|status| (status.code(), status.message().to_owned()))
 }
 
-/// Whether they have names, how many URLs, and whether they learn: ids and URLs differ, and with them the order.
-fn shape(members: &[pb::Member]) -> String {
+/// Summarises members by whether they have a name, their URL counts and their learner flag. IDs,
+/// URLs and therefore the order differ between clusters.
+fn summarize(members: &[pb::Member]) -> String {
     let mut rows: Vec<String> = members
         .iter()
         .map(|member| {
@@ -37,131 +38,135 @@ fn shape(members: &[pb::Member]) -> String {
     rows.join("; ")
 }
 
-async fn add(client: &Client, urls: &[&str], is_learner: bool) -> (Told, u64) {
+async fn add(client: &Client, urls: &[&str], is_learner: bool) -> (Outcome, u64) {
     let peer_ur_ls = urls.iter().map(|url| (*url).to_owned()).collect();
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner };
-    let answer = client.cluster.clone().member_add(request).await.map(tonic::Response::into_inner);
-    let member = answer.as_ref().ok().and_then(|answer| answer.member.clone()).unwrap_or_default();
+    let response =
+        client.cluster.clone().member_add(request).await.map(tonic::Response::into_inner);
+    let member =
+        response.as_ref().ok().and_then(|response| response.member.clone()).unwrap_or_default();
     let has_revision = |header: &Option<pb::ResponseHeader>| {
         header.as_ref().map(|header| (header.revision, header.raft_term > 0))
     };
-    let answer = answer.map(|answer| {
-        let (urls, header) = (&member.peer_ur_ls, has_revision(&answer.header));
-        format!("{urls:?} {} {header:?}: {}", member.is_learner, shape(&answer.members))
+    let response = response.map(|response| {
+        let (urls, header) = (&member.peer_ur_ls, has_revision(&response.header));
+        format!("{urls:?} {} {header:?}: {}", member.is_learner, summarize(&response.members))
     });
-    (told(answer), member.id)
+    (outcome(response), member.id)
 }
 
-async fn remove(client: &Client, id: u64) -> Told {
-    told(client.member_remove(id).await.map(|members| shape(&members)))
+async fn remove(client: &Client, id: u64) -> Outcome {
+    outcome(client.member_remove(id).await.map(|members| summarize(&members)))
 }
 
-async fn promote(client: &Client, id: u64) -> Told {
-    told(client.member_promote(id).await.map(|members| shape(&members)))
+async fn promote(client: &Client, id: u64) -> Outcome {
+    outcome(client.member_promote(id).await.map(|members| summarize(&members)))
 }
 
-async fn update(client: &Client, id: u64, url: &str) -> Told {
+async fn update(client: &Client, id: u64, url: &str) -> Outcome {
     let updated = client.member_update(id, vec![url.to_owned()]).await;
-    told(updated.map(|members| shape(&members)))
+    outcome(updated.map(|members| summarize(&members)))
 }
 
-async fn move_leader(client: &Client, id: u64) -> Told {
-    told(client.move_leader(id).await.map(|()| String::new()))
+async fn move_leader(client: &Client, id: u64) -> Outcome {
+    outcome(client.move_leader(id).await.map(|()| String::new()))
 }
 
-/// What a cluster of one answers to each change.
-async fn alone(cluster: &Cluster) -> Result<Vec<(&'static str, Told)>> {
+/// Returns the responses of a single-member cluster to each kind of change.
+async fn single_member(cluster: &Cluster) -> Result<Vec<(&'static str, Outcome)>> {
     let client = cluster.client(0);
     let own = client.members().await?[0].clone();
     let own_url = own.peer_ur_ls[0].as_str();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for (what, urls) in [
         ("add: no URLs", &[][..]),
-        ("add: no URL", &["nonsense"][..]),
+        ("add: invalid URL", &["nonsense"][..]),
         ("add: another scheme", &["ftp://127.0.0.1:1"][..]),
         ("add: no port", &["http://127.0.0.1"][..]),
         ("add: a path", &["http://127.0.0.1:1/path"][..]),
-        ("add: one of two is wrong", &["http://127.0.0.1:1", "x"][..]),
+        ("add: one of two URLs is invalid", &["http://127.0.0.1:1", "x"][..]),
         ("add: own URL", &[own_url][..]),
         ("add: own URL and another", &["http://127.0.0.1:1", own_url][..]),
     ] {
-        answers.push((what, add(&client, urls, false).await.0));
+        responses.push((what, add(&client, urls, false).await.0));
     }
-    answers.push(("remove: nobody", remove(&client, NOBODY).await));
-    answers.push(("remove: the last one", remove(&client, own.id).await));
-    answers.push(("promote: nobody", promote(&client, NOBODY).await));
-    answers.push(("promote: a voter", promote(&client, own.id).await));
-    answers.push(("update: nobody", update(&client, NOBODY, "http://127.0.0.1:1").await));
-    answers.push(("update: as it was", update(&client, own.id, own_url).await));
-    answers.push(("move: to nobody", move_leader(&client, NOBODY).await));
-    answers.push(("move: to itself", move_leader(&client, own.id).await));
+    responses.push(("remove: unknown member", remove(&client, UNKNOWN_ID).await));
+    responses.push(("remove: the last one", remove(&client, own.id).await));
+    responses.push(("promote: unknown member", promote(&client, UNKNOWN_ID).await));
+    responses.push(("promote: a voter", promote(&client, own.id).await));
+    responses
+        .push(("update: unknown member", update(&client, UNKNOWN_ID, "http://127.0.0.1:1").await));
+    responses.push(("update: unchanged URL", update(&client, own.id, own_url).await));
+    responses.push(("move: to an unknown member", move_leader(&client, UNKNOWN_ID).await));
+    responses.push(("move: to itself", move_leader(&client, own.id).await));
 
     let (added, learner) = add(&client, &["http://127.0.0.1:4", " http://127.0.0.1:3"], true).await;
-    answers.push(("add: a learner", added));
-    answers.push(("add: a second learner", add(&client, &["http://127.0.0.1:5"], true).await.0));
-    answers.push(("add: its URL", add(&client, &["http://127.0.0.1:3"], false).await.0));
-    answers.push(("promote: one that is not there", promote(&client, learner).await));
-    answers.push(("update: the URL of another", update(&client, learner, own_url).await));
-    answers.push(("update: a learner", update(&client, learner, "http://127.0.0.1:6").await));
-    answers.push(("move: to a learner", move_leader(&client, learner).await));
-    answers.push(("remove: a learner", remove(&client, learner).await));
-    answers.push(("remove: again", remove(&client, learner).await));
-    answers.push(("promote: a removed one", promote(&client, learner).await));
-    answers.push(("update: a removed one", update(&client, learner, "http://127.0.0.1:7").await));
-    answers.push(("put", told(client.put("k", "v").await.map(|_| String::new()))));
-    Ok(answers)
+    responses.push(("add: a learner", added));
+    responses.push(("add: a second learner", add(&client, &["http://127.0.0.1:5"], true).await.0));
+    responses
+        .push(("add: the learner's URL", add(&client, &["http://127.0.0.1:3"], false).await.0));
+    responses.push(("promote: a learner that is not running", promote(&client, learner).await));
+    responses.push(("update: the URL of another", update(&client, learner, own_url).await));
+    responses.push(("update: a learner", update(&client, learner, "http://127.0.0.1:6").await));
+    responses.push(("move: to a learner", move_leader(&client, learner).await));
+    responses.push(("remove: a learner", remove(&client, learner).await));
+    responses.push(("remove: again", remove(&client, learner).await));
+    responses.push(("promote: a removed one", promote(&client, learner).await));
+    responses.push(("update: a removed one", update(&client, learner, "http://127.0.0.1:7").await));
+    responses.push(("put", outcome(client.put("k", "v").await.map(|_| String::new()))));
+    Ok(responses)
 }
 
-/// Repeats a request until it is not answered with what says "not yet".
-async fn until_settled(mut ask: impl AsyncFnMut() -> Told, not_yet: &str) -> Result<Told> {
+/// Retries a request until the response is not the error `not_yet`.
+async fn until_settled(mut send: impl AsyncFnMut() -> Outcome, not_yet: &str) -> Result<Outcome> {
     let started = Instant::now();
     loop {
-        let answer = ask().await;
-        if answer.as_ref().err().is_none_or(|(_, text)| text != not_yet) {
-            return Ok(answer);
+        let response = send().await;
+        if response.as_ref().err().is_none_or(|(_, text)| text != not_yet) {
+            return Ok(response);
         }
         ensure!(started.elapsed() < READY_WITHIN, "still {not_yet:?}");
         tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
-/// What a cluster of three answers when one member is down.
-async fn one_down(cluster: &mut Cluster) -> Result<Vec<(&'static str, Told)>> {
+/// Returns the responses of a three-member cluster before and after one member goes down.
+async fn one_down(cluster: &mut Cluster) -> Result<Vec<(&'static str, Outcome)>> {
     const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
     let leader = cluster.leader().await?;
     let (follower, down) = ((leader + 1) % 3, (leader + 2) % 3);
     let client = cluster.client(leader);
     let [follower_id, down_id] =
         [cluster.id(leader, follower).await?, cluster.id(leader, down).await?];
-    // Only then has etcd been in touch for long enough.
+    // etcd accepts the change only after its members have been connected for a while.
     let learner = async || add(&client, &["http://127.0.0.1:1"], true).await.0;
-    let mut answers = vec![("add: all are there", until_settled(learner, UNHEALTHY).await?)];
+    let mut responses = vec![("add: all members are up", until_settled(learner, UNHEALTHY).await?)];
     let members = client.members().await?;
     let id = members.iter().find(|member| member.is_learner).context("a learner")?.id;
-    answers.push(("remove: the learner", remove(&client, id).await));
+    responses.push(("remove: the learner", remove(&client, id).await));
     let asked_follower = move_leader(&cluster.client(follower), follower_id).await;
-    answers.push(("move: asked a follower", asked_follower));
+    responses.push(("move: sent to a follower", asked_follower));
 
     cluster.members[down].kill();
     let unhealthy = async || {
-        let (answer, id) = add(&client, &["http://127.0.0.1:2"], true).await;
-        if answer.is_ok() {
-            // Nobody has noticed yet.
+        let (response, id) = add(&client, &["http://127.0.0.1:2"], true).await;
+        if response.is_ok() {
+            // The leader has not detected the failure yet.
             drop(remove(&client, id).await);
             tokio::time::sleep(Duration::from_millis(1_100)).await;
             return Err((Code::Ok, "not yet".to_owned()));
         }
-        answer
+        response
     };
-    answers.push(("add: a learner, one is down", until_settled(unhealthy, "not yet").await?));
-    answers.push(("add: one is down", add(&client, &["http://127.0.0.1:8"], false).await.0));
-    answers.push(("remove: one that is up", remove(&client, follower_id).await));
-    answers.push(("remove: the one that is down", remove(&client, down_id).await));
-    answers.push(("put", told(client.put("k", "v").await.map(|_| String::new()))));
-    Ok(answers)
+    responses.push(("add: a learner, one is down", until_settled(unhealthy, "not yet").await?));
+    responses.push(("add: one is down", add(&client, &["http://127.0.0.1:8"], false).await.0));
+    responses.push(("remove: one that is up", remove(&client, follower_id).await));
+    responses.push(("remove: the one that is down", remove(&client, down_id).await));
+    responses.push(("put", outcome(client.put("k", "v").await.map(|_| String::new()))));
+    Ok(responses)
 }
 
-fn compare(etcd: &[(&'static str, Told)], subject: &[(&'static str, Told)]) -> Result<()> {
+fn compare(etcd: &[(&'static str, Outcome)], subject: &[(&'static str, Outcome)]) -> Result<()> {
     let differ: Vec<String> = etcd
         .iter()
         .zip(subject)
@@ -172,36 +177,36 @@ fn compare(etcd: &[(&'static str, Told)], subject: &[(&'static str, Told)]) -> R
     Ok(())
 }
 
-/// Each change that is refused, and some that are not.
-pub async fn refusals_are_etcds(scene: Scene) -> Result<Verdict> {
+/// Invalid membership changes, and some valid ones, get the same responses as from etcd.
+pub async fn rejections_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
         let (directory, started) = (scene.directory.join(name), Instant::now());
         let single = Plan::new(program, 1, &directory.join("one")).start().await?;
-        let mut all = alone(&single).await.with_context(|| name.to_owned())?;
+        let mut all = single_member(&single).await.with_context(|| name.to_owned())?;
         let mut three = Plan::new(program, 3, &directory.join("three")).start().await?;
         all.extend(one_down(&mut three).await.with_context(|| name.to_owned())?);
         scene.note(format!("{name}: {:?}", started.elapsed()));
-        answers.push(all);
+        responses.push(all);
     }
-    compare(&answers[0], &answers[1])?;
-    scene.note(format!("{} changes", answers[0].len()));
+    compare(&responses[0], &responses[1])?;
+    scene.note(format!("{} changes", responses[0].len()));
     Ok(Verdict::Passed)
 }
 
-/// One cluster, and what is known of it by other names in what etcdctl prints.
-struct Spoken<'a> {
+/// Runs etcdctl commands against one cluster and records their normalised output.
+struct Transcript<'a> {
     etcdctl: &'a Path,
     cluster: Cluster,
-    /// Ids, the latest member first.
+    /// Member IDs, newest first.
     ids: Vec<u64>,
     lines: Vec<(String, String)>,
 }
 
-impl Spoken<'_> {
+impl Transcript<'_> {
     async fn run(&mut self, command: &str) -> Result<()> {
         let latest = self.ids.first().copied().unwrap_or_default();
         let first = self.ids.last().copied().unwrap_or_default();
@@ -217,11 +222,11 @@ impl Spoken<'_> {
             .await
             .context("etcdctl")?;
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        // Neither its own log, nor what instarctl adds.
-        let is_said = |line: &&str| !line.starts_with('{') && !line.starts_with("Hint: ");
-        let error = error.lines().rfind(is_said).unwrap_or_default();
+        // Skip etcdctl's log lines and instarctl's hints.
+        let is_message = |line: &&str| !line.starts_with('{') && !line.starts_with("Hint: ");
+        let error = error.lines().rfind(is_message).unwrap_or_default();
         let out = String::from_utf8_lossy(&output.stdout).into_owned();
-        // Of whoever was added or removed by this command, too.
+        // Record the ID of any member that this command added.
         let known = self.cluster.client(0).cluster.clone();
         let list = known.clone().member_list(pb::MemberListRequest { linearizable: false }).await?;
         let list = list.into_inner();
@@ -231,12 +236,12 @@ impl Spoken<'_> {
             }
         }
         let header = list.header.unwrap_or_default();
-        let said = format!("{:?}\n{out}\n{error}", output.status.code());
-        self.lines.push((command.to_owned(), self.settle(&said, &header)));
+        let text = format!("{:?}\n{out}\n{error}", output.status.code());
+        self.lines.push((command.to_owned(), self.normalize(&text, &header)));
         Ok(())
     }
 
-    /// Of the first member; of all where the leader is looked for.
+    /// The endpoints for a command: all members for `move-leader`, otherwise the first member.
     fn addresses(&self, command: &str) -> String {
         let count = if command.starts_with("move-leader") { usize::MAX } else { 1 };
         let members = self.cluster.members.iter().take(count);
@@ -244,23 +249,24 @@ impl Spoken<'_> {
         addresses.collect::<Vec<_>>().join(",")
     }
 
-    /// Replaces what two clusters may differ in, and sorts what is in the order of ids.
-    fn settle(&self, said: &str, header: &pb::ResponseHeader) -> String {
-        let mut said = said.to_owned();
+    /// Masks the values that differ between clusters, and sorts the output, whose order depends on
+    /// member IDs.
+    fn normalize(&self, text: &str, header: &pb::ResponseHeader) -> String {
+        let mut text = text.to_owned();
         for (number, id) in self.ids.iter().rev().enumerate() {
-            said = said.replace(&format!("{id:x}"), &format!("ID{number}"));
-            said = said.replace(&id.to_string(), &format!("ID{number}"));
+            text = text.replace(&format!("{id:x}"), &format!("ID{number}"));
+            text = text.replace(&id.to_string(), &format!("ID{number}"));
         }
-        said = said
+        text = text
             .replace(&format!("{:x}", header.cluster_id), "CLUSTER")
             .replace(&header.cluster_id.to_string(), "CLUSTER")
             .replace(&format!("\"raft_term\":{}", header.raft_term), "\"raft_term\":TERM")
             .replace(&format!("\"RaftTerm\" : {}", header.raft_term), "\"RaftTerm\" : TERM");
         for member in &self.cluster.members {
-            said = said.replace(&member.address, "ADDRESS").replace(&member.peer_url(), "PEER");
+            text = text.replace(&member.address, "ADDRESS").replace(&member.peer_url(), "PEER");
         }
         let is_end = |character: char| "\n,;[]{}".contains(character);
-        let mut parts: Vec<String> = said
+        let mut parts: Vec<String> = text
             .split(is_end)
             .map(|part| {
                 part.split([' ', '-', '"', '+', '─', '┌', '├']).filter(|word| !word.is_empty())
@@ -274,18 +280,18 @@ impl Spoken<'_> {
     }
 }
 
-async fn speak(
+async fn run_commands(
     etcdctl: &Path,
     program: Program,
     directory: &Path,
 ) -> Result<Vec<(String, String)>> {
     let cluster = Plan::new(program, 1, directory).start().await?;
     let first = cluster.client(0).members().await?[0].id;
-    let mut spoken = Spoken { etcdctl, cluster, ids: vec![first], lines: Vec::new() };
+    let mut transcript = Transcript { etcdctl, cluster, ids: vec![first], lines: Vec::new() };
     for (at, format) in FORMATS.iter().enumerate() {
-        alarm(&spoken.cluster.client(0), 1, first, 1).await?;
+        alarm(&transcript.cluster.client(0), 1, first, 1).await?;
         for command in ["alarm list", "alarm disarm", "alarm list"] {
-            spoken.run(&format!("{command} -w {format}")).await?;
+            transcript.run(&format!("{command} -w {format}")).await?;
         }
         for command in [
             format!("member add new --learner --peer-urls=http://127.0.0.1:{}", at + 1),
@@ -297,7 +303,7 @@ async fn speak(
             "member remove LATEST".to_owned(),
             "member remove LATEST".to_owned(),
         ] {
-            spoken.run(&format!("{command} -w {format}")).await?;
+            transcript.run(&format!("{command} -w {format}")).await?;
         }
     }
     for command in [
@@ -310,25 +316,26 @@ async fn speak(
         "member update FIRST --peer-urls=OWN",
         "move-leader 1234",
     ] {
-        spoken.run(command).await?;
+        transcript.run(command).await?;
     }
-    spoken.cluster.grow(0, true).await?;
-    spoken.run("member list").await?;
-    spoken.run("member list -w json").await?;
-    let client = spoken.cluster.client(0);
+    transcript.cluster.grow(0, true).await?;
+    transcript.run("member list").await?;
+    transcript.run("member list -w json").await?;
+    let client = transcript.cluster.client(0);
     let in_sync = async || {
         let put = client.put("k", "v").await;
         put.map(|_| ())
     };
-    spoken.cluster.members[0].wait_answer(in_sync).await?;
-    spoken.run("member promote LATEST").await?;
-    spoken.run("member list -w fields").await?;
-    spoken.run("move-leader LATEST").await?;
-    Ok(spoken.lines)
+    transcript.cluster.members[0].wait_answer(in_sync).await?;
+    transcript.run("member promote LATEST").await?;
+    transcript.run("member list -w fields").await?;
+    transcript.run("move-leader LATEST").await?;
+    Ok(transcript.lines)
 }
 
-/// etcdctl's `member`, `alarm` and `move-leader` print the same with both servers, and instarctl's what etcdctl's do.
-pub async fn etcdctl_prints_the_same(scene: Scene) -> Result<Verdict> {
+/// The `member`, `alarm` and `move-leader` commands of etcdctl print the same for both servers, and
+/// instarctl prints the same as etcdctl.
+pub async fn etcdctl_output_matches(scene: Scene) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -338,9 +345,9 @@ pub async fn etcdctl_prints_the_same(scene: Scene) -> Result<Verdict> {
     let [first, second, third] =
         ["etcd", "subject", "instarctl"].map(|name| scene.directory.join(name));
     let (etcd, subject, instarctl) = tokio::try_join!(
-        speak(&etcdctl, Program::Etcd, &first),
-        speak(&etcdctl, scene.subject, &second),
-        speak(&ours, Program::Etcd, &third),
+        run_commands(&etcdctl, Program::Etcd, &first),
+        run_commands(&etcdctl, scene.subject, &second),
+        run_commands(&ours, Program::Etcd, &third),
     )?;
     for (name, here) in [("with the subject", subject), ("by instarctl", instarctl)] {
         ensure!(etcd.len() == here.len(), "{} and {} commands", etcd.len(), here.len());

@@ -1,4 +1,4 @@
-//! Metrics beside etcd's: names, types, help and labels; and that the values are true.
+//! Compares metric names, types, help texts and labels with etcd's, and checks the values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tests::watching::{Watching, channel};
 
 use crate::raw;
 
-/// What etcd's dashboard and alert rules (contrib/mixin) ask for.
+/// The metrics that etcd's dashboard and alert rules (contrib/mixin) use.
 const DASHBOARD: [&str; 25] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_wal_fsync_duration_seconds",
@@ -44,41 +44,41 @@ const DASHBOARD: [&str; 25] = [
 const SENT_FAILURES: &str = "etcd_network_peer_sent_failures_total";
 const FAILED_PROPOSALS: &str = "etcd_server_proposals_failed_total";
 
-/// How long a client waits that gives up long before the server does.
-const IMPATIENCE: Duration = Duration::from_secs(2);
+/// A client timeout far below the server's request timeout.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Metrics that etcd's release does not have with these flags, or no more; dashboards of old do.
+/// Metrics that old dashboards use, but that the etcd release does not export with these flags.
 const ONLY_HERE: [&str; 1] = ["etcd_debugging_mvcc_db_total_size_in_bytes"];
 
-/// A page of metrics.
+/// A parsed `/metrics` response.
 #[derive(Default, Debug)]
-struct Page {
+struct Scrape {
     types: BTreeMap<String, String>,
     helps: BTreeMap<String, String>,
-    /// Values by name and labels, as they are written.
+    /// Values by series (name and labels), as written in the response.
     values: BTreeMap<String, f64>,
 }
 
-impl Page {
-    async fn of(address: &str) -> Result<Page> {
+impl Scrape {
+    async fn of(address: &str) -> Result<Scrape> {
         let text = raw::http(address, "GET", "/metrics").await?.body;
-        let mut page = Page::default();
+        let mut scrape = Scrape::default();
         for line in text.lines() {
             let part =
                 |prefix| line.strip_prefix(prefix).and_then(|rest: &str| rest.split_once(' '));
             if let Some((name, kind)) = part("# TYPE ") {
-                page.types.insert(name.to_owned(), kind.to_owned());
+                scrape.types.insert(name.to_owned(), kind.to_owned());
             } else if let Some((name, help)) = part("# HELP ") {
-                page.helps.insert(name.to_owned(), help.to_owned());
+                scrape.helps.insert(name.to_owned(), help.to_owned());
             } else if let Some((series, value)) = line.rsplit_once(' ') {
-                page.values.insert(series.to_owned(), value.parse().context(line.to_owned())?);
+                scrape.values.insert(series.to_owned(), value.parse().context(line.to_owned())?);
             }
         }
-        ensure!(!page.types.is_empty(), "no metrics: {text}");
-        Ok(page)
+        ensure!(!scrape.types.is_empty(), "no metrics: {text}");
+        Ok(scrape)
     }
 
-    /// The names of the labels that a metric's series have.
+    /// The sets of label names that a metric's series use.
     fn labels(&self, name: &str) -> BTreeSet<BTreeSet<String>> {
         let ours = self.values.keys().filter(|series| {
             let end = series.find('{').unwrap_or(series.len());
@@ -93,20 +93,20 @@ impl Page {
         .collect()
     }
 
-    /// The sum of the series that begin so.
-    fn sum(&self, beginning: &str) -> f64 {
-        let found = self.values.iter().filter(|(series, _)| series.starts_with(beginning));
+    /// The sum of all series that start with the given text.
+    fn sum(&self, start: &str) -> f64 {
+        let found = self.values.iter().filter(|(series, _)| series.starts_with(start));
         found.map(|(_, value)| value).sum()
     }
 }
 
-/// The sum of a member's series that begin so.
-pub async fn metric(address: &str, beginning: &str) -> Result<f64> {
-    Ok(Page::of(address).await?.sum(beginning))
+/// The sum of a member's series that start with the given text.
+pub async fn metric(address: &str, start: &str) -> Result<f64> {
+    Ok(Scrape::of(address).await?.sum(start))
 }
 
-/// Names, types, help and labels are those of etcd; what dashboards ask for is there.
-pub async fn names_are_etcds(scene: Scene) -> Result<Verdict> {
+/// Names, types, help texts and labels match etcd, and all metrics of etcd's dashboard exist.
+pub async fn names_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
@@ -122,16 +122,16 @@ pub async fn names_are_etcds(scene: Scene) -> Result<Verdict> {
     let etcd = start(Program::Etcd, "etcd").await?;
     let subject = start(scene.subject, "subject").await?;
     for at in 0..3 {
-        let wanted = Page::of(&etcd.members[at].address).await?;
-        compare(&wanted, &Page::of(&subject.members[at].address).await?)?;
+        let wanted = Scrape::of(&etcd.members[at].address).await?;
+        compare(&wanted, &Scrape::of(&subject.members[at].address).await?)?;
     }
-    let mut wanted = of_peers(&etcd).await?;
-    wanted.extend(DASHBOARD.into_iter().filter(|name| is_of_peers(name)).map(str::to_owned));
+    let mut wanted = peer_metrics(&etcd).await?;
+    wanted.extend(DASHBOARD.into_iter().filter(|name| is_peer_metric(name)).map(str::to_owned));
     wanted.retain(|name| !is_excepted(name));
-    // A round trip is measured now and then.
+    // Round-trip times are only sampled periodically.
     let waited = std::time::Instant::now();
     loop {
-        let missing = &wanted - &of_peers(&subject).await?;
+        let missing = &wanted - &peer_metrics(&subject).await?;
         if missing.is_empty() {
             return Ok(Verdict::Passed);
         }
@@ -141,61 +141,65 @@ pub async fn names_are_etcds(scene: Scene) -> Result<Verdict> {
 }
 
 fn is_excepted(name: &str) -> bool {
-    MISSING.iter().any(|(beginning, _)| name.starts_with(beginning))
+    MISSING.iter().any(|(start, _)| name.starts_with(start))
 }
 
-fn is_of_peers(name: &str) -> bool {
+fn is_peer_metric(name: &str) -> bool {
     name.starts_with("etcd_network_peer_")
 }
 
-/// What is told of the traffic between members, by all of them together: only a leader measures round trips.
-async fn of_peers(cluster: &Cluster) -> Result<BTreeSet<String>> {
+/// The names of the peer traffic metrics across all members. Only the leader measures round-trip
+/// times.
+async fn peer_metrics(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for member in &cluster.members {
-        let page = Page::of(&member.address).await?;
-        names.extend(page.types.into_keys().filter(|name| is_of_peers(name)));
+        let scrape = Scrape::of(&member.address).await?;
+        names.extend(scrape.types.into_keys().filter(|name| is_peer_metric(name)));
     }
     Ok(names)
 }
 
-/// Compares a member's page with that of a member of etcd's.
-fn compare(wanted: &Page, page: &Page) -> Result<()> {
-    for name in DASHBOARD.into_iter().filter(|name| !is_of_peers(name)) {
-        ensure!(page.types.contains_key(name), "{name} is missing");
+/// Compares a member's metrics with those of an etcd member.
+fn compare(wanted: &Scrape, scrape: &Scrape) -> Result<()> {
+    for name in DASHBOARD.into_iter().filter(|name| !is_peer_metric(name)) {
+        ensure!(scrape.types.contains_key(name), "{name} is missing");
     }
-    for name in wanted.types.keys().filter(|name| !is_of_peers(name) && !is_excepted(name)) {
-        ensure!(page.types.contains_key(name), "etcd has {name}, and `MISSING` has not");
+    for name in wanted.types.keys().filter(|name| !is_peer_metric(name) && !is_excepted(name)) {
+        ensure!(
+            scrape.types.contains_key(name),
+            "etcd has {name}, but it is neither exported nor listed in `MISSING`"
+        );
     }
     let theirs = |name: &&String| !name.starts_with("instar_") && *name != "process_threads";
-    for name in page.types.keys().filter(theirs) {
+    for name in scrape.types.keys().filter(theirs) {
         if ONLY_HERE.contains(&name.as_str()) {
             continue;
         }
-        ensure!(wanted.types.contains_key(name) || is_of_peers(name), "etcd has no {name}");
+        ensure!(wanted.types.contains_key(name) || is_peer_metric(name), "etcd has no {name}");
         let Some(kind) = wanted.types.get(name) else { continue };
-        ensure!(page.types[name] == *kind, "{name} is a {}, not a {kind}", page.types[name]);
+        ensure!(scrape.types[name] == *kind, "{name} is a {}, not a {kind}", scrape.types[name]);
         if name.starts_with("process_") {
             continue;
         }
-        ensure!(page.helps[name] == wanted.helps[name], "help of {name}: {}", page.helps[name]);
-        let (here, there) = (page.labels(name), wanted.labels(name));
+        ensure!(scrape.helps[name] == wanted.helps[name], "help of {name}: {}", scrape.helps[name]);
+        let (here, there) = (scrape.labels(name), wanted.labels(name));
         ensure!(here.is_subset(&there), "labels of {name}: {here:?}, etcd: {there:?}");
     }
     Ok(())
 }
 
-/// What the metrics say is what happened.
-pub async fn values_are_true(scene: Scene) -> Result<Verdict> {
+/// Metric values reflect the requests that were sent.
+pub async fn values_reflect_requests(scene: Scene) -> Result<Verdict> {
     const PUTS: u32 = 25;
     const WATCHED_BYTES: usize = 100_000;
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let client = cluster.client(0);
-    let before = Page::of(&cluster.members[0].address).await?;
+    let before = Scrape::of(&cluster.members[0].address).await?;
     for number in 0..PUTS {
         client.put(&format!("k{number}"), "v").await?;
     }
-    let refused = client.put("", "v").await;
-    ensure!(refused.is_err(), "an empty key was taken");
+    let rejected = client.put("", "v").await;
+    ensure!(rejected.is_err(), "an empty key was accepted");
     let watched = pb::WatchCreateRequest { key: "watched".into(), ..Default::default() };
     let watching = Watching::open(channel(&cluster.members[0].address), watched).await?;
     cluster.client(1).put("watched", &"v".repeat(WATCHED_BYTES)).await?;
@@ -203,13 +207,13 @@ pub async fn values_are_true(scene: Scene) -> Result<Verdict> {
     wait_for_heartbeat(&cluster).await?;
     let mut leaders = 0.0;
     for member in &cluster.members {
-        let page = Page::of(&member.address).await?;
-        leaders += page.sum("etcd_server_is_leader");
+        let scrape = Scrape::of(&member.address).await?;
+        leaders += scrape.sum("etcd_server_is_leader");
         for way in ["sent", "received"] {
-            let bytes = page.sum(&format!("etcd_network_peer_{way}_bytes_total"));
+            let bytes = scrape.sum(&format!("etcd_network_peer_{way}_bytes_total"));
             ensure!(bytes > 0.0, "{} has {way} nothing", member.address);
         }
-        let value = |name: &str| page.values.get(name).copied().unwrap_or(f64::NAN);
+        let value = |name: &str| scrape.values.get(name).copied().unwrap_or(f64::NAN);
         ensure!(value("etcd_server_has_leader") == 1.0, "no leader is known");
         ensure!(value("etcd_disk_wal_fsync_duration_seconds_count") > 0.0, "no fsync");
         ensure!(value("etcd_server_leader_changes_seen_total") >= 1.0, "no leader was seen");
@@ -217,67 +221,77 @@ pub async fn values_are_true(scene: Scene) -> Result<Verdict> {
         ensure!(value("etcd_server_proposals_applied_total") >= f64::from(PUTS), "nothing applied");
     }
     ensure!(leaders == 1.0, "{leaders} leaders");
-    let after = Page::of(&cluster.members[0].address).await?;
+    let after = Scrape::of(&cluster.members[0].address).await?;
     let put = |code: &str| {
         let labels = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
         let series = format!("grpc_server_handled_total{{grpc_code=\"{code}\",{labels}}}");
         after.sum(&series) - before.sum(&series)
     };
     ensure!(put("OK") == f64::from(PUTS), "{} puts were handled", put("OK"));
-    ensure!(put("InvalidArgument") == 1.0, "{} puts were refused", put("InvalidArgument"));
-    let grown = |name: &str| after.sum(name) - before.sum(name);
-    ensure!(grown("etcd_network_client_grpc_received_bytes_total") > f64::from(PUTS), "no bytes");
-    let sent = grown("etcd_network_client_grpc_sent_bytes_total");
+    ensure!(put("InvalidArgument") == 1.0, "{} puts were rejected", put("InvalidArgument"));
+    let increase = |name: &str| after.sum(name) - before.sum(name);
+    ensure!(
+        increase("etcd_network_client_grpc_received_bytes_total") > f64::from(PUTS),
+        "no bytes"
+    );
+    let sent = increase("etcd_network_client_grpc_sent_bytes_total");
     ensure!(sent > WATCHED_BYTES as f64, "only {sent} bytes were sent");
     let labels = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;
-    let told = grown(&format!("grpc_server_msg_sent_total{{{labels}"));
-    ensure!(told == 2.0, "{told} messages told of a watcher and its event");
-    ensure!(grown("etcd_debugging_mvcc_current_revision") == f64::from(PUTS + 1), "the revision");
-    ensure!(grown("etcd_server_proposals_failed_total") == 0.0, "proposals failed");
+    let sent_messages = increase(&format!("grpc_server_msg_sent_total{{{labels}"));
+    ensure!(sent_messages == 2.0, "{sent_messages} watch responses were counted, expected 2");
+    ensure!(
+        increase("etcd_debugging_mvcc_current_revision") == f64::from(PUTS + 1),
+        "the revision"
+    );
+    ensure!(increase("etcd_server_proposals_failed_total") == 0.0, "proposals failed");
     let labels = r#"client_api_version="unknown",type="unary""#;
-    let requests = grown(&format!("etcd_server_client_requests_total{{{labels}}}"));
-    ensure!(requests > f64::from(PUTS), "only {requests} requests of clients");
+    let requests = increase(&format!("etcd_server_client_requests_total{{{labels}}}"));
+    ensure!(requests > f64::from(PUTS), "only {requests} client requests");
     if scene.is_instar() {
-        ensure!(grown("instar_guest_fuel_total") > 0.0, "no fuel");
-        ensure!(grown("instar_guest_apply_duration_seconds_count") > 0.0, "no batch");
-        ensure!(grown("instar_apply_batch_entries_sum") >= f64::from(PUTS), "no entries");
+        ensure!(increase("instar_guest_fuel_total") > 0.0, "no fuel");
+        ensure!(increase("instar_guest_apply_duration_seconds_count") > 0.0, "no batch");
+        ensure!(increase("instar_apply_batch_entries_sum") >= f64::from(PUTS), "no entries");
     }
-    a_dead_member_shows(cluster).await?;
+    check_failure_metrics(cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// A heartbeat makes a round trip; the leader sends one in a while.
+/// Waits until the leader has measured the round-trip time of a heartbeat.
 async fn wait_for_heartbeat(cluster: &Cluster) -> Result<()> {
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     loop {
         for member in &cluster.members {
-            let page = Page::of(&member.address).await?;
-            if page.sum("etcd_network_peer_round_trip_time_seconds_count") > 0.0 {
+            let scrape = Scrape::of(&member.address).await?;
+            if scrape.sum("etcd_network_peer_round_trip_time_seconds_count") > 0.0 {
                 return Ok(());
             }
         }
-        ensure!(began.elapsed() < READY_WITHIN, "no heartbeat was measured");
+        ensure!(started.elapsed() < READY_WITHIN, "no heartbeat was measured");
         tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
-/// The alert `etcdMembersDown` goes by what a leader fails to send, `etcdHighNumberOfFailedProposals` by what is
-/// proposed in vain. That counted only for clients that waited until the server gave up, which etcdctl does not.
-async fn a_dead_member_shows(mut cluster: Cluster) -> Result<()> {
+/// Checks the metrics behind two alerts: `etcdMembersDown` uses the leader's send failures, and
+/// `etcdHighNumberOfFailedProposals` uses failed proposals. A proposal must count as failed even if
+/// the client times out before the server, as etcdctl does.
+async fn check_failure_metrics(mut cluster: Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     cluster.members[(leader + 1) % 3].kill();
     let waited = std::time::Instant::now();
     while metric(&cluster.members[leader].address, SENT_FAILURES).await? == 0.0 {
-        ensure!(waited.elapsed() < READY_WITHIN, "nothing is said of a member that is down");
+        ensure!(waited.elapsed() < READY_WITHIN, "no send failure was counted for the dead member");
         tokio::time::sleep(POLL_EVERY).await;
     }
     cluster.members[(leader + 2) % 3].kill();
     let client = cluster.client(leader);
-    let put = tokio::time::timeout(IMPATIENCE, client.put("k", "v")).await;
-    ensure!(!matches!(put, Ok(Ok(_))), "a minority answers: {put:?}");
+    let put = tokio::time::timeout(CLIENT_TIMEOUT, client.put("k", "v")).await;
+    ensure!(!matches!(put, Ok(Ok(_))), "a minority accepted a put: {put:?}");
     let waited = std::time::Instant::now();
     while metric(&cluster.members[leader].address, FAILED_PROPOSALS).await? == 0.0 {
-        ensure!(waited.elapsed() < IMPATIENCE, "nothing is said of a proposal that was given up");
+        ensure!(
+            waited.elapsed() < CLIENT_TIMEOUT,
+            "the abandoned proposal was not counted as failed"
+        );
         tokio::time::sleep(POLL_EVERY).await;
     }
     Ok(())

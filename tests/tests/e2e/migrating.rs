@@ -1,4 +1,5 @@
-//! There and back: a real etcd's store becomes Instar's, by `migrate` and by a backup, and Instar's a real etcd's again.
+//! Tests of migration: from etcd to Instar with `migrate` or a backup, and back to etcd with a
+//! backup.
 
 mod live;
 
@@ -16,19 +17,19 @@ use tests::cluster::{
 };
 
 use super::restoring::{
-    AS_ROOT, Content, compact, delete, etcdctl, migrate_words, protect, restored, run, run_well,
-    save,
+    AS_ROOT, Content, compact, delete, etcdctl, migrate_arguments, protect, restored, run,
+    run_checked, save,
 };
 
-pub use live::a_live_cluster_moves;
+pub use live::live_cluster_is_migrated;
 
 const KEYS: u64 = 100_000;
-/// Puts in one transaction: etcd's own limit is 128 operations.
+/// Puts per transaction. etcd allows 128 operations.
 const BATCH: u64 = 100;
-/// Every tenth key hangs on one of so many leases.
+/// Every tenth key is attached to one of this many leases.
 const LEASES: u64 = 50;
 const LEASED_EVERY: u64 = 10;
-/// Longer than a test takes.
+/// Long enough that no lease expires during a test.
 const LEASE_TTL_S: i64 = 6_000;
 const REVOKED: [i64; 2] = [3, 4];
 const VALUE_BYTES: usize = 100;
@@ -37,9 +38,9 @@ fn key(number: u64) -> String {
     format!("key/{number:06}")
 }
 
-/// Puts the keys whose number `is_one` takes, in transactions.
-async fn put_all(client: &Client, round: u64, is_one: impl Fn(u64) -> bool) -> Result<()> {
-    let numbers: Vec<u64> = (0..KEYS).filter(|number| is_one(*number)).collect();
+/// Puts the keys whose number passes `is_selected`, in transactions.
+async fn put_all(client: &Client, round: u64, is_selected: impl Fn(u64) -> bool) -> Result<()> {
+    let numbers: Vec<u64> = (0..KEYS).filter(|number| is_selected(*number)).collect();
     for batch in numbers.chunks(BATCH as usize) {
         let put = |&number: &u64| {
             let (key, value) = (key(number).into(), format!("{round} {number:0VALUE_BYTES$}"));
@@ -54,8 +55,8 @@ async fn put_all(client: &Client, round: u64, is_one: impl Fn(u64) -> bool) -> R
     Ok(())
 }
 
-/// Several revisions a key, deletions and keys made anew, leases with many keys and with none, a compaction between.
-/// Returns a revision that is not compacted.
+/// Writes a history with several revisions per key, deleted and recreated keys, leases with many
+/// keys and with none, and a compaction. Returns a revision that is not compacted.
 async fn write_history(client: &Client) -> Result<i64> {
     for id in 1..=LEASES as i64 + 1 {
         client.grant(id, LEASE_TTL_S).await?;
@@ -69,7 +70,7 @@ async fn write_history(client: &Client) -> Result<i64> {
     for id in REVOKED {
         client.revoke(id).await?;
     }
-    // Not in a transaction: a key's version goes on over many revisions.
+    // Separate puts, so that a key's version grows over many revisions.
     for number in 0..200 {
         client.put(&key(number % 20 + 1), &format!("{number}")).await?;
     }
@@ -81,32 +82,33 @@ async fn revision(client: &Client) -> Result<i64> {
     Ok(client.get("any").await?.header.context("a header")?.revision)
 }
 
-/// Tells how long the steps take.
+/// Reports the duration of each step.
 struct Steps<'a> {
     scene: &'a Scene,
-    began: Instant,
+    started: Instant,
 }
 
 impl Steps<'_> {
     fn done(&mut self, what: &str) {
-        self.scene.note(format!("{what}: {:.1} s", self.began.elapsed().as_secs_f64()));
-        self.began = Instant::now();
+        self.scene.note(format!("{what}: {:.1} s", self.started.elapsed().as_secs_f64()));
+        self.started = Instant::now();
     }
 }
 
-/// A store of many keys goes from etcd to Instar in both ways, and from there to etcd again: everywhere it is the same.
-pub async fn there_and_back(scene: Scene) -> Result<Verdict> {
+/// A large store has the same content after moving from etcd to Instar, by either method, and back
+/// to etcd.
+pub async fn round_trip_preserves_content(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it makes data directories of Instar".to_owned()));
+        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
-    let mut steps = Steps { scene: &scene, began: Instant::now() };
+    let mut steps = Steps { scene: &scene, started: Instant::now() };
     let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     let past = write_history(&old).await?;
-    steps.done(&format!("{KEYS} keys are written"));
+    steps.done(&format!("write {KEYS} keys"));
 
     let write = async || {
         for number in 0..100 {
@@ -115,7 +117,7 @@ pub async fn there_and_back(scene: Scene) -> Result<Verdict> {
         Ok::<(), anyhow::Error>(())
     };
     let (migrated, _) = migrate(&etcd, &scene.directory.join("migrated"), &[], write).await?;
-    steps.done("etcd is migrated to Instar");
+    steps.done("migrate etcd to Instar");
     let expected = Content::of(&old, past).await?;
     let is_leased = |lease: &&(i64, i64, Vec<Vec<u8>>)| !lease.2.is_empty();
     let leased = expected.leases.iter().filter(is_leased).count();
@@ -123,26 +125,32 @@ pub async fn there_and_back(scene: Scene) -> Result<Verdict> {
     ensure!(leased >= LEASES as usize - REVOKED.len(), "only {leased} leases have keys");
     ensure!(expected.keys.len() as u64 > KEYS / 2, "{} keys", expected.keys.len());
     Content::of(&migrated.client(0), past).await?.must_equal(&expected).context("migrated")?;
-    steps.done("both are the same");
+    steps.done("compare the clusters");
 
     let backup = scene.directory.join("etcd.db");
     save(&etcd, &backup).await?;
-    let there = restored(Program::Instar, 1, &scene.directory.join("there"), &backup, &[]).await?;
-    Content::of(&there.client(0), past).await?.must_equal(&expected).context("restored")?;
-    steps.done("a backup of etcd is Instar");
+    let from_backup =
+        restored(Program::Instar, 1, &scene.directory.join("there"), &backup, &[]).await?;
+    Content::of(&from_backup.client(0), past).await?.must_equal(&expected).context("restored")?;
+    steps.done("restore an etcd backup into Instar");
 
     let backup = scene.directory.join("instar.db");
     let endpoint = format!("--endpoints={}", migrated.members[0].address);
     let words = [endpoint, "snapshot".into(), "save".into(), backup.display().to_string()];
-    run_well(&instarctl()?, &words).await?;
+    run_checked(&instarctl()?, &words).await?;
     let back = restored(Program::Etcd, 1, &scene.directory.join("back"), &backup, &[]).await?;
     Content::of(&back.client(0), past).await?.must_equal(&expected).context("back in etcd")?;
-    steps.done("a backup of Instar is etcd");
-    go_on([&old, &migrated.client(0), &there.client(0), &back.client(0)], past).await?;
+    steps.done("restore an Instar backup into etcd");
+    check_further_writes(
+        [&old, &migrated.client(0), &from_backup.client(0), &back.client(0)],
+        past,
+    )
+    .await?;
     Ok(Verdict::Passed)
 }
 
-/// Migrates to a cluster of one; while its server is not there yet, the old one is written to. Returns what was told as well.
+/// Migrates to a single-member cluster, and calls `write` before the new server starts. Returns the
+/// new cluster and the command's output.
 pub(super) async fn migrate(
     old: &Cluster,
     directory: &Path,
@@ -150,29 +158,29 @@ pub(super) async fn migrate(
     write: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<(Cluster, String)> {
     let mut new = Plan::new(Program::Instar, 1, directory).prepare()?;
-    let (program, mut words) = (instarctl()?, migrate_words(old, &new, true));
+    let (program, mut words) = (instarctl()?, migrate_arguments(old, &new, true));
     words.extend(flags.iter().map(|flag| (*flag).to_owned()));
-    let migrating = tokio::spawn(async move { run(&program, &words).await });
-    let is_made = |member: &Member| member.data_directory.join("member").exists();
-    while !is_made(&new.members[0]) {
-        ensure!(!migrating.is_finished(), "{:?}", migrating.await??);
+    let migration = tokio::spawn(async move { run(&program, &words).await });
+    let is_created = |member: &Member| member.data_directory.join("member").exists();
+    while !is_created(&new.members[0]) {
+        ensure!(!migration.is_finished(), "{:?}", migration.await??);
         tokio::time::sleep(POLL_EVERY).await;
     }
     write().await?;
     new.start_all().await?;
-    let output = migrating.await??;
+    let output = migration.await??;
     ensure!(output.status.success(), "{output:?}");
     Ok((new, String::from_utf8(output.stdout)?))
 }
 
-/// `migrate` could not leave a cluster with authentication on, even with `--drop-auth`: it wanted a token of the new one
-/// as well, which knows no users.
-pub async fn users_stay_behind(scene: Scene) -> Result<Verdict> {
+/// `migrate --drop-auth` works on a cluster with authentication enabled. It must not try to log in
+/// to the new cluster, which has no users.
+pub async fn drop_auth_omits_users(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it makes data directories of Instar".to_owned()));
+        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
     let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
     etcd.client(0).put("k", "saved").await?;
@@ -185,8 +193,8 @@ pub async fn users_stay_behind(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// `migrate` waited for ever, and without a word, for an old cluster that did not answer.
-pub async fn a_silent_cluster_is_told_of(scene: Scene) -> Result<Verdict> {
+/// `migrate` fails with an error, rather than hanging, if the old cluster does not respond.
+pub async fn unresponsive_source_is_reported(scene: Scene) -> Result<Verdict> {
     let silent = TcpListener::bind("127.0.0.1:0")?;
     for address in [format!("127.0.0.1:{}", free_port()), silent.local_addr()?.to_string()] {
         let data = scene.directory.join("new");
@@ -198,16 +206,17 @@ pub async fn a_silent_cluster_is_told_of(scene: Scene) -> Result<Verdict> {
             "--command-timeout=300ms".to_owned(),
         ];
         let output = run(&instarctl()?, &words).await?;
-        let told = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         let expected = format!("the old cluster at {address}: context deadline exceeded");
-        ensure!(!output.status.success() && told.contains(&expected), "{told}");
-        ensure!(told.contains("Hint: ") && !data.exists(), "{told}");
+        ensure!(!output.status.success() && stderr.contains(&expected), "{stderr}");
+        ensure!(stderr.contains("Hint: ") && !data.exists(), "{stderr}");
     }
     Ok(Verdict::Passed)
 }
 
-/// What is done to all of them has the same effect: none of them lacks what the content does not show.
-async fn go_on(clients: [&Client; 4], past: i64) -> Result<()> {
+/// Checks that the same requests have the same effect on all clusters. This exposes differences in
+/// state that `Content` does not cover.
+async fn check_further_writes(clients: [&Client; 4], past: i64) -> Result<()> {
     let mut contents = Vec::new();
     for client in clients {
         client.revoke(1).await?;
@@ -219,7 +228,9 @@ async fn go_on(clients: [&Client; 4], past: i64) -> Result<()> {
     }
     ensure!(contents[0].revision > past, "nothing was written");
     for (at, content) in contents.iter().enumerate() {
-        content.must_equal(&contents[0]).with_context(|| format!("cluster {at} goes on"))?;
+        content
+            .must_equal(&contents[0])
+            .with_context(|| format!("cluster {at} after more writes"))?;
     }
     Ok(())
 }

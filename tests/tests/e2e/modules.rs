@@ -1,11 +1,11 @@
-//! Programs of the operator's own, inside the transactions of the log: on three members, with clients that know nothing
-//! of them.
+//! Tests of modules, the operator's Wasm programs that run inside log entries. They use three
+//! members and unmodified etcd clients.
 
-mod awaited;
+mod activation;
 mod guide;
-mod refused;
-mod removed;
-mod watched;
+mod removal;
+mod validation;
+mod watches;
 
 use std::time::{Duration, Instant};
 
@@ -23,11 +23,11 @@ use tonic::codegen::tokio_stream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-pub use awaited::awaited;
-pub use guide::{from_nothing, in_c};
-pub use refused::refused;
-pub use removed::removed;
-pub use watched::watched;
+pub use activation::activation_waits_for_all_voters;
+pub use guide::{guide_works_in_c, guide_works_in_rust};
+pub use removal::removal_deletes_all_state;
+pub use validation::invalid_components_are_rejected;
+pub use watches::writes_reach_watchers;
 
 use crate::raw;
 
@@ -59,7 +59,7 @@ impl Modules {
             name: name.to_owned(),
             digest: Bytes::new(),
             grants: grants.iter().map(|grant| Bytes::copy_from_slice(grant.as_bytes())).collect(),
-            // The other policies have their cases in `safeguards`.
+            // `safeguards` tests the other policies.
             failure_policy: module_pb::FailurePolicy::Disable.into(),
         };
         Ok(self.0.activate(request).await?.into_inner())
@@ -79,14 +79,15 @@ impl Modules {
         Ok(self.0.call(request).await?.into_inner())
     }
 
-    async fn slot(&mut self, name: &str) -> Result<module_pb::ModuleStatus> {
+    async fn status(&mut self, name: &str) -> Result<module_pb::ModuleStatus> {
         let listed = self.0.list(module_pb::ListModulesRequest {}).await?.into_inner();
         listed.modules.into_iter().find(|it| it.name == name).context("there is no such module")
     }
 }
 
-/// Runs `instarctl module` on the second member. Gives whether it succeeded, and what it printed.
-async fn by_command_line(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String, String)> {
+/// Runs `instarctl module` against the second member. Returns whether it succeeded, its stdout and
+/// its stderr.
+async fn module_command(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String, String)> {
     let endpoints = format!("--endpoints={}", cluster.members[1].address);
     let mut command = Command::new(instarctl()?);
     let output = command.arg(endpoints).arg("module").args(arguments).output().await?;
@@ -116,12 +117,13 @@ async fn cluster_with(
     modules.put(component).await?;
     let activated = modules.activate(name, grants).await?;
     let is_active = activated.modules.iter().any(|it| it.name == name && it.enabled);
-    ensure!(is_active, "it was activated, and is not active: {activated:?}");
+    ensure!(is_active, "the module is not enabled after activation: {activated:?}");
     Ok((cluster, modules))
 }
 
-/// A rate limiter is called by way of every member; what it counts is the same on all, and survives a restart.
-pub async fn called(scene: Scene) -> Result<Verdict> {
+/// A rate limiter can be called through every member. Its state is the same on all of them and
+/// survives a restart.
+pub async fn calls_are_replicated_and_durable(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -130,18 +132,18 @@ pub async fn called(scene: Scene) -> Result<Verdict> {
         cluster_with(&scene, ::modules::RATE_LIMIT, "rate-limit", &grants).await?;
     let take = r#"{"key":"api","n":1}"#;
     expect(modules.call("rate-limit", "take", take).await, Code::NotFound, "no bucket")?;
-    // An unchanged client configures it.
+    // Configure it with a plain etcd client.
     let put = cluster.client(1).put("/limits/api", r#"{"capacity":3,"per_second":0}"#).await?;
     let revision = put.header.context("a header")?.revision;
     for (at, left) in [(0, 2), (1, 1), (2, 0)] {
         let taken = Modules::of(&cluster, at).await?.call("rate-limit", "take", take).await?;
         let expected = format!(r#"{{"allowed":true,"left":{left},"retry_after_ms":0}}"#);
         ensure!(taken.result == expected, "{:?}", taken.result);
-        ensure!(taken.revision == revision, "what no client sees made a revision");
+        ensure!(taken.revision == revision, "a write to private state created a revision");
     }
     let empty = r#"{"allowed":false,"left":0,"retry_after_ms":null}"#;
     ensure!(modules.call("rate-limit", "take", take).await?.result == empty);
-    // A procedure that writes keys makes one revision, which is a key like any other.
+    // A procedure that writes keys creates one revision, and the keys are ordinary keys.
     let configured = r#"{"key":"web","capacity":1,"per_second":1}"#;
     let called = modules.call("rate-limit", "configure", configured).await?;
     ensure!(called.revision == revision + 1, "{} after {revision}", called.revision);
@@ -159,7 +161,7 @@ pub async fn called(scene: Scene) -> Result<Verdict> {
     cluster.wait_ready().await?;
     for at in 0..3 {
         let taken = Modules::of(&cluster, at).await?.call("rate-limit", "take", take).await?;
-        ensure!(taken.result == empty, "member {at} has forgotten: {:?}", taken.result);
+        ensure!(taken.result == empty, "member {at} lost the state: {:?}", taken.result);
     }
     let started = Instant::now();
     const CALLS: u32 = 500;
@@ -167,15 +169,13 @@ pub async fn called(scene: Scene) -> Result<Verdict> {
     for _ in 0..CALLS {
         modules.call("rate-limit", "take", take).await?;
     }
-    scene.note(format!(
-        "a call took {:?} on average, one after the other",
-        started.elapsed() / CALLS
-    ));
+    scene.note(format!("sequential calls took {:?} on average", started.elapsed() / CALLS));
     Ok(Verdict::Passed)
 }
 
-/// Whatever a module does wrong fails the one request, the same way on every member; enough of it, and it is out.
-pub async fn misbehaving(scene: Scene) -> Result<Verdict> {
+/// A module failure affects only its own request, identically on every member. Repeated failures
+/// disable the module.
+pub async fn failing_calls_are_isolated(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -205,8 +205,8 @@ pub async fn misbehaving(scene: Scene) -> Result<Verdict> {
         longest = longest.max(started.elapsed());
         expect(result, code, part).with_context(|| procedure.to_owned())?;
         let at = longest.subsec_nanos() as usize % 3;
-        cluster.client(at).put("/elsewhere", procedure).await.context("others go on")?;
-        // What failed is counted until it does not.
+        cluster.client(at).put("/elsewhere", procedure).await.context("an unrelated put")?;
+        // A successful call resets the failure count.
         let half = Modules::of(&cluster, at).await?.call("hostile", "half", "").await?;
         ensure!(half.result == "nothing", "{procedure} left something behind");
         ensure!(cluster.client(at).get("/hostile/half").await?.kvs.is_empty(), "{procedure}");
@@ -217,17 +217,20 @@ pub async fn misbehaving(scene: Scene) -> Result<Verdict> {
         ensure!(remembered.result == "0", "an instance outlived its call");
     }
     scene.note(format!("the longest of them took {longest:?}"));
-    ensure!(modules.slot("hostile").await?.failures == 0, "a call that did not fail forgives");
+    ensure!(
+        modules.status("hostile").await?.failures == 0,
+        "a successful call did not reset the failure count"
+    );
     for _ in 0..10 {
         expect(modules.call("hostile", "panic", "").await, Code::Internal, "it panicked")?;
     }
     for at in 0..3 {
         let mut modules = Modules::of(&cluster, at).await?;
-        let refused = modules.call("hostile", "echo", "").await;
-        expect(refused, Code::FailedPrecondition, "failed 10 times in a row: it panicked")?;
-        ensure!(!modules.slot("hostile").await?.enabled, "it is to be disabled");
+        let rejected = modules.call("hostile", "echo", "").await;
+        expect(rejected, Code::FailedPrecondition, "failed 10 times in a row: it panicked")?;
+        ensure!(!modules.status("hostile").await?.enabled, "the module is still enabled");
     }
-    // Its keys are keys like any others now.
+    // Writes to its prefix no longer run the module.
     cluster.client(1).put("/hostile/key", "admit:panic").await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
@@ -262,8 +265,8 @@ async fn keys(client: &Client, prefix: &str) -> Result<Vec<(String, i64)>> {
         .collect())
 }
 
-/// etcd's own clients are held to a quota that they know nothing of.
-pub async fn admitting(scene: Scene) -> Result<Verdict> {
+/// An admission module enforces a quota on unmodified etcd clients.
+pub async fn admit_hook_enforces_quota(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -272,15 +275,15 @@ pub async fn admitting(scene: Scene) -> Result<Verdict> {
         cluster_with(&scene, ::modules::PREFIX_QUOTA, "prefix-quota", &grants).await?;
     let client = cluster.client(1);
     client.put("/tenants/a/.quota", "2").await?;
-    // Many at once, by all members: no batch lets one too many through.
+    // Concurrent puts through all members must not exceed the quota, however they are batched.
     let mut puts = tokio::task::JoinSet::new();
     for number in 0..30 {
         let client = cluster.client(number % 3);
         puts.spawn(async move { client.put(&format!("/tenants/a/{number}"), "x").await });
     }
     let mut admitted = 0;
-    while let Some(done) = puts.join_next().await {
-        match done? {
+    while let Some(result) = puts.join_next().await {
+        match result? {
             Ok(_) => admitted += 1,
             Err(status) => {
                 let is_quota = status.message() == "/tenants/a/ has 2 keys, of 2 that it may have";
@@ -288,19 +291,19 @@ pub async fn admitting(scene: Scene) -> Result<Verdict> {
             }
         }
     }
-    ensure!(admitted == 2, "{admitted} keys were admitted, of 2 that may be");
+    ensure!(admitted == 2, "{admitted} keys were admitted with a quota of 2");
     let two = vec![put_op("/elsewhere", "x"), put_op("/tenants/a/txn", "x")];
-    ensure!(txn(&client, two).await.is_err(), "a transaction is a way around the quota");
-    ensure!(client.get("/elsewhere").await?.kvs.is_empty(), "half a transaction was done");
+    ensure!(txn(&client, two).await.is_err(), "a transaction bypassed the quota");
+    ensure!(client.get("/elsewhere").await?.kvs.is_empty(), "the transaction was partly applied");
     let endpoint = format!("--endpoints={}", cluster.members[2].address);
     let etcdctl = &etcd_programs().map_err(anyhow::Error::msg)?.etcdctl;
     let arguments = [endpoint.as_str(), "put", "/tenants/a/more", "x"];
     let put = Command::new(etcdctl).args(arguments).output().await?;
-    let said = String::from_utf8_lossy(&put.stderr).into_owned();
-    ensure!(!put.status.success() && said.contains("has 2 keys, of 2"), "{said}");
+    let output = String::from_utf8_lossy(&put.stderr).into_owned();
+    ensure!(!put.status.success() && output.contains("has 2 keys, of 2"), "{output}");
     ensure!(delete(&client, "/tenants/a/0", "/tenants/a/:").await? == 2);
     client.put("/tenants/a/again", "x").await?;
-    ensure!(modules.slot("prefix-quota").await?.failures == 0);
+    ensure!(modules.status("prefix-quota").await?.failures == 0);
     let disable = module_pb::DisableModuleRequest { name: "prefix-quota".to_owned() };
     modules.0.disable(disable).await?;
     for number in 0..5 {
@@ -310,8 +313,8 @@ pub async fn admitting(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// An index follows what etcd's clients write, in the same revision, on every member.
-pub async fn reacting(scene: Scene) -> Result<Verdict> {
+/// A reacting module updates an index in the same revision as the client's write, on every member.
+pub async fn react_hook_maintains_index(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -328,13 +331,13 @@ pub async fn reacting(scene: Scene) -> Result<Verdict> {
     let moved =
         vec![put_op("/users/7", r#"{"email":"c@d"}"#), put_op("/users/8", r#"{"email":"c@d"}"#)];
     let moved = txn(&client, moved).await?;
-    ensure!(moved.responses.len() == 2, "the response tells of what a module did: {moved:?}");
+    ensure!(moved.responses.len() == 2, "the response includes the module's writes: {moved:?}");
     let revision = revision + 1;
     let indexed = |id| (format!("/users-by-email/c@d/{id}"), revision);
     ensure!(keys(&cluster.client(0), "/users-by-email/").await? == [indexed(7), indexed(8)]);
     ensure!(delete(&client, "/users/7", "").await? == 1);
     ensure!(keys(&client, "/users-by-email/").await? == [indexed(8)]);
-    // A key that goes with its lease takes its place in the index with it.
+    // A key that is deleted with its lease is removed from the index too.
     let lease = client.grant(0, 60).await?.id;
     let value = Bytes::from_static(br#"{"email":"e@f"}"#);
     let leased = pb::PutRequest { key: "/users/9".into(), value, lease, ..Default::default() };
@@ -342,13 +345,17 @@ pub async fn reacting(scene: Scene) -> Result<Verdict> {
     ensure!(keys(&client, "/users-by-email/e").await?.len() == 1);
     client.revoke(lease).await?;
     ensure!(keys(&client, "/users/9").await?.is_empty());
-    ensure!(keys(&client, "/users-by-email/e").await?.is_empty(), "a lease's end is not followed");
+    ensure!(
+        keys(&client, "/users-by-email/e").await?.is_empty(),
+        "the index entry outlived the lease"
+    );
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
-/// What looks at others' requests fails them one by one, until it is out; a reaction cannot break the rules either.
-pub async fn misbehaving_beside_others(scene: Scene) -> Result<Verdict> {
+/// A failing `admit` or `react` hook rejects each request until the module is disabled. The rules
+/// for writes also apply to reactions.
+pub async fn failing_hooks_reject_requests(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -366,60 +373,59 @@ pub async fn misbehaving_beside_others(scene: Scene) -> Result<Verdict> {
         ("react:lease", "lease not found"),
     ] {
         let client = cluster.client(value.len() % 3);
-        let status =
-            client.put("/hostile/key", value).await.err().context("it is to be refused")?;
+        let status = client.put("/hostile/key", value).await.err().context("the put succeeded")?;
         ensure!(status.message().contains(part), "{value}: {status}");
-        ensure!(client.get("/hostile/key").await?.kvs.is_empty(), "{value} was done");
-        ensure!(client.get("/hostile/half").await?.kvs.is_empty(), "{value} was done by half");
+        ensure!(client.get("/hostile/key").await?.kvs.is_empty(), "{value} was applied");
+        ensure!(client.get("/hostile/half").await?.kvs.is_empty(), "{value} was partly applied");
         client.put("/elsewhere", value).await?;
         client.put("/hostile/other", "good").await?;
     }
     for _ in 0..10 {
-        let refused = cluster.client(0).put("/hostile/key", "admit:panic").await;
-        ensure!(refused.is_err(), "it panics");
+        let rejected = cluster.client(0).put("/hostile/key", "admit:panic").await;
+        ensure!(rejected.is_err(), "the put succeeded although the module panics");
     }
-    ensure!(!modules.slot("hostile").await?.enabled, "it is to be disabled");
+    ensure!(!modules.status("hostile").await?.enabled, "the module is still enabled");
     cluster.client(1).put("/hostile/key", "admit:panic").await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
-/// A queue by the command line and by HTTP.
-pub async fn by_command_line_and_http(scene: Scene) -> Result<Verdict> {
+/// A queue module can be used through `instarctl` and HTTP.
+pub async fn calls_work_via_cli_and_http(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let file = scene.directory.join("fenced-queue.wasm");
     std::fs::write(&file, ::modules::FENCED_QUEUE)?;
-    let run = async |arguments: &[&str]| by_command_line(&cluster, arguments).await;
+    let run = async |arguments: &[&str]| module_command(&cluster, arguments).await;
     let file = file.to_str().context("a path")?;
-    let (done, digest, failed) = run(&["put", file, "--grant", "/queue/"]).await?;
-    ensure!(done && digest.starts_with("sha256:"), "{digest} {failed}");
+    let (succeeded, digest, stderr) = run(&["put", file, "--grant", "/queue/"]).await?;
+    ensure!(succeeded && digest.starts_with("sha256:"), "{digest} {stderr}");
     ensure!(digest.ends_with("\nNext: instarctl module activate fenced-queue"), "{digest}");
     let early = run(&["call", "fenced-queue", "take", "{}"]).await?;
     ensure!(early.2.contains("`instarctl module activate fenced-queue`"), "{early:?}");
-    let (done, said, failed) = run(&["activate", "fenced-queue"]).await?;
-    ensure!(done && said.contains("active, granted /queue/"), "{said} {failed}");
-    // Done again, it changes nothing; and a program finds in the answer what to go on with.
-    let (_, again, failed) = run(&["put", file, "-w", "json"]).await?;
-    let again: serde_json::Value = serde_json::from_str(&again).context(failed)?;
-    ensure!(again["digest"].as_str() == digest.lines().next(), "{again}, and not {digest}");
-    let (done, said, failed) = run(&["activate", "fenced-queue"]).await?;
-    ensure!(done && said.contains("active, granted /queue/"), "{said} {failed}");
+    let (succeeded, output, stderr) = run(&["activate", "fenced-queue"]).await?;
+    ensure!(succeeded && output.contains("active, granted /queue/"), "{output} {stderr}");
+    // The upload is idempotent, and its JSON output contains the digest.
+    let (_, again, stderr) = run(&["put", file, "-w", "json"]).await?;
+    let again: serde_json::Value = serde_json::from_str(&again).context(stderr)?;
+    ensure!(again["digest"].as_str() == digest.lines().next(), "{again} does not match {digest}");
+    let (succeeded, output, stderr) = run(&["activate", "fenced-queue"]).await?;
+    ensure!(succeeded && output.contains("active, granted /queue/"), "{output} {stderr}");
     let pushed = run(&["call", "fenced-queue", "push", r#"{"queue":"q","item":"work"}"#]).await?;
     ensure!(pushed.1 == r#"{"id":"00000000000000000001"}"#, "{pushed:?}");
     let taken = r#"{"queue":"empty","for_ms":1}"#;
     let taken = run(&["call", "fenced-queue", "take", taken, "-w", "json"]).await?;
-    ensure!(taken.1 == "null", "what is JSON is not changed: {taken:?}");
+    ensure!(taken.1 == "null", "a JSON result must be printed unchanged: {taken:?}");
     let (_, listed, _) = run(&["list", "-w", "json"]).await?;
     let listed: serde_json::Value = serde_json::from_str(&listed)?;
     ensure!(listed["modules"][0]["name"] == "fenced-queue", "{listed}");
-    let refused = run(&["call", "fenced-queue", "nothing", "{}"]).await?;
-    ensure!(!refused.0 && refused.2.contains("there is no procedure"), "{refused:?}");
-    // Whoever followed the logs of a name that is mistyped waited for ever.
-    let (done, _, failed) = run(&["logs", "-f", "fenced-queu"]).await?;
-    ensure!(!done && failed.contains("there is no module \"fenced-queu\""), "{failed}");
+    let rejected = run(&["call", "fenced-queue", "nothing", "{}"]).await?;
+    ensure!(!rejected.0 && rejected.2.contains("there is no procedure"), "{rejected:?}");
+    // Following the logs of an unknown module must fail rather than hang.
+    let (succeeded, _, stderr) = run(&["logs", "-f", "fenced-queu"]).await?;
+    ensure!(!succeeded && stderr.contains("there is no module \"fenced-queu\""), "{stderr}");
 
     let address = &cluster.members[2].address;
     let post = async |procedure: &str, body: &str| {
@@ -433,19 +439,19 @@ pub async fn by_command_line_and_http(scene: Scene) -> Result<Verdict> {
     let finish = |token| format!(r#"{{"queue":"q","id":"00000000000000000001","token":{token}}}"#);
     let late = post("finish", &finish(token - 1)).await?;
     ensure!(late.status == "409" && late.body.contains("does not hold"), "{}", late.body);
-    // Clients write what they like of a path in hexadecimal digits.
-    let done = post("f%69nish", &finish(token)).await?;
-    ensure!(done.status == "200", "{}", done.body);
+    // Clients may percent-encode any character of the path.
+    let finished = post("f%69nish", &finish(token)).await?;
+    ensure!(finished.status == "200", "{}", finished.body);
     ensure!(cluster.client(0).get("/queue/q/00000000000000000001").await?.kvs.is_empty());
-    let (done, said, failed) = run(&["disable", "fenced-queue"]).await?;
-    ensure!(done && said.contains("disabled"), "{said} {failed}");
-    let refused = post("take", "{}").await?;
-    ensure!(refused.status == "400" && refused.body.contains("is disabled"), "{}", refused.body);
+    let (succeeded, output, stderr) = run(&["disable", "fenced-queue"]).await?;
+    ensure!(succeeded && output.contains("disabled"), "{output} {stderr}");
+    let rejected = post("take", "{}").await?;
+    ensure!(rejected.status == "400" && rejected.body.contains("is disabled"), "{}", rejected.body);
     Ok(Verdict::Passed)
 }
 
-/// What a module logs can be followed, and what it costs can be seen, on any member.
-pub async fn observed(scene: Scene) -> Result<Verdict> {
+/// A module's logs and resource usage are available on every member.
+pub async fn logs_and_statistics_are_available(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -463,10 +469,10 @@ pub async fn observed(scene: Scene) -> Result<Verdict> {
         .kill_on_drop(true)
         .spawn()?;
     let mut lines = BufReader::new(following.stdout.take().context("its output")?).lines();
-    ensure!(lines.next_line().await?.as_deref() == Some("INFO  before"), "what was before");
+    ensure!(lines.next_line().await?.as_deref() == Some("INFO  before"), "the earlier line");
     modules.call("hostile", "log", "after").await?;
-    ensure!(lines.next_line().await?.as_deref() == Some("INFO  after"), "what came after");
-    // One call logs so much and no more, whatever it tries.
+    ensure!(lines.next_line().await?.as_deref() == Some("INFO  after"), "the new line");
+    // The number of log lines per call is limited.
     modules.call("hostile", "flood-log", "").await?;
     modules.call("hostile", "log", "end").await?;
     let mut flood = 0;
@@ -483,7 +489,7 @@ pub async fn observed(scene: Scene) -> Result<Verdict> {
         .collect();
     ensure!(texts? == [r#""flood 15""#, r#""end""#], "{last}");
 
-    // Every member runs what is called on one of them.
+    // Every member executes every call.
     let statistics = modules.0.statistics(module_pb::ModuleStatisticsRequest {}).await?;
     let [work] = &statistics.get_ref().works[..] else { bail!("{statistics:?}") };
     ensure!((work.export.as_str(), work.runs, work.failures) == ("call", 4, 0), "{work:?}");

@@ -1,4 +1,5 @@
-//! Bytes over a socket, below gRPC: HTTP/1.1 requests and streams that keep no protocol.
+//! Low-level clients: raw TCP, HTTP/1.1, and gRPC over bare HTTP/2, for requests that a gRPC client
+//! cannot send.
 
 use std::time::Duration;
 
@@ -7,23 +8,24 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How long a server may take to answer or to close.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// The most of an answer that is read.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// How long a server may take to respond or close the connection.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of response bytes to read.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
-/// Sends bytes and reads until the server closes, the answer is long, or `patience` is over.
-pub async fn exchange(address: &str, sent: &[u8], patience: Duration) -> Result<Vec<u8>> {
+/// Sends bytes, then reads until the server closes the connection, the size limit is reached, or
+/// `timeout` elapses.
+pub async fn exchange(address: &str, sent: &[u8], timeout: Duration) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await.context("connect")?;
-    // The server may close before it has read everything, which is an answer too.
+    // The server may close the connection before it has read everything.
     drop(stream.write_all(sent).await);
-    let mut answer = Vec::new();
-    let mut limited = stream.take(ANSWER_BYTES_MAX);
-    drop(tokio::time::timeout(patience, limited.read_to_end(&mut answer)).await);
-    Ok(answer)
+    let mut response = Vec::new();
+    let mut limited = stream.take(RESPONSE_BYTES_MAX);
+    drop(tokio::time::timeout(timeout, limited.read_to_end(&mut response)).await);
+    Ok(response)
 }
 
-/// An HTTP/1.1 answer: its status and its body.
+/// The status and body of an HTTP/1.1 response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Http {
     pub status: String,
@@ -38,20 +40,20 @@ impl Http {
     }
 }
 
-/// One HTTP/1.1 request without a body.
+/// Sends an HTTP/1.1 request without a body.
 pub async fn http(address: &str, method: &str, path: &str) -> Result<Http> {
     let request =
         format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    let answer = exchange(address, request.as_bytes(), ANSWER_WITHIN).await?;
-    let text = String::from_utf8_lossy(&answer).into_owned();
-    let (head, body) = text.split_once("\r\n\r\n").context("no end of the header")?;
+    let response = exchange(address, request.as_bytes(), RESPONSE_TIMEOUT).await?;
+    let text = String::from_utf8_lossy(&response).into_owned();
+    let (head, body) = text.split_once("\r\n\r\n").context("incomplete response header")?;
     let status = head.split_whitespace().nth(1).context("no status")?;
     let chunked = head.to_lowercase().contains("transfer-encoding: chunked");
     let body = if chunked { unchunk(body) } else { body.to_owned() };
     Ok(Http { status: status.to_owned(), body })
 }
 
-/// An HTTP/1.1 answer with its headers, whose names are in lower case.
+/// An HTTP/1.1 response with its headers. Header names are lower case.
 #[derive(Clone, Debug)]
 pub struct Headed {
     pub status: String,
@@ -59,7 +61,7 @@ pub struct Headed {
     pub body: String,
 }
 
-/// One HTTP/1.1 request; a header `Host` replaces the address.
+/// Sends an HTTP/1.1 request. `Host` defaults to the address.
 pub async fn http_with(
     address: &str,
     method: &str,
@@ -76,10 +78,11 @@ pub async fn http_with(
         request.push_str(&format!("{name}: {value}\r\n"));
     }
     request.push_str(&format!("\r\n{body}"));
-    headed(&exchange(address, request.as_bytes(), ANSWER_WITHIN).await?)
+    headed(&exchange(address, request.as_bytes(), RESPONSE_TIMEOUT).await?)
 }
 
-/// The first lines of what a stream of the JSON gateway answers to one body, while it stays open.
+/// Posts to a streaming endpoint of the JSON gateway, and returns the first `count` lines without
+/// waiting for the stream to end.
 pub async fn first_lines(address: &str, path: &str, body: &str, count: usize) -> Result<Headed> {
     let length = body.len();
     let request = format!(
@@ -87,27 +90,28 @@ pub async fn first_lines(address: &str, path: &str, body: &str, count: usize) ->
     );
     let mut stream = TcpStream::connect(address).await.context("connect")?;
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let reading = async {
         loop {
-            if let Ok(mut headed) = headed(&answer)
+            if let Ok(mut headed) = headed(&response)
                 && headed.body.matches('\n').count() >= count
             {
                 headed.body = headed.body.split_inclusive('\n').take(count).collect();
                 return anyhow::Ok(headed);
             }
-            anyhow::ensure!(stream.read_buf(&mut answer).await? > 0, "the stream has ended");
+            anyhow::ensure!(stream.read_buf(&mut response).await? > 0, "the stream has ended");
         }
     };
-    let read = tokio::time::timeout(ANSWER_WITHIN, reading).await;
-    let told = || format!("{count} lines of {path} {body}: {}", String::from_utf8_lossy(&answer));
-    read.unwrap_or_else(|_| Err(anyhow::anyhow!("they do not come"))).with_context(told)
+    let read = tokio::time::timeout(RESPONSE_TIMEOUT, reading).await;
+    let describe =
+        || format!("{count} lines of {path} {body}: {}", String::from_utf8_lossy(&response));
+    read.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))).with_context(describe)
 }
 
-/// What has come of an answer.
-fn headed(answer: &[u8]) -> Result<Headed> {
-    let text = String::from_utf8_lossy(answer).into_owned();
-    let (head, body) = text.split_once("\r\n\r\n").context("no end of the header")?;
+/// Parses a response that may be incomplete.
+fn headed(response: &[u8]) -> Result<Headed> {
+    let text = String::from_utf8_lossy(response).into_owned();
+    let (head, body) = text.split_once("\r\n\r\n").context("incomplete response header")?;
     let mut lines = head.lines();
     let status =
         lines.next().and_then(|line| line.split_whitespace().nth(1)).context("no status")?;
@@ -134,7 +138,7 @@ fn unchunk(mut rest: &str) -> String {
     body
 }
 
-/// A gRPC message: not compressed, its length, its bytes.
+/// Frames a gRPC message: the compression flag (off), the length, and the bytes.
 pub fn framed(message: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(message.len() + 5);
     frame.put_u8(0);
@@ -143,7 +147,7 @@ pub fn framed(message: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// An HTTP/2 connection; the task that drives it ends with it.
+/// Opens an HTTP/2 connection. The task that drives it ends when it closes.
 pub async fn h2_connect(address: &str) -> Result<h2::client::SendRequest<Bytes>> {
     let stream = TcpStream::connect(address).await.context("connect")?;
     let (sender, connection) = h2::client::handshake(stream).await.context("handshake")?;
@@ -151,33 +155,33 @@ pub async fn h2_connect(address: &str) -> Result<h2::client::SendRequest<Bytes>>
     Ok(sender)
 }
 
-/// A gRPC request's header.
+/// The headers of a gRPC request.
 pub fn grpc_request(address: &str, path: &str) -> Result<http::Request<()>> {
     let uri = format!("http://{address}{path}");
     let request = http::Request::post(uri).header("te", "trailers");
     Ok(request.header("content-type", "application/grpc").body(())?)
 }
 
-/// What a server says to the body of a gRPC request: `grpc-status` and `grpc-message`, or how it broke
-/// the stream off.
+/// Sends `body` as a gRPC request. Returns `grpc-status` and `grpc-message`, or the error that
+/// ended the stream.
 pub async fn grpc_answer(address: &str, path: &str, body: Bytes) -> Result<String> {
-    grpc_answer_to(address, grpc_request(address, path)?, body).await
+    grpc_status_of(address, grpc_request(address, path)?, body).await
 }
 
-/// The same for a request with a header of its own.
-pub async fn grpc_answer_to(
+/// Like `grpc_answer`, with custom request headers.
+pub async fn grpc_status_of(
     address: &str,
     request: http::Request<()>,
     body: Bytes,
 ) -> Result<String> {
-    let answer = async {
+    let call = async {
         let mut sender = h2_connect(address).await?.ready().await?;
         let (response, mut stream) = sender.send_request(request, false)?;
-        // The server may have answered to the headers alone, and closed the stream.
+        // The server may already have responded to the headers and closed the stream.
         drop(stream.send_data(body, true));
         let mut response = response.await?;
         let mut headers = response.headers().clone();
-        // An answer that ends with its headers may be followed by a reset, which says nothing more.
+        // A trailers-only response may be followed by a reset, which adds no information.
         if !headers.contains_key("grpc-status") {
             while let Some(data) = response.body_mut().data().await {
                 response.body_mut().flow_control().release_capacity(data?.len())?;
@@ -187,8 +191,8 @@ pub async fn grpc_answer_to(
         let text = |name| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or("-").to_owned();
         anyhow::Ok(format!("{} {}", text("grpc-status"), text("grpc-message")))
     };
-    match tokio::time::timeout(ANSWER_WITHIN, answer).await {
-        Err(_) => anyhow::bail!("no answer within {} s", ANSWER_WITHIN.as_secs()),
-        Ok(answer) => Ok(answer.unwrap_or_else(|error| format!("broken off: {error}"))),
+    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
+        Err(_) => anyhow::bail!("no response within {} s", RESPONSE_TIMEOUT.as_secs()),
+        Ok(response) => Ok(response.unwrap_or_else(|error| format!("stream failed: {error}"))),
     }
 }

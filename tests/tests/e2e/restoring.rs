@@ -1,4 +1,5 @@
-//! Backups of the real etcd, restored into a new cluster: the same keys, revisions, leases and hashes.
+//! Restores etcd backups into new clusters, and checks that keys, revisions, leases and hashes are
+//! preserved.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,16 +14,17 @@ use tests::cluster::{Cluster, Member, Plan, Program, etcd_programs, instarctl};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-/// Longer than a test takes.
+/// Long enough that no lease expires during a test.
 const LEASE_TTL_S: i64 = 600;
 const LEASES: [i64; 3] = [7, 8, i64::MAX];
-/// For an etcd that is `protect`ed.
+/// The credentials for a cluster after `enable_auth`.
 pub(super) const AS_ROOT: &str = "--user=root:secret";
 
-/// A database of etcd's with authentication switched on, two users and one role.
+/// An etcd database with authentication enabled, two users and one role.
 const AUTHENTICATED: &[u8] = include_bytes!("../../../bolt/corpus/etcd-3.7.1-auth.db");
 
-/// Several revisions a key, deletions, a compaction between them, leases with keys and without.
+/// Writes a history with several revisions per key, deletions, a compaction, and leases with and
+/// without keys.
 async fn write_history(client: &Client) -> Result<()> {
     for id in LEASES {
         client.grant(id, LEASE_TTL_S).await?;
@@ -55,17 +57,17 @@ pub(super) async fn compact(client: &Client, revision: i64) -> Result<()> {
     Ok(())
 }
 
-/// What a backup has to keep.
+/// The state that a backup must preserve.
 #[derive(Debug, PartialEq)]
 pub(super) struct Content {
     pub(super) revision: i64,
     pub(super) keys: Vec<KeyValue>,
-    /// As of an earlier revision.
+    /// The keys at an earlier revision.
     past: Vec<KeyValue>,
     hash: u32,
     compact_revision: i64,
     pub(super) leases: Vec<(i64, i64, Vec<Vec<u8>>)>,
-    refused: String,
+    compacted_error: String,
 }
 
 impl Content {
@@ -73,10 +75,10 @@ impl Content {
         ensure!(self.keys == expected.keys, "the keys differ");
         ensure!(self.past == expected.past, "the keys at an earlier revision differ");
         let differs = self.leases.iter().zip(&expected.leases).find(|(found, kept)| found != kept);
-        ensure!(differs.is_none(), "a lease with its keys, and what it should be: {differs:?}");
+        ensure!(differs.is_none(), "a lease differs (found, expected): {differs:?}");
         let rest = |of: &Self| {
             let hash = (of.revision, of.hash, of.compact_revision);
-            (hash, of.leases.len(), of.refused.clone())
+            (hash, of.leases.len(), of.compacted_error.clone())
         };
         ensure!(rest(self) == rest(expected), "{:?} instead of {:?}", rest(self), rest(expected));
         Ok(())
@@ -92,7 +94,7 @@ impl Content {
         for id in client.leases().await? {
             let lease = client.time_to_live(id).await?;
             let mut keys: Vec<_> = lease.keys.iter().map(|key| key.to_vec()).collect();
-            // etcd tells them in no order.
+            // etcd returns the keys in no particular order.
             keys.sort();
             leases.push((id, lease.granted_ttl, keys));
         }
@@ -103,7 +105,10 @@ impl Content {
             hash: hash.hash,
             compact_revision: hash.compact_revision,
             leases,
-            refused: compacted.err().map(|status| status.message().to_owned()).unwrap_or_default(),
+            compacted_error: compacted
+                .err()
+                .map(|status| status.message().to_owned())
+                .unwrap_or_default(),
         })
     }
 }
@@ -113,14 +118,14 @@ pub(super) async fn run(program: &Path, arguments: &[String]) -> Result<std::pro
     output.with_context(|| format!("run {}", program.display()))
 }
 
-pub(super) async fn run_well(program: &Path, arguments: &[String]) -> Result<()> {
+pub(super) async fn run_checked(program: &Path, arguments: &[String]) -> Result<()> {
     let output = run(program, arguments).await?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{} {arguments:?}: {error}", program.display());
     Ok(())
 }
 
-/// The program that makes data directories for the one that serves them.
+/// The tool that restores data directories for the given server.
 fn restorer(program: Program) -> Result<PathBuf> {
     match program {
         Program::Instar => instarctl(),
@@ -128,7 +133,7 @@ fn restorer(program: Program) -> Result<PathBuf> {
     }
 }
 
-/// What the real etcdctl prints of a cluster.
+/// Runs etcd's etcdctl against a cluster, and returns its output.
 pub(super) async fn etcdctl(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let programs = etcd_programs().map_err(anyhow::Error::msg)?;
     let endpoints = format!("--endpoints={}", cluster.members[0].address);
@@ -144,13 +149,13 @@ pub(super) async fn save(cluster: &Cluster, path: &Path) -> Result<()> {
     etcdctl(cluster, &["snapshot", "save", &path.display().to_string()]).await.map(drop)
 }
 
-/// Turns authentication on: from now on whoever asks has to do it `AS_ROOT`.
+/// Enables authentication. Later requests need `AS_ROOT`.
 pub(super) async fn protect(cluster: &Cluster) -> Result<()> {
     etcdctl(cluster, &["user", "add", "root:secret"]).await?;
     etcdctl(cluster, &["auth", "enable"]).await.map(drop)
 }
 
-/// The command that restores a member, with the flags that the member is started with.
+/// The arguments of `snapshot restore` for a member, derived from its server flags.
 pub(super) fn restore_arguments(member: &Member, backup: &Path, more: &[&str]) -> Vec<String> {
     let kept = ["--name=", "--data-dir=", "--initial-cluster=", "--initial-advertise-peer-urls="];
     let flags = member.flags.iter().filter(|flag| kept.iter().any(|name| flag.starts_with(name)));
@@ -159,7 +164,7 @@ pub(super) fn restore_arguments(member: &Member, backup: &Path, more: &[&str]) -
     words.into_iter().chain(flags.cloned()).chain(more).collect()
 }
 
-/// A cluster that begins with a backup.
+/// Starts a cluster restored from a backup.
 pub(super) async fn restored(
     program: Program,
     members: usize,
@@ -169,15 +174,15 @@ pub(super) async fn restored(
 ) -> Result<Cluster> {
     let mut cluster = Plan::new(program, members, directory).prepare()?;
     for member in &mut cluster.members {
-        run_well(&restorer(program)?, &restore_arguments(member, backup, more)).await?;
-        // A data directory says by itself which cluster it belongs to.
+        run_checked(&restorer(program)?, &restore_arguments(member, backup, more)).await?;
+        // The restored data directory already records the membership.
         member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
     }
     cluster.start_all().await?;
     Ok(cluster)
 }
 
-/// An etcd with a history and its backup.
+/// Starts an etcd, writes a history, and takes a backup.
 async fn etcd_with_backup(scene: &Scene) -> Result<(Cluster, PathBuf)> {
     let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
     write_history(&etcd.client(0)).await?;
@@ -186,8 +191,8 @@ async fn etcd_with_backup(scene: &Scene) -> Result<(Cluster, PathBuf)> {
     Ok((etcd, backup))
 }
 
-/// A backup of etcd becomes a cluster of three, which serves the same and grows.
-pub async fn etcds_backup_becomes_a_cluster(scene: Scene) -> Result<Verdict> {
+/// An etcd backup restores into a three-member cluster that serves the same data and can grow.
+pub async fn etcd_backup_restores_into_cluster(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
@@ -195,8 +200,8 @@ pub async fn etcds_backup_becomes_a_cluster(scene: Scene) -> Result<Verdict> {
     let past = 1_100;
     let expected = Content::of(&etcd.client(0), past).await?;
     ensure!(expected.leases.len() == LEASES.len() && expected.keys.len() > 200, "no history");
-    let there = scene.directory.join("there");
-    let mut cluster = restored(scene.subject, 3, &there, &backup, &[]).await?;
+    let directory = scene.directory.join("there");
+    let mut cluster = restored(scene.subject, 3, &directory, &backup, &[]).await?;
     for at in 0..3 {
         let found = Content::of(&cluster.client(at), past).await?;
         found.must_equal(&expected).with_context(|| format!("member {at}"))?;
@@ -206,36 +211,36 @@ pub async fn etcds_backup_becomes_a_cluster(scene: Scene) -> Result<Verdict> {
     let revision = put.header.unwrap_or_default().revision;
     ensure!(revision == expected.revision + 1, "the next revision is {revision}");
     client.revoke(LEASES[0]).await?;
-    ensure!(client.get("leased/a").await?.kvs.is_empty(), "a revoked lease keeps its keys");
-    // The data is all that a member needs to come back.
+    ensure!(client.get("leased/a").await?.kvs.is_empty(), "the keys outlived their lease");
+    // Members restart from their data directories alone.
     for member in &mut cluster.members {
         member.kill();
     }
     cluster.start_all().await?;
-    // Of the rows, no log entry tells: whoever joins has to be sent the state.
+    // The restored data is in no log entry, so a new member needs a snapshot.
     cluster.grow(0, false).await?;
     let revision = cluster.wait_equal().await?;
     ensure!(revision == expected.revision + 2, "the revision is {revision}");
     Ok(Verdict::Passed)
 }
 
-/// Backups by the last servers of earlier lines, and what HashKV these said of them. Each has puts, deletions, a
-/// transaction, leases, and a compaction in between.
-const OF_EARLIER_VERSIONS: [(&str, &[u8], u32); 2] = [
+/// Backups from the last releases of etcd 3.5 and 3.6, with the HashKV that those servers reported.
+/// Each contains puts, deletions, a transaction, leases and a compaction.
+const OLDER_BACKUPS: [(&str, &[u8], u32); 2] = [
     ("3.5.36", include_bytes!("../../../bolt/corpus/etcd-3.5.36.db"), 2_334_510_563),
     ("3.6.17", include_bytes!("../../../bolt/corpus/etcd-3.6.17.db"), 740_570_967),
 ];
 
-/// A backup of etcd 3.5 or 3.6 is served as its own server did.
-pub async fn backups_of_earlier_versions(scene: Scene) -> Result<Verdict> {
+/// A restored etcd 3.5 or 3.6 backup has the same content as on its original server.
+pub async fn older_etcd_backups_restore(scene: Scene) -> Result<Verdict> {
     if let (false, Err(reason)) = (scene.is_instar(), etcd_programs()) {
         return Ok(Verdict::Skipped(reason));
     }
-    for (version, bytes, hash) in OF_EARLIER_VERSIONS {
+    for (version, bytes, hash) in OLDER_BACKUPS {
         let backup = scene.directory.join(format!("{version}.db"));
         fs::write(&backup, bytes)?;
-        let there = scene.directory.join(version);
-        let cluster = restored(scene.subject, 1, &there, &backup, &[]).await?;
+        let directory = scene.directory.join(version);
+        let cluster = restored(scene.subject, 1, &directory, &backup, &[]).await?;
         let client = cluster.client(0);
         let found = client.hash_kv(0).await?;
         let found = (found.hash_revision, found.compact_revision, found.hash);
@@ -246,8 +251,8 @@ pub async fn backups_of_earlier_versions(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// With `--bump-revision` revisions never go back; all that were before are compacted.
-pub async fn a_bumped_revision_is_etcds(scene: Scene) -> Result<Verdict> {
+/// `--bump-revision` raises the revision and marks all earlier ones as compacted, as in etcd.
+pub async fn bump_revision_matches_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
@@ -264,9 +269,10 @@ pub async fn a_bumped_revision_is_etcds(scene: Scene) -> Result<Verdict> {
         let put = client.put("next", "1").await?;
         let revision = put.header.unwrap_or_default().revision;
         ensure!(revision > 1_000_000, "the revision is {revision}");
-        // What is due to be removed is gone when a compaction has been waited for.
+        // A physical compaction returns only after the old revisions are removed.
         compact(&client, revision).await?;
-        // At the revision of a compaction etcd has a hash from before.
+        // Advance the revision: at the compacted revision, etcd returns a hash from before the
+        // compaction.
         client.put("next", "2").await?;
         contents.push(Content::of(&client, 0).await?);
     }
@@ -274,38 +280,43 @@ pub async fn a_bumped_revision_is_etcds(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// What is no whole backup is refused, and leaves no data directory that a server would take.
-pub async fn a_damaged_backup_is_refused(scene: Scene) -> Result<Verdict> {
+/// A damaged backup is rejected, and leaves no data directory that a server would accept.
+pub async fn damaged_backup_is_rejected(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd notices less".to_owned()));
+        return Ok(Verdict::Skipped("etcd detects fewer kinds of damage".to_owned()));
     }
     let (_etcd, backup) = etcd_with_backup(&scene).await?;
-    let whole = fs::read(&backup)?;
+    let intact = fs::read(&backup)?;
     let member = &Plan::new(scene.subject, 1, &scene.directory).prepare()?.members[0];
     let file = scene.directory.join("damaged.db");
     let with_byte = |at: usize| {
-        let mut bytes = whole.clone();
+        let mut bytes = intact.clone();
         bytes[at] ^= 0x40;
         bytes
     };
-    let pages = whole.len() - 32;
-    // The root of the buckets, as the first meta page names it: one page that is in use.
-    let root = usize::from(whole[32]);
-    let (no_root, its_type) = (with_byte(root * 4096 + 8), format!("page {root}: its type is"));
+    let pages = intact.len() - 32;
+    // The root bucket's page, from the first meta page. It is certain to be in use.
+    let root = usize::from(intact[32]);
+    let (no_root, type_error) = (with_byte(root * 4096 + 8), format!("page {root}: its type is"));
     let cases: [(&str, Vec<u8>, &[&str], &str); 8] = [
-        ("a bit", with_byte(pages / 2), &[], "expected sha256"),
-        ("a page's type", no_root.clone(), &[], &its_type),
-        ("without its hash", no_root, &["--skip-hash-check"], &its_type),
-        ("no hash", whole[..pages].to_vec(), &[], "snapshot missing hash"),
-        ("cut", whole[..pages / 2].to_vec(), &["--skip-hash-check"], "not a usable etcd database"),
-        ("empty", Vec::new(), &["--skip-hash-check"], "not a usable etcd database"),
-        ("no bump", whole.clone(), &["--mark-compacted"], "--mark-compacted required"),
+        ("flipped bit", with_byte(pages / 2), &[], "expected sha256"),
+        ("wrong page type", no_root.clone(), &[], &type_error),
+        ("wrong page type, hash check skipped", no_root, &["--skip-hash-check"], &type_error),
+        ("no hash", intact[..pages].to_vec(), &[], "snapshot missing hash"),
         (
-            "too far",
-            whole.clone(),
+            "truncated",
+            intact[..pages / 2].to_vec(),
+            &["--skip-hash-check"],
+            "not a usable etcd database",
+        ),
+        ("empty", Vec::new(), &["--skip-hash-check"], "not a usable etcd database"),
+        ("no bump", intact.clone(), &["--mark-compacted"], "--mark-compacted required"),
+        (
+            "bump overflows",
+            intact.clone(),
             &["--mark-compacted", "--bump-revision=9223372036854775807"],
             "--bump-revision is too high",
         ),
@@ -327,50 +338,52 @@ pub async fn a_damaged_backup_is_refused(scene: Scene) -> Result<Verdict> {
     let described = "--initial-cluster=open=http://localhost:2380".to_owned();
     let words: Vec<String> = words.into_iter().chain(flags).chain([described]).collect();
     let output = run(&instarctl()?, &words).await?;
-    let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && told.contains("users and roles dropped"), "{told}");
-    // After all of that the directory is still good for a restoration, but not for two.
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && printed.contains("users and roles dropped"), "{printed}");
+    // After the failed attempts, the directory still accepts one restore, but not a second.
     let arguments = restore_arguments(member, &backup, &[]);
-    run_well(&instarctl()?, &arguments).await?;
+    run_checked(&instarctl()?, &arguments).await?;
     let again = run(&instarctl()?, &arguments).await?;
     let error = String::from_utf8_lossy(&again.stderr);
     ensure!(error.contains("not empty or could not be read"), "{error}");
     Ok(Verdict::Passed)
 }
 
-/// The words that migrate a cluster to another, whose data directories are made first or there already.
-pub(super) fn migrate_words(old: &Cluster, new: &Cluster, makes: bool) -> Vec<String> {
+/// The arguments of `instarctl migrate`. With `creates`, the command also creates the new cluster's
+/// data directories.
+pub(super) fn migrate_arguments(old: &Cluster, new: &Cluster, creates: bool) -> Vec<String> {
     let endpoints = format!("--endpoints={}", old.members[0].address);
     let words = ["migrate".to_owned(), new.members[0].address.clone(), endpoints];
     let words = words.into_iter().chain(["--until-level".to_owned()]);
     let directory = new.members[0].data_directory.with_file_name("{name}");
     let described = new.members[0].flags.iter().filter(|it| it.starts_with("--initial-cluster="));
     let more = described.cloned().chain([format!("--data-dir={}", directory.display())]);
-    words.chain(more.filter(|_| makes)).collect()
+    words.chain(more.filter(|_| creates)).collect()
 }
 
-/// A running etcd becomes a cluster of three while clients write to it; then both are the same.
-pub async fn a_migration_under_load(scene: Scene) -> Result<Verdict> {
+/// A running etcd is migrated to a three-member cluster while clients write, and both end up with
+/// the same content.
+pub async fn migration_replays_later_writes(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it makes data directories of Instar".to_owned()));
+        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
     let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_history(&old).await?;
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory.join("there")).prepare()?;
     let (first, again) =
-        (migrate_words(&etcd, &cluster, true), migrate_words(&etcd, &cluster, false));
+        (migrate_arguments(&etcd, &cluster, true), migrate_arguments(&etcd, &cluster, false));
     let program = instarctl()?;
-    let migrating = tokio::spawn(async move { run(&program, &first).await });
-    let made = |member: &Member| member.data_directory.join("member").exists();
-    while !cluster.members.iter().all(made) {
-        ensure!(!migrating.is_finished(), "{:?}", migrating.await??);
+    let migration = tokio::spawn(async move { run(&program, &first).await });
+    let is_created = |member: &Member| member.data_directory.join("member").exists();
+    while !cluster.members.iter().all(is_created) {
+        ensure!(!migration.is_finished(), "{:?}", migration.await??);
         tokio::time::sleep(tests::cluster::POLL_EVERY).await;
     }
-    // What is written from now on is in no snapshot.
+    // These writes come after the snapshot, so they must be replayed.
     old.grant(9, LEASE_TTL_S).await?;
     old.put_leased("later/a", 9).await?;
     old.revoke(LEASES[0]).await?;
@@ -378,39 +391,46 @@ pub async fn a_migration_under_load(scene: Scene) -> Result<Verdict> {
     delete(&old, "key/1", "key/11").await?;
     compact(&old, 1_150).await?;
     cluster.start_all().await?;
-    let output = migrating.await??;
+    let output = migration.await??;
     ensure!(output.status.success(), "{output:?}");
     for round in 0..20 {
         old.put(&format!("key/{round:03}"), "last").await?;
     }
-    run_well(&instarctl()?, &again).await?;
+    run_checked(&instarctl()?, &again).await?;
     cluster.wait_equal().await?;
     let expected = Content::of(&old, 1_180).await?;
     Content::of(&cluster.client(2), 1_180).await?.must_equal(&expected)?;
-    look_at_a_stopped_member(&mut cluster).await?;
-    // Whoever writes to both is told.
+    check_offline_commands(&mut cluster).await?;
+    // Divergent writes to the two clusters are detected.
     cluster.client(0).put("own", "1").await?;
     old.put("other", "1").await?;
-    let refused = run(&instarctl()?, &again).await?;
-    let error = String::from_utf8_lossy(&refused.stderr);
-    ensure!(!refused.status.success() && error.contains("the new cluster is no copy"), "{error}");
+    let rejected = run(&instarctl()?, &again).await?;
+    let error = String::from_utf8_lossy(&rejected.stderr);
+    ensure!(!rejected.status.success() && error.contains("the new cluster is no copy"), "{error}");
     Ok(Verdict::Passed)
 }
 
-/// The files of a member that was told to stop are defragmented, and have the hash that it served.
-async fn look_at_a_stopped_member(cluster: &mut Cluster) -> Result<()> {
+/// The offline `hashkv` and `defrag` commands work on a stopped member, and give the hash that it
+/// served.
+async fn check_offline_commands(cluster: &mut Cluster) -> Result<()> {
     let program = instarctl()?;
     let client = cluster.client(2);
     let served = client.hash_kv(0).await?;
     let data = cluster.members[2].data_directory.display().to_string();
     let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    let refused = run(&program, &words(&["hashkv", &data])).await?;
-    ensure!(String::from_utf8_lossy(&refused.stderr).contains("in use by another"), "{refused:?}");
+    let rejected = run(&program, &words(&["hashkv", &data])).await?;
+    ensure!(
+        String::from_utf8_lossy(&rejected.stderr).contains("in use by another"),
+        "{rejected:?}"
+    );
     let endpoint = format!("--endpoints={}", cluster.members[2].address);
     let doctor = run(&program, &words(&["doctor", &endpoint, "--data-dir=/nowhere"])).await?;
-    let told = String::from_utf8_lossy(&doctor.stdout);
-    ensure!(told.contains("serves: version 3.7.1") && told.contains("MEND  disk"), "{doctor:?}");
-    wait_for_it_to_stop(&mut cluster.members[2]).await?;
+    let printed = String::from_utf8_lossy(&doctor.stdout);
+    ensure!(
+        printed.contains("serves: version 3.7.1") && printed.contains("MEND  disk"),
+        "{doctor:?}"
+    );
+    check_defrag_waits_for_stop(&mut cluster.members[2]).await?;
     let expected = format!("{}, {}", served.hash, served.hash_revision);
     for command in [&["hashkv", &data][..], &["defrag", "--data-dir", &data], &["hashkv", &data]] {
         let output = run(&program, &words(command)).await?;
@@ -425,16 +445,17 @@ async fn look_at_a_stopped_member(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// `etcdutl defrag` refused a member that still ran at once, whatever its `--timeout` was.
-async fn wait_for_it_to_stop(member: &mut Member) -> Result<()> {
+/// `etcdutl defrag` waits for a running member to release its data directory, as `--timeout`
+/// specifies.
+async fn check_defrag_waits_for_stop(member: &mut Member) -> Result<()> {
     let mut command = Command::new(instarctl()?);
     command.arg0("etcdutl").arg("defrag").arg("--data-dir").arg(&member.data_directory);
-    // No limit: a busy machine takes its time to stop a member.
+    // No timeout: stopping a member can be slow on a busy host.
     command.arg("--timeout=0").stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut waiting = command.kill_on_drop(true).spawn().context("start etcdutl")?;
     let mut log = BufReader::new(waiting.stderr.take().context("standard error")?).lines();
-    let told = log.next_line().await?.context("it has ended")?;
-    ensure!(told.contains("waiting for a data directory in use"), "{told}");
+    let printed = log.next_line().await?.context("etcdutl exited early")?;
+    ensure!(printed.contains("waiting for a data directory in use"), "{printed}");
     member.terminate().await?;
     let output = waiting.wait_with_output().await?;
     ensure!(output.status.success() && output.stdout.is_empty(), "{output:?}");

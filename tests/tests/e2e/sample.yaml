@@ -1,4 +1,4 @@
-# Every key of the sample that etcd 3.7.1 brings, with the values that operators leave as they are.
+# Every key of the sample configuration of etcd 3.7.1, with its usual value.
 name: 'default'
 data-dir: {data-dir}
 wal-dir:

@@ -1,5 +1,5 @@
-//! Answers that are not part of the random stream: limits, status, members, HTTP. Both programs run with
-//! etcd's defaults.
+//! Compares with etcd the responses that the randomised differential tests do not cover: limits,
+//! status, members and HTTP endpoints. Both servers use etcd's defaults.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -18,26 +18,26 @@ use crate::raw;
 /// etcd's default limits.
 const MAX_REQUEST_BYTES: usize = 1_572_864;
 const MAX_TXN_OPS: usize = 128;
-/// What etcd's gRPC accepts beyond the limit on a request.
+/// How far etcd's gRPC message limit exceeds its request limit.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
-/// What the largest request has beside its value: tags, lengths, the key, etcd's own request id, whose
-/// length is a matter of luck.
+/// An upper bound on a request's size besides its value: tags, lengths, the key, and etcd's
+/// internal request ID, whose encoded length varies.
 const ENVELOPE_BYTES_MAX: usize = 64;
 
-/// etcd, then the program under test; one member each.
-async fn both(scene: &Scene) -> Result<[Cluster; 2]> {
+/// Starts a single-member etcd and a single-member cluster of the server under test, in that order.
+async fn start_both(scene: &Scene) -> Result<[Cluster; 2]> {
     let start = |program, name| Plan::new(program, 1, &scene.directory.join(name)).start();
     let (etcd, subject) =
         tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
-/// Requests at and beyond each limit are answered as by etcd.
-pub async fn limits_are_etcds(scene: Scene) -> Result<Verdict> {
+/// Requests at and beyond each limit get the same responses as from etcd.
+pub async fn limits_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
+    let clusters = start_both(&scene).await?;
     let [etcd, subject] = clusters.each_ref().map(|cluster| cluster.client(0));
     let mut calls = Vec::new();
     let grpc_limit = MAX_REQUEST_BYTES + GRPC_OVERHEAD_BYTES;
@@ -77,7 +77,8 @@ fn put_of(value_bytes: usize) -> Call {
     Call::Put(pb::PutRequest { key: "large".into(), value, ..Default::default() })
 }
 
-/// A transaction with so many compares and gets, and a nested one with so many gets.
+/// A transaction with the given numbers of compares and gets, and a nested transaction of `nested`
+/// gets.
 fn txn_of(compares: usize, gets: usize, nested: usize) -> Call {
     assert!(compares.max(gets).max(nested) <= MAX_TXN_OPS + 1);
     let get = || {
@@ -93,28 +94,28 @@ fn txn_of(compares: usize, gets: usize, nested: usize) -> Call {
     Call::Txn(pb::TxnRequest { compare, success, ..Default::default() })
 }
 
-/// What a client sees of the cluster, but for what has to differ.
+/// A client's view of the cluster, without the values that differ between clusters.
 #[derive(PartialEq, Debug)]
-struct Shape {
+struct ClusterView {
     version: String,
     storage_version: String,
     quota_bytes: i64,
     errors: Vec<String>,
     is_learner: bool,
-    leads_itself: bool,
+    is_leader: bool,
     downgrade: Option<pb::DowngradeInfo>,
     has_sizes: bool,
     indexes_in_order: bool,
     revision: i64,
     members: Vec<(String, usize, usize, bool)>,
     members_revision: i64,
-    /// Whether the ids in both headers are the ids in the answers.
+    /// Whether the IDs in the two headers agree with each other and with the member list.
     ids_agree: bool,
     health: Result<i32, String>,
-    health_of_nothing: Result<i32, String>,
+    unknown_service_health: Result<i32, String>,
 }
 
-async fn shape(client: &Client) -> Result<Shape> {
+async fn cluster_view(client: &Client) -> Result<ClusterView> {
     client.put("k", "v").await?;
     let status = client.status().await.context("status")?;
     let header = status.header.unwrap_or_default();
@@ -123,11 +124,11 @@ async fn shape(client: &Client) -> Result<Shape> {
     let list_header = list.header.unwrap_or_default();
     let health = async |service: &str| {
         let request = HealthCheckRequest { service: service.to_owned() };
-        let answer = client.health.clone().check(request).await;
-        answer.map(|answer| answer.into_inner().status).map_err(|status| status.to_string())
+        let response = client.health.clone().check(request).await;
+        response.map(|response| response.into_inner().status).map_err(|status| status.to_string())
     };
-    Ok(Shape {
-        leads_itself: status.leader == header.member_id,
+    Ok(ClusterView {
+        is_leader: status.leader == header.member_id,
         downgrade: status.downgrade_info,
         has_sizes: status.db_size > 0 && status.db_size >= status.db_size_in_use,
         indexes_in_order: status.raft_applied_index <= status.raft_index
@@ -149,31 +150,32 @@ async fn shape(client: &Client) -> Result<Shape> {
             .collect(),
         members_revision: list_header.revision,
         health: health("").await,
-        health_of_nothing: health("nothing").await,
+        unknown_service_health: health("nothing").await,
     })
 }
 
-/// Status, MemberList and Health have etcd's shape; services that are not there say so.
-pub async fn status_and_members_are_etcds(scene: Scene) -> Result<Verdict> {
+/// Status, MemberList and Health match etcd, and so do calls to unknown methods and services.
+pub async fn status_and_members_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
+    let clusters = start_both(&scene).await?;
     wait_cluster_version(&clusters).await?;
-    let etcd = shape(&clusters[0].client(0)).await.context("etcd")?;
-    let subject = shape(&clusters[1].client(0)).await.context("the subject")?;
+    let etcd = cluster_view(&clusters[0].client(0)).await.context("etcd")?;
+    let subject = cluster_view(&clusters[1].client(0)).await.context("the subject")?;
     ensure!(etcd == subject, "\n  etcd: {etcd:#?}\n  here: {subject:#?}");
     let address = &clusters[1].members[0].address;
     for path in ["/etcdserverpb.KV/NoSuchMethod", "/no.such.Service/Method"] {
-        let told = [&clusters[0].members[0].address, address];
-        let [etcd, subject] = told.map(|at| raw::grpc_answer(at, path, raw::framed(&[])));
+        let addresses = [&clusters[0].members[0].address, address];
+        let [etcd, subject] = addresses.map(|at| raw::grpc_answer(at, path, raw::framed(&[])));
         let (etcd, subject) = tokio::try_join!(etcd, subject)?;
         ensure!(etcd == subject, "{path}\n  etcd: {etcd}\n  here: {subject}");
     }
     Ok(Verdict::Passed)
 }
 
-/// etcd settles its cluster's and its storage's version a moment after it serves.
+/// Waits until the cluster and storage versions are set. etcd sets them shortly after it starts
+/// serving.
 pub async fn wait_cluster_version(clusters: &[Cluster]) -> Result<()> {
     for cluster in clusters {
         let member = &cluster.members[0];
@@ -191,12 +193,12 @@ pub async fn wait_cluster_version(clusters: &[Cluster]) -> Result<()> {
     Ok(())
 }
 
-/// The HTTP endpoints answer as etcd's.
-pub async fn http_is_etcds(scene: Scene) -> Result<Verdict> {
+/// The HTTP endpoints respond like etcd's.
+pub async fn http_endpoints_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
+    let clusters = start_both(&scene).await?;
     wait_cluster_version(&clusters).await?;
     let paths = [
         "/version",
@@ -215,8 +217,8 @@ pub async fn http_is_etcds(scene: Scene) -> Result<Verdict> {
     ];
     let wanted = paths.iter().map(|path| ("GET", *path));
     for (method, path) in wanted.chain([("POST", "/health"), ("PUT", "/version")]) {
-        let told = [0, 1].map(|at| raw::http(&clusters[at].members[0].address, method, path));
-        let [etcd, subject] = told;
+        let responses = [0, 1].map(|at| raw::http(&clusters[at].members[0].address, method, path));
+        let [etcd, subject] = responses;
         let (mut etcd, mut subject) = tokio::try_join!(etcd, subject)?;
         if path.contains("verbose") {
             // etcd runs its checks in a random order.
@@ -235,25 +237,27 @@ pub async fn http_is_etcds(scene: Scene) -> Result<Verdict> {
     let [etcd, subject] = clusters.each_ref().map(|cluster| raft_state(&cluster.members[0]));
     let (etcd, subject) = tokio::try_join!(etcd, subject)?;
     ensure!(etcd == subject, "/debug/vars\n  etcd: {etcd}\n  here: {subject}");
-    // A client that speaks gRPC finds nothing odd on the same port.
-    let answer = raw::framed(Bytes::new().as_ref());
-    let told = raw::grpc_answer(&clusters[1].members[0].address, "/etcdserverpb.KV/Range", answer);
-    ensure!(told.await?.starts_with("3 "), "an empty range is an invalid argument");
+    // gRPC still works on the same port.
+    let request = raw::framed(Bytes::new().as_ref());
+    let status =
+        raw::grpc_answer(&clusters[1].members[0].address, "/etcdserverpb.KV/Range", request);
+    ensure!(status.await?.starts_with("3 "), "an empty range is an invalid argument");
     Ok(Verdict::Passed)
 }
 
-/// What `/debug/vars` calls the state of a member that is alone. It is its own leader, and has applied something.
+/// Returns the Raft state of a single member from `/debug/vars`, after checking that it is the
+/// leader and has applied entries.
 async fn raft_state(member: &Member) -> Result<serde_json::Value> {
     let text = raw::http(&member.address, "GET", "/debug/vars").await?.body;
     let vars: serde_json::Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     let status = &vars["raft.status"];
-    let figures = ["term", "commit", "applied"].map(|figure| status[figure].as_u64());
+    let counters = ["term", "commit", "applied"].map(|counter| status[counter].as_u64());
     ensure!(status["id"].is_string() && status["lead"] == status["id"], "{text}");
-    ensure!(figures.iter().all(|figure| *figure > Some(0)), "{text}");
+    ensure!(counters.iter().all(|counter| *counter > Some(0)), "{text}");
     Ok(status["raftState"].clone())
 }
 
-/// What load balancers and operators ask for.
+/// The paths that load balancers and operators use.
 const HEALTH_PATHS: [&str; 15] = [
     "/health",
     "/health?exclude=NOSPACE",
@@ -284,7 +288,7 @@ async fn compare_health(state: &str, members: [&Member; 2]) -> Result<()> {
     Ok(())
 }
 
-/// Raises an alarm of the first member, or takes it back.
+/// Raises or disarms an alarm for the first member.
 async fn set_alarm(cluster: &Cluster, alarm: pb::AlarmType, action: AlarmAction) -> Result<()> {
     let client = cluster.client(0);
     let member_id = client.status().await?.header.unwrap_or_default().member_id;
@@ -293,8 +297,8 @@ async fn set_alarm(cluster: &Cluster, alarm: pb::AlarmType, action: AlarmAction)
     Ok(())
 }
 
-/// Health checks say what etcd's say when something is wrong: of a learner, under each alarm, and without a leader.
-pub async fn health_is_etcds(scene: Scene) -> Result<Verdict> {
+/// Health checks match etcd's on a learner, under each alarm, and without a leader.
+pub async fn health_checks_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
@@ -315,11 +319,11 @@ pub async fn health_is_etcds(scene: Scene) -> Result<Verdict> {
     for cluster in [&mut etcd, &mut subject] {
         cluster.members[1].kill();
         let client = cluster.client(0);
-        let leads_nobody = async || match client.status().await {
+        let has_no_leader = async || match client.status().await {
             Ok(status) if status.leader != 0 => Err(Status::unavailable("there is a leader")),
             other => other,
         };
-        cluster.members[0].wait_answer(leads_nobody).await?;
+        cluster.members[0].wait_answer(has_no_leader).await?;
     }
     compare_health("no leader", [&etcd.members[0], &subject.members[0]]).await?;
     Ok(Verdict::Passed)

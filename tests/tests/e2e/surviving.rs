@@ -1,4 +1,5 @@
-//! Members are killed, paused, left behind, and run out of disk, while clients write.
+//! Tests in which members are killed, paused, left to lag, or run out of disk space while clients
+//! write.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -23,17 +24,17 @@ const ROUNDS: u64 = 9;
 const WRITERS: usize = 24;
 /// Acknowledged puts between two faults.
 const PUTS_BETWEEN: u64 = 150;
-/// How long a request to a member that cannot serve it is waited for: longer than etcd's own time-out
-/// (5 s and two elections).
-const REFUSAL_WITHIN: Duration = Duration::from_secs(12);
-/// How long the others may take to elect another leader.
-const ELECTED_WITHIN: Duration = Duration::from_secs(10);
+/// The client timeout for a request that a member cannot serve. It exceeds etcd's request timeout
+/// (5 s plus two election timeouts).
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+/// The time limit for electing a new leader.
+const ELECTION_LIMIT: Duration = Duration::from_secs(10);
 
 fn addresses(cluster: &Cluster) -> Vec<String> {
     cluster.members.iter().map(|member| member.address.clone()).collect()
 }
 
-/// Ends the load, lets the members become equal, and audits on each of them.
+/// Stops the load, checks the acknowledged writes, and waits until all members have the same state.
 async fn settle(scene: &Scene, cluster: &Cluster, ledger: Ledger) -> Result<Tally> {
     let tally = ledger.settle(&cluster.client(0)).await?;
     let revision = cluster.wait_equal().await?;
@@ -41,8 +42,8 @@ async fn settle(scene: &Scene, cluster: &Cluster, ledger: Ledger) -> Result<Tall
     Ok(tally)
 }
 
-/// kill -9 of a member, of the leader, of all, again and again under load.
-pub async fn kills_under_load(scene: Scene) -> Result<Verdict> {
+/// Repeatedly kills a random member, the leader, or all members under load.
+pub async fn kills_under_load_lose_no_writes(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
     let mut random = StdRng::seed_from_u64(scene.seed);
@@ -67,8 +68,8 @@ pub async fn kills_under_load(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A single member, killed again and again: all that keeps its word is its disk.
-pub async fn one_member_killed(scene: Scene) -> Result<Verdict> {
+/// Repeatedly kills a single member, whose disk holds the only copy of acknowledged writes.
+pub async fn single_member_survives_kills(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 1, &scene.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
     let ledger = Ledger::start("one", &addresses(&cluster), WRITERS);
@@ -82,8 +83,8 @@ pub async fn one_member_killed(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Five members go on without two, the leader among them.
-pub async fn two_of_five_killed(scene: Scene) -> Result<Verdict> {
+/// A five-member cluster stays available after losing two members, including the leader.
+pub async fn five_members_tolerate_two_failures(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 5, &scene.directory).start().await?;
     let ledger = Ledger::start("five", &addresses(&cluster), WRITERS);
     ledger.wait_progress(PUTS_BETWEEN).await?;
@@ -99,15 +100,17 @@ pub async fn two_of_five_killed(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Puts at once into a minority, and their values: 48 MiB, which are over before the next ones come.
+/// One round of concurrent puts to a minority: 48 MiB in total. All of them fail before the next
+/// round.
 const LATE_PUTS: usize = 1_024;
 const LATE_VALUE_BYTES: usize = 48 << 10;
-/// Together they stay below the limit on waiting proposals, which would hide a leak.
+/// All rounds together stay below the limit on pending proposals, which would hide a leak.
 const LATE_ROUNDS: usize = 4;
 
-/// One of three refuses writes and linearizable reads, serves serializable ones, and is of use again
-/// when another is back. What it has refused is over then: it once kept every such write, and applied them all.
-pub async fn a_minority_refuses(scene: Scene) -> Result<Verdict> {
+/// One member of three rejects writes and linearizable reads, serves serializable reads, and
+/// recovers when a second member returns. Rejected writes must be dropped, not kept in memory and
+/// applied later.
+pub async fn minority_rejects_writes(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     cluster.client(0).put("k", "before").await?;
     cluster.wait_equal().await?;
@@ -116,13 +119,13 @@ pub async fn a_minority_refuses(scene: Scene) -> Result<Verdict> {
     others.iter().for_each(|&at| cluster.members[at].kill());
 
     let client = cluster.client(alone);
-    let write = within(REFUSAL_WITHIN, client.put("k", "refused"));
-    let read = within(REFUSAL_WITHIN, client.get("k"));
+    let write = within(REQUEST_TIMEOUT, client.put("k", "refused"));
+    let read = within(REQUEST_TIMEOUT, client.get("k"));
     let (write, read) = tokio::join!(write, read);
-    for (what, refused) in [("write", write.err()), ("linearizable read", read.err())] {
-        let status = refused.with_context(|| format!("a {what} was answered by a minority"))?;
+    for (what, error) in [("write", write.err()), ("linearizable read", read.err())] {
+        let status = error.with_context(|| format!("a minority served a {what}"))?;
         scene.note(format!("{what}: {:?}, {}", status.code(), status.message()));
-        ensure!(is_etcds_refusal(&status), "a {what} is refused with {status}");
+        ensure!(is_quorum_loss_error(&status), "a {what} was rejected with {status}");
     }
     let stale = client.get_serializable("k").await?;
     ensure!(
@@ -130,21 +133,24 @@ pub async fn a_minority_refuses(scene: Scene) -> Result<Verdict> {
         "a serializable read: {stale:?}"
     );
 
-    let unproposed = refuses_many(&client).await?;
-    ensure!(unproposed > 0, "no client is told that it may try again");
-    // Puts that are kept would raise the peak in every round. Fragmentation raises it in some.
+    let unproposed = send_rejected_puts(&client).await?;
+    ensure!(unproposed > 0, "no put failed with a retryable error");
+    // Leaked puts would raise the peak in every round. Fragmentation raises it only in some.
     let mut is_flat = !scene.is_instar();
     for _ in 0..LATE_ROUNDS {
         let before = cluster.members[alone].peak_resident_bytes()?;
-        refuses_many(&client).await?;
+        send_rejected_puts(&client).await?;
         let grown = cluster.members[alone].peak_resident_bytes()?.saturating_sub(before);
-        scene.note(format!("{} MiB more after {LATE_PUTS} more refused puts", grown >> 20));
+        scene.note(format!(
+            "peak memory grew by {} MiB after {LATE_PUTS} more rejected puts",
+            grown >> 20
+        ));
         is_flat |= grown < (LATE_PUTS * LATE_VALUE_BYTES / 2) as u64;
         if is_flat {
             break;
         }
     }
-    ensure!(is_flat, "refused puts are kept in memory");
+    ensure!(is_flat, "rejected puts are kept in memory");
 
     cluster.members[others[0]].start().await?;
     let put = cluster.members[alone].wait_answer(async || client.put("k", "after").await);
@@ -152,37 +158,38 @@ pub async fn a_minority_refuses(scene: Scene) -> Result<Verdict> {
     cluster.members[others[1]].start().await?;
     cluster.wait_equal().await?;
     let late = client.range(tests::client::prefix("late/")).await?;
-    ensure!(late.kvs.is_empty(), "{} refused puts were applied afterwards", late.kvs.len());
+    ensure!(late.kvs.is_empty(), "{} rejected puts were applied later", late.kvs.len());
     Ok(Verdict::Passed)
 }
 
-/// Many puts at once, none of which is taken; of how many it was said that they never will be.
-async fn refuses_many(client: &Client) -> Result<usize> {
+/// Sends many concurrent puts, all of which must fail. Returns how many were reported as never
+/// proposed.
+async fn send_rejected_puts(client: &Client) -> Result<usize> {
     let value = "v".repeat(LATE_VALUE_BYTES);
     let puts = (0..LATE_PUTS).map(|at| {
         let (client, value) = (client.clone(), value.clone());
         tokio::spawn(async move {
-            within(REFUSAL_WITHIN, client.put(&format!("late/{at}"), &value)).await
+            within(REQUEST_TIMEOUT, client.put(&format!("late/{at}"), &value)).await
         })
     });
     let mut unproposed = 0;
     for put in puts.collect::<Vec<_>>() {
-        let status = put.await?.err().context("a minority has taken a put")?;
-        ensure!(is_etcds_refusal(&status), "a put is refused with {status}");
+        let status = put.await?.err().context("a minority accepted a put")?;
+        ensure!(is_quorum_loss_error(&status), "a put was rejected with {status}");
         unproposed += usize::from(was_never_proposed(&status));
     }
     Ok(unproposed)
 }
 
-/// etcd's answer to a write that met no leader. Its Go client tries again by itself then: an application does not notice that
-/// the majority was away for a while.
+/// Whether this is etcd's error for a write that found no leader. The Go client retries it
+/// automatically, which hides a short quorum loss from the application.
 fn was_never_proposed(status: &Status) -> bool {
     (status.code(), status.message())
         == (tonic::Code::DeadlineExceeded, "context deadline exceeded")
 }
 
-/// etcd's answer when no majority answers: its own time-out, or that there is no leader.
-fn is_etcds_refusal(status: &Status) -> bool {
+/// Whether this is one of etcd's errors for a lost quorum: a timeout, or no leader.
+fn is_quorum_loss_error(status: &Status) -> bool {
     if was_never_proposed(status) {
         return true;
     }
@@ -192,8 +199,9 @@ fn is_etcds_refusal(status: &Status) -> bool {
         && texts.iter().any(|text| status.message().starts_with(text))
 }
 
-/// A paused follower catches up; a paused leader is replaced, and answers nothing stale when it wakes.
-pub async fn paused_members(scene: Scene) -> Result<Verdict> {
+/// A paused follower catches up. A paused leader is replaced, and serves no stale reads when it
+/// resumes.
+pub async fn paused_members_serve_no_stale_reads(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let ledger = Ledger::start("paused", &addresses(&cluster), WRITERS);
     for round in 0..2 * scene.campaign {
@@ -218,12 +226,12 @@ pub async fn paused_members(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// How much a member misses, and how much of the log the others keep for it.
+/// The number of puts that the lagging member misses. The others keep far fewer log entries.
 const MISSED_PUTS: u64 = 8_000;
 const SNAPSHOT_COUNT: u64 = 100;
 
-/// A member that has missed more than the others' logs hold gets a snapshot, also while they are busy.
-pub async fn far_behind(scene: Scene) -> Result<Verdict> {
+/// A member that lags beyond the other members' logs receives a snapshot, even under load.
+pub async fn lagging_member_receives_snapshot(scene: Scene) -> Result<Verdict> {
     let mut plan =
         Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
     if scene.subject == Program::Etcd {
@@ -243,26 +251,26 @@ pub async fn far_behind(scene: Scene) -> Result<Verdict> {
     cluster.members[behind].wait_answer(async || client.get("any").await).await?;
     ledger.wait_progress(PUTS_BETWEEN).await?;
     settle(&scene, &cluster, ledger).await?;
-    ensure!(got_snapshot(&cluster.members[behind].log()), "it was sent no snapshot");
-    // And once more from the disk that the snapshot left.
+    ensure!(got_snapshot(&cluster.members[behind].log()), "the member received no snapshot");
+    // Restart from the installed snapshot.
     cluster.members[behind].kill();
     cluster.members[behind].start().await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
-/// What the full member's file system holds; etcd wants 64 MiB for each file of its log in advance.
+/// The size of the small file system. etcd preallocates 64 MiB for each WAL file.
 const DISK_MIB: u64 = 320;
-/// What is left free before the load starts.
+/// The space left free before the load starts.
 const LEFT_FREE_BYTES: u64 = 2 << 20;
 const BLOCK: usize = 1 << 20;
 const BIG_VALUE_BYTES: usize = 64 << 10;
-/// Enough to fill what is left and etcd's files.
+/// Enough to fill the free space and etcd's preallocated files.
 const BIG_PUTS_MAX: usize = 3_000;
 
-/// One member's disk is full: it stops acknowledging and says why, the others go on, and with room and
-/// a restart it catches up.
-pub async fn a_full_disk(scene: Scene) -> Result<Verdict> {
+/// A member with a full disk stops acknowledging writes and logs the reason, while the others
+/// continue. It catches up after space is freed and it is restarted.
+pub async fn member_recovers_from_full_disk(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).prepare()?;
     let full = 2;
     let directory = cluster.members[full].data_directory.clone();
@@ -281,8 +289,8 @@ pub async fn a_full_disk(scene: Scene) -> Result<Verdict> {
     let mut puts = 0;
     while !says_why(&cluster.members[full].log()) {
         let key = format!("big/{}", puts % 50);
-        let put = within(REFUSAL_WITHIN, others.put(&key, &value)).await;
-        // If it is the leader whose disk is full, what is under way has no outcome that anyone knows.
+        let put = within(REQUEST_TIMEOUT, others.put(&key, &value)).await;
+        // If the leader's disk is the full one, the outcome of an in-flight put is unknown.
         if !says_why(&cluster.members[full].log()) {
             put.with_context(|| format!("put {puts}, with one full member of three"))?;
         }
@@ -290,19 +298,22 @@ pub async fn a_full_disk(scene: Scene) -> Result<Verdict> {
         ensure!(puts < BIG_PUTS_MAX, "the member has not noticed that its disk is full");
     }
     scene.note(format!("full after {puts} puts"));
-    let told =
-        within(REFUSAL_WITHIN, cluster.client(full).put("k", "through the full member")).await;
-    ensure!(told.is_err(), "a member that cannot write acknowledged: {told:?}");
-    let elected = Instant::now() + ELECTED_WITHIN;
+    let response =
+        within(REQUEST_TIMEOUT, cluster.client(full).put("k", "through the full member")).await;
+    ensure!(response.is_err(), "a member that cannot write acknowledged: {response:?}");
+    let elected = Instant::now() + ELECTION_LIMIT;
     while let Err(error) = others.put("k", "without it").await {
-        ensure!(Instant::now() < elected, "the others do not go on: {error}");
+        ensure!(Instant::now() < elected, "the other members are unavailable: {error}");
     }
     for round in 0..20 {
-        others.put("k", &format!("without it {round}")).await.context("the others go on")?;
+        others
+            .put("k", &format!("without it {round}"))
+            .await
+            .context("put on the other members")?;
     }
     cluster.members[full].kill();
-    fs::remove_file(&ballast).context("make room")?;
-    cluster.members[full].start().await.context("with room again")?;
+    fs::remove_file(&ballast).context("free space")?;
+    cluster.members[full].start().await.context("restart with free space")?;
     cluster.wait_equal().await?;
     drop(cluster);
     drop(mount);
@@ -313,7 +324,7 @@ pub(super) fn says_why(log: &str) -> bool {
     log.to_lowercase().contains("no space left on device")
 }
 
-/// A small file system, gone with the value.
+/// A small file system that is unmounted on drop.
 pub(super) struct Mount(PathBuf);
 
 impl Mount {
@@ -331,12 +342,13 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: a process that is just ending may hold a file. Nothing can be done about a failure.
+        // Unmount lazily, because an exiting process may still hold a file. A failure cannot be
+        // handled here.
         drop(Command::new("umount").arg("-l").arg(&self.0).status());
     }
 }
 
-/// Fills the file system that `path` is on, but for `LEFT_FREE_BYTES`.
+/// Fills the file system that holds `path`, except for `LEFT_FREE_BYTES`.
 pub(super) fn fill(path: &Path) -> Result<()> {
     let mut file = File::create(path).context("create the ballast")?;
     let block = vec![0_u8; BLOCK];
@@ -347,9 +359,9 @@ pub(super) fn fill(path: &Path) -> Result<()> {
     file.set_len(written.saturating_sub(LEFT_FREE_BYTES)).context("leave some room")
 }
 
-/// A transaction that deletes a key and puts it again with `ignore_value` ends etcd 3.7.1 at every
-/// start. Here it is answered, and the member lives.
-pub async fn what_ends_etcd(scene: Scene) -> Result<Verdict> {
+/// A transaction that deletes a key and then puts it with `ignore_value` crashes etcd 3.7.1, again
+/// on every restart. Instar responds and keeps running.
+pub async fn txn_that_crashes_etcd_is_handled(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Passed);
     }
@@ -364,13 +376,13 @@ pub async fn what_ends_etcd(scene: Scene) -> Result<Verdict> {
     let put = pb::PutRequest { key: "k".into(), ignore_value: true, ..Default::default() };
     let ops = [Request::RequestDeleteRange(delete), Request::RequestPut(put)];
     let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
-    let answer = client.txn(pb::TxnRequest { success, ..Default::default() }).await;
-    scene.note(format!("answered with {:?}", answer.as_ref().map_err(Status::message)));
+    let response = client.txn(pb::TxnRequest { success, ..Default::default() }).await;
+    scene.note(format!("response: {:?}", response.as_ref().map_err(Status::message)));
     let started = Instant::now();
-    client.put("k", "still here").await.context("the member after it")?;
-    ensure!(started.elapsed() < REFUSAL_WITHIN, "it took {:?}", started.elapsed());
+    client.put("k", "still here").await.context("put after the transaction")?;
+    ensure!(started.elapsed() < REQUEST_TIMEOUT, "the put took {:?}", started.elapsed());
     cluster.members[0].kill();
     cluster.members[0].start().await?;
-    client.get("k").await.context("the member after a restart")?;
+    client.get("k").await.context("get after a restart")?;
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,4 @@
-//! TLS between clients and members, and among members, with certificates that are made for the case.
+//! Tests of client and peer TLS, with certificates generated for each case.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -21,39 +21,39 @@ use crate::certificates::{Authority, CLIENT, Identity, REVOKED, write};
 use crate::ctl::runner::{finish, prepared};
 use crate::ctl::scenes::{next_lines, printed};
 
-/// What a member logs when it has seen new files.
-const RENEWED: &str = "certificates were read again";
+/// The log line with which a member reports reloaded certificates.
+const RELOADED: &str = "certificates were read again";
 
-/// Has members listen with TLS, and tell others so.
+/// Switches all listen and advertise URLs to https.
 fn secure(cluster: &mut Cluster) {
     for flag in cluster.members.iter_mut().flat_map(|member| &mut member.flags) {
         *flag = flag.replace("=http://", "=https://");
     }
 }
 
-/// A command of etcdctl, as whoever the flags say.
-fn command(program: &Path, member: &Member, flags: &[String], words: &str) -> Command {
+/// Builds an etcdctl command. `flags` select the client's TLS identity.
+fn command(program: &Path, member: &Member, flags: &[String], arguments: &str) -> Command {
     let mut command = Command::new(program);
     command.arg(format!("--endpoints=https://{}", member.address));
-    command.args(flags).args(words.split(' '));
+    command.args(flags).args(arguments.split(' '));
     prepared(command)
 }
 
-/// What it prints, if it succeeds.
-async fn run(program: &Path, member: &Member, flags: &[String], words: &str) -> Result<String> {
-    let output = finish(command(program, member, flags, words), b"").await?;
-    ensure!(output.status.success(), "{words}: {output:?}; {}", member.log());
+/// Runs a command that must succeed, and returns its stdout.
+async fn run(program: &Path, member: &Member, flags: &[String], arguments: &str) -> Result<String> {
+    let output = finish(command(program, member, flags, arguments), b"").await?;
+    ensure!(output.status.success(), "{arguments}: {output:?}; {}", member.log());
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// `instarctl`, and the real etcdctl if there is one.
+/// `instarctl`, and etcd's etcdctl if it is installed.
 fn programs() -> Result<Vec<PathBuf>> {
     let etcdctl = etcd_programs().ok().map(|programs| programs.etcdctl.clone());
     Ok([instarctl()?].into_iter().chain(etcdctl).collect())
 }
 
-/// Three members and their clients know each other by certificates, which are renewed while clients write.
-pub async fn a_cluster_and_its_clients(scene: Scene) -> Result<Verdict> {
+/// Three members and their clients use mutual TLS. Certificates are rotated while clients write.
+pub async fn mutual_tls_with_certificate_rotation(scene: Scene) -> Result<Verdict> {
     let authority = Authority::new(&scene.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let client = authority.sign("client", |_| {})?;
@@ -69,7 +69,9 @@ pub async fn a_cluster_and_its_clients(scene: Scene) -> Result<Verdict> {
     secure(&mut cluster);
     cluster.start_all().await?;
     let flags = authority.flags(&client);
-    let [first, second, third] = &cluster.members[..] else { unreachable!("three were planned") };
+    let [first, second, third] = &cluster.members[..] else {
+        unreachable!("the cluster has three members")
+    };
     for program in programs()? {
         let mut watch = command(&program, second, &flags, "watch k --rev=1").spawn()?;
         run(&program, first, &flags, "put k v").await?;
@@ -81,8 +83,8 @@ pub async fn a_cluster_and_its_clients(scene: Scene) -> Result<Verdict> {
     }
     if scene.is_instar() {
         tokio::select! {
-            failed = write_all_the_time(&cluster, &authority, &client) => match failed? {},
-            renewed = renew(&cluster, &authority) => renewed?,
+            failed = write_continuously(&cluster, &authority, &client) => match failed? {},
+            rotated = rotate_certificate(&cluster, &authority) => rotated?,
         }
     }
     cluster.members[0].kill();
@@ -91,8 +93,8 @@ pub async fn a_cluster_and_its_clients(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Each write takes a new connection. Returns when one fails.
-async fn write_all_the_time(
+/// Writes continuously, on a new connection each time. Returns only when a write fails.
+async fn write_continuously(
     cluster: &Cluster,
     authority: &Authority,
     client: &Identity,
@@ -103,7 +105,7 @@ async fn write_all_the_time(
         cacert: authority.file.clone(),
         ..ClientTls::default()
     });
-    let tls = tls?.context("the flags ask for TLS")?;
+    let tls = tls?.context("TLS is not configured")?;
     loop {
         for member in &cluster.members {
             let endpoint = Endpoint::from_shared(format!("https://{}", member.address))?;
@@ -113,12 +115,13 @@ async fn write_all_the_time(
     }
 }
 
-/// Gives the members other certificates, a broken one in between, and waits until all have taken the good ones.
-async fn renew(cluster: &Cluster, authority: &Authority) -> Result<()> {
-    let wait_for = async |told: &str| -> Result<()> {
+/// Replaces the members' certificate, first with an invalid file and then with a valid one, and
+/// waits until all members have reloaded it.
+async fn rotate_certificate(cluster: &Cluster, authority: &Authority) -> Result<()> {
+    let wait_for = async |line: &str| -> Result<()> {
         let started = Instant::now();
-        while !cluster.members.iter().all(|member| member.log().contains(told)) {
-            ensure!(started.elapsed() < READY_WITHIN, "not all members say {told:?}");
+        while !cluster.members.iter().all(|member| member.log().contains(line)) {
+            ensure!(started.elapsed() < READY_WITHIN, "not every member logged {line:?}");
             tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
@@ -126,11 +129,11 @@ async fn renew(cluster: &Cluster, authority: &Authority) -> Result<()> {
     write(authority.directory.join("member.cert"), "broken")?;
     wait_for("the new certificates cannot be used").await?;
     authority.sign("member", |_| {})?;
-    wait_for(RENEWED).await
+    wait_for(RELOADED).await
 }
 
-/// Who does not get in, does not with etcd either.
-pub async fn strangers_are_turned_away(scene: Scene) -> Result<Verdict> {
+/// Clients with missing or invalid certificates are rejected, as by etcd.
+pub async fn invalid_client_certificates_are_rejected(scene: Scene) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -141,17 +144,17 @@ pub async fn strangers_are_turned_away(scene: Scene) -> Result<Verdict> {
     let good = authority.flags(&authority.sign("good", |_| {})?);
     let expired = authority.sign("expired", |it| it.not_after = date_time_ymd(2020, 1, 1))?;
     let revoked = authority.sign("revoked", |it| it.serial_number = Some(REVOKED.into()))?;
-    let nameless = authority.sign("nameless", |it| it.subject_alt_names.truncate(2))?;
-    let strange = other.sign("strange", |_| {})?;
+    let wrong_host = authority.sign("nameless", |it| it.subject_alt_names.truncate(2))?;
+    let untrusted = other.sign("strange", |_| {})?;
     let distrustful = [vec![format!("--cacert={}", other.file)], good[1..].to_vec()].concat();
     let clients = [
         ("good", good.clone()),
         ("without a certificate", good[..1].to_vec()),
-        ("with another authority's", authority.flags(&strange)),
-        ("with one that has expired", authority.flags(&expired)),
-        ("with one that was revoked", authority.flags(&revoked)),
-        ("with one for somebody else", authority.flags(&nameless)),
-        ("who trusts somebody else", distrustful),
+        ("with a certificate from another CA", authority.flags(&untrusted)),
+        ("with an expired certificate", authority.flags(&expired)),
+        ("with a revoked certificate", authority.flags(&revoked)),
+        ("with a certificate for another host", authority.flags(&wrong_host)),
+        ("trusting another CA", distrustful),
     ];
     for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
         let mut cluster = Plan::new(program, 1, &scene.directory.join(name))
@@ -162,7 +165,7 @@ pub async fn strangers_are_turned_away(scene: Scene) -> Result<Verdict> {
             .flag("client-cert-allowed-hostname", CLIENT)
             .prepare()?;
         for flag in &mut cluster.members[0].flags {
-            // Peers are without TLS.
+            // Peer URLs stay plaintext.
             if flag.contains("client-urls") {
                 *flag = flag.replace("=http://", "=https://");
             }
@@ -171,28 +174,29 @@ pub async fn strangers_are_turned_away(scene: Scene) -> Result<Verdict> {
         let member = &cluster.members[0];
         for (client, flags) in &clients {
             let is_good = *client == "good";
-            let words = if is_good { "get k" } else { "get k --command-timeout=500ms" };
-            let output = finish(command(&etcdctl, member, flags, words), b"").await?;
+            let arguments = if is_good { "get k" } else { "get k --command-timeout=500ms" };
+            let output = finish(command(&etcdctl, member, flags, arguments), b"").await?;
             ensure!(output.status.success() == is_good, "{name}: {client}: {output:?}");
         }
         let plain = member.client().get("k").await;
         ensure!(plain.is_err(), "{name}: without TLS: {plain:?}");
-        // All of them have left the others alone.
+        // The rejected clients have not affected valid ones.
         run(&etcdctl, member, &good, "put k v").await?;
     }
     Ok(Verdict::Passed)
 }
 
-/// Members that make their own certificates believe each other.
-pub async fn certificates_of_their_own(scene: Scene) -> Result<Verdict> {
+/// A cluster works with self-signed certificates (`--auto-tls` and `--peer-auto-tls`).
+pub async fn auto_tls_cluster_works(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory);
     let mut cluster = plan.flag("auto-tls", true).flag("peer-auto-tls", true).prepare()?;
     secure(&mut cluster);
     cluster.start_all().await?;
-    let anybody = ["--insecure-transport=false", "--insecure-skip-tls-verify"].map(str::to_owned);
+    let skip_verify =
+        ["--insecure-transport=false", "--insecure-skip-tls-verify"].map(str::to_owned);
     for program in programs()? {
-        run(&program, &cluster.members[0], &anybody, "put k v").await?;
-        ensure!(run(&program, &cluster.members[1], &anybody, "get k").await? == "k\nv\n");
+        run(&program, &cluster.members[0], &skip_verify, "put k v").await?;
+        ensure!(run(&program, &cluster.members[1], &skip_verify, "get k").await? == "k\nv\n");
     }
     if scene.is_instar() {
         let own = cluster.members[2].data_directory.join("fixtures/client/cert.pem");
@@ -204,8 +208,9 @@ pub async fn certificates_of_their_own(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Pages, gateway and metrics by https, with both versions of HTTP; and the same port without TLS.
-pub async fn pages_by_https(scene: Scene) -> Result<Verdict> {
+/// The HTTP endpoints, gateway and metrics work over https with HTTP/1.1 and HTTP/2. The same port
+/// also accepts plaintext.
+pub async fn http_endpoints_work_over_https(scene: Scene) -> Result<Verdict> {
     if Command::new("curl").arg("--version").output().await.is_err() {
         return Ok(Verdict::Skipped("curl is not installed".into()));
     }
@@ -216,7 +221,7 @@ pub async fn pages_by_https(scene: Scene) -> Result<Verdict> {
         .flag("cert-file", &own.cert)
         .flag("key-file", &own.key)
         .flag("listen-metrics-urls", &metrics)
-        // Whoever comes by TLS is not asked whom he is looking for.
+        // The host whitelist does not apply to TLS connections.
         .flag("host-whitelist", "elsewhere")
         .prepare()?;
     let address = cluster.members[0].address.clone();

@@ -1,5 +1,5 @@
-//! Those of etcd's known correctness bugs that were no watch bugs of one member, by the numbers of their issues;
-//! docs/track-record.md has them all.
+//! Regression tests for etcd's known correctness bugs, named after their etcd issue numbers.
+//! Single-member watch bugs are in `watch`. docs/track-record.md lists them all.
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
@@ -13,16 +13,15 @@ use tonic::Code;
 
 use crate::membership::got_snapshot;
 
-/// Entries that the others keep; how many are written while a member is away for the first time, which is far more; and
-/// how often it is away, each time for twice as many.
+/// The number of log entries that members keep, the puts that a paused member misses in the first
+/// round, and the limit on rounds. Each round doubles the missed puts.
 const SNAPSHOT_COUNT: u64 = 100;
 const MISSED_PUTS: u64 = 16_000;
-const MOST_ROUNDS: u32 = 5;
+const MAX_ROUNDS: u32 = 5;
 const WATCHED_PUTS: usize = 20;
 
-/// In etcd, a member that had been cut off and was sent a snapshot told its watchers of events that they had been told
-/// of before.
-pub async fn a_watch_goes_on_over_a_snapshot_15271(scene: Scene) -> Result<Verdict> {
+/// In etcd, a partitioned member that received a snapshot sent its watchers duplicate events.
+pub async fn watch_continues_across_snapshot_15271(scene: Scene) -> Result<Verdict> {
     let mut plan =
         Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
     if scene.subject == Program::Etcd {
@@ -37,39 +36,40 @@ pub async fn a_watch_goes_on_over_a_snapshot_15271(scene: Scene) -> Result<Verdi
         pb::WatchCreateRequest { key: "w".into(), start_revision: 1, ..Default::default() };
     let watcher = Watching::open(channel(&cluster.members[behind].address), request).await?;
     let mut expected = put_some(&writer).await?;
-    watcher.wait("what came before", |log| log.events(0) == expected.len()).await?;
+    watcher.wait("the initial events", |log| log.events(0) == expected.len()).await?;
 
-    // Whether the others have let go of what it misses cannot be seen from outside: as long as they take it to be there,
-    // they keep what they are sending it. It misses more, until it is sent a snapshot.
+    // The test cannot see whether the others have purged the missed entries: the leader keeps them
+    // while it considers the member reachable. So miss more in each round, until a snapshot is
+    // sent.
     let ledger = Ledger::start("missed", &up, 64);
     let mut round = 0;
     while !got_snapshot(&cluster.members[behind].log()) {
-        ensure!(round < MOST_ROUNDS, "it was sent no snapshot");
+        ensure!(round < MAX_ROUNDS, "the member received no snapshot");
         cluster.members[behind].pause()?;
         cluster.members[(behind + 1) % 3].wait_answer(async || writer.get("w").await).await?;
         expected.extend(put_some(&writer).await?);
         ledger.wait_progress(MISSED_PUTS << round).await?;
         expected.extend(put_some(&writer).await?);
         cluster.members[behind].resume()?;
-        watcher.wait("what it missed", |log| log.events(0) >= expected.len()).await?;
+        watcher.wait("the missed events", |log| log.events(0) >= expected.len()).await?;
         round += 1;
     }
     expected.extend(put_some(&writer).await?);
-    watcher.wait("what came after", |log| log.events(0) >= expected.len()).await?;
+    watcher.wait("the later events", |log| log.events(0) >= expected.len()).await?;
     ledger.settle(&writer).await?;
 
-    let told =
+    let received =
         watcher.log(|log| log.told.values().flatten().filter_map(revision).collect::<Vec<_>>());
-    ensure!(told == expected, "{told:?}, not {expected:?}");
-    scene.note(format!("a snapshot in round {round}"));
+    ensure!(received == expected, "received {received:?}, expected {expected:?}");
+    scene.note(format!("snapshot received in round {round}"));
     Ok(Verdict::Passed)
 }
 
 async fn put_some(client: &Client) -> Result<Vec<i64>> {
     let mut revisions = Vec::new();
     for _ in 0..WATCHED_PUTS {
-        let answer = client.put("w", "v").await?;
-        revisions.push(answer.header.unwrap_or_default().revision);
+        let response = client.put("w", "v").await?;
+        revisions.push(response.header.unwrap_or_default().revision);
     }
     Ok(revisions)
 }
@@ -84,9 +84,9 @@ fn revision(told: &Told) -> Option<i64> {
 const ROUNDS: u64 = 5;
 const DEAD_REVISIONS: usize = 400;
 
-/// In etcd, the revision was the highest that the rows had: a crash between the removal of the last rows and the note of
-/// the compaction took it back.
-pub async fn the_revision_stays_after_a_compaction_17780(scene: Scene) -> Result<Verdict> {
+/// etcd derived its revision from the highest stored one. A crash after a compaction had removed
+/// the last revisions, but before it was recorded, made the revision go back.
+pub async fn revision_survives_crash_after_compaction_17780(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     for round in 0..ROUNDS * scene.campaign {
         let client = cluster.client(0);
@@ -110,9 +110,9 @@ pub async fn the_revision_stays_after_a_compaction_17780(scene: Scene) -> Result
     Ok(Verdict::Passed)
 }
 
-/// In etcd, a transaction that read a compacted revision had its writes carried out by the members that had compacted
-/// later.
-pub async fn a_compacted_read_writes_nothing_18667(scene: Scene) -> Result<Verdict> {
+/// In etcd, a transaction that read a compacted revision had its writes applied on those members
+/// that compacted later.
+pub async fn txn_with_compacted_read_writes_nothing_18667(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let client = cluster.client(0);
     let first = client.put("a", "1").await?.header.unwrap_or_default().revision;
@@ -131,12 +131,12 @@ pub async fn a_compacted_read_writes_nothing_18667(scene: Scene) -> Result<Verdi
     let nested = vec![pb::RequestOp { request: Some(Request::RequestTxn(inner)) }];
     for success in [success, nested] {
         let transaction = pb::TxnRequest { success, ..Default::default() };
-        let refused =
-            client.kv.clone().txn(transaction).await.err().context("it was carried out")?;
-        ensure!(refused.code() == Code::OutOfRange, "{refused}");
+        let rejected =
+            client.kv.clone().txn(transaction).await.err().context("the transaction succeeded")?;
+        ensure!(rejected.code() == Code::OutOfRange, "{rejected}");
         let read = client.get("b").await?;
-        ensure!(read.count == 0, "it has written");
-        ensure!(read.header.unwrap_or_default().revision == last, "it has a revision");
+        ensure!(read.count == 0, "the transaction's put was applied");
+        ensure!(read.header.unwrap_or_default().revision == last, "the revision advanced");
     }
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)

@@ -1,9 +1,10 @@
-//! A cluster whose clients never stop moves to a new one.
+//! Migrates a cluster whose clients keep writing.
 //!
-//! `migrate` ended once both were level, and left the new cluster's leases to their time: they ran out there, and what
-//! they took along were revisions of its own, after which no second run could bring the two together. It also put each
-//! revision into one list of operations, of which a server takes 128: a prefix or a lease with more keys than that
-//! ended it when it was deleted.
+//! The case guards against two failures:
+//! - Leases must not expire on the new cluster during the migration. That would create revisions of
+//!   its own, and the clusters could never be brought in sync again.
+//! - Deleting a prefix or revoking a lease must be replayed even if it affects more keys than the
+//!   128 operations that a transaction allows.
 
 use std::process::Output;
 use std::sync::Arc;
@@ -20,53 +21,53 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::task::JoinHandle;
 
-use crate::restoring::{Content, delete, migrate_words, run};
+use crate::restoring::{Content, delete, migrate_arguments, run};
 
 const LEASE_TTL_S: i64 = 5;
 const KEYS: u64 = 1_000;
-/// Its holder renews it all the time.
+/// A lease that is kept alive throughout.
 const HELD: i64 = 7;
-/// It is revoked.
+/// A lease that is revoked during the migration.
 const REVOKED: i64 = 8;
-/// Nobody renews it any more once both clusters have it, and it runs out.
-const LEFT: i64 = 9;
+/// A lease that is left to expire once both clusters have it.
+const ABANDONED: i64 = 9;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 const WRITE_EVERY: Duration = Duration::from_millis(5);
-/// The longest to wait for what the command says next.
-const LINE_WITHIN: Duration = Duration::from_secs(60);
-/// The longest from the last write until the clients may be switched over, as README.md has it.
+/// The timeout for the next expected line of output.
+const LINE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The documented limit on the time from the last write until clients can switch over.
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Writes until it is told to stop.
+/// Writes in the background until it is stopped.
 struct Writer {
-    goes_on: Arc<AtomicBool>,
-    writing: JoinHandle<Result<(), tonic::Status>>,
+    running: Arc<AtomicBool>,
+    task: JoinHandle<Result<(), tonic::Status>>,
 }
 
 impl Writer {
     fn start(client: Client) -> Self {
-        let goes_on = Arc::new(AtomicBool::new(true));
-        let is_wanted = goes_on.clone();
-        let writing = tokio::spawn(async move {
+        let running = Arc::new(AtomicBool::new(true));
+        let keep_running = running.clone();
+        let task = tokio::spawn(async move {
             let mut count = 0u64;
-            while is_wanted.load(Ordering::Relaxed) {
+            while keep_running.load(Ordering::Relaxed) {
                 count += 1;
                 client.put(&format!("steady/{}", count % 10), &count.to_string()).await?;
                 tokio::time::sleep(WRITE_EVERY).await;
             }
             Ok(())
         });
-        Self { goes_on, writing }
+        Self { running, task }
     }
 
     async fn stop(self) -> Result<()> {
-        self.goes_on.store(false, Ordering::Relaxed);
-        Ok(self.writing.await??)
+        self.running.store(false, Ordering::Relaxed);
+        Ok(self.task.await??)
     }
 }
 
-/// Renews a lease as long as there is one.
-fn hold(client: Client, id: i64) -> JoinHandle<()> {
+/// Keeps a lease alive for as long as it exists.
+fn keep_alive_in_background(client: Client, id: i64) -> JoinHandle<()> {
     tokio::spawn(async move {
         while client.keep_alive(id).await.is_ok_and(|renewed| renewed.ttl > 0) {
             tokio::time::sleep(RENEW_EVERY).await;
@@ -74,15 +75,15 @@ fn hold(client: Client, id: i64) -> JoinHandle<()> {
     })
 }
 
-/// A running `migrate`.
-struct Migrating {
+/// A running `instarctl migrate` process.
+struct Migration {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Migrating {
+impl Migration {
     fn start(old: &Cluster, new: &Cluster) -> Result<Self> {
-        let words = migrate_words(old, new, true);
+        let words = migrate_arguments(old, new, true);
         let mut command = Command::new(instarctl()?);
         command.args(words.iter().filter(|word| *word != "--until-level"));
         command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
@@ -91,7 +92,7 @@ impl Migrating {
         Ok(Self { child, lines })
     }
 
-    async fn says(&mut self, expected: &str) -> Result<()> {
+    async fn expect_line(&mut self, expected: &str) -> Result<()> {
         let reading = async {
             while let Some(line) = self.lines.next_line().await? {
                 if line.contains(expected) {
@@ -100,14 +101,17 @@ impl Migrating {
             }
             Ok::<bool, anyhow::Error>(false)
         };
-        let said = tokio::time::timeout(LINE_WITHIN, reading).await;
-        ensure!(said.with_context(|| format!("it never says {expected:?}"))??, "it has ended");
+        let found = tokio::time::timeout(LINE_TIMEOUT, reading).await;
+        ensure!(
+            found.with_context(|| format!("migrate never printed {expected:?}"))??,
+            "migrate exited early"
+        );
         Ok(())
     }
 
     fn interrupt(&self) -> Result<()> {
-        let id = i32::try_from(self.child.id().context("it runs")?)?;
-        kill(Pid::from_raw(id), Signal::SIGINT).context("interrupt it")
+        let id = i32::try_from(self.child.id().context("migrate has exited")?)?;
+        kill(Pid::from_raw(id), Signal::SIGINT).context("interrupt migrate")
     }
 
     async fn end(self) -> Result<Output> {
@@ -115,18 +119,18 @@ impl Migrating {
     }
 }
 
-/// Keys of leases between others, and a prefix of keys that nothing is between.
+/// Writes leased keys interleaved with other keys, and one contiguous prefix.
 async fn write_keys(client: &Client) -> Result<()> {
-    for id in [HELD, REVOKED, LEFT] {
+    for id in [HELD, REVOKED, ABANDONED] {
         client.grant(id, LEASE_TTL_S).await?;
     }
     for number in 0..KEYS {
         client.put_leased(&format!("mixed/{number:04}/a"), REVOKED).await?;
-        client.put_leased(&format!("mixed/{number:04}/b"), LEFT).await?;
+        client.put_leased(&format!("mixed/{number:04}/b"), ABANDONED).await?;
         client.put(&format!("mixed/{number:04}/c"), "stays").await?;
         client.put(&format!("whole/{number:04}"), "goes").await?;
         if number % 100 == 0 {
-            for id in [HELD, REVOKED, LEFT] {
+            for id in [HELD, REVOKED, ABANDONED] {
                 client.keep_alive(id).await?;
             }
         }
@@ -135,57 +139,59 @@ async fn write_keys(client: &Client) -> Result<()> {
     Ok(())
 }
 
-pub async fn a_live_cluster_moves(scene: Scene) -> Result<Verdict> {
+pub async fn live_cluster_is_migrated(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it makes data directories of Instar".to_owned()));
+        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
     let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_keys(&old).await?;
-    let [_, _, left] = [HELD, REVOKED, LEFT].map(|id| hold(old.clone(), id));
+    let [_, _, abandoned] =
+        [HELD, REVOKED, ABANDONED].map(|id| keep_alive_in_background(old.clone(), id));
     let writer = Writer::start(old.clone());
     let mut cluster = Plan::new(Program::Instar, 3, &scene.directory.join("new")).prepare()?;
-    let mut migrating = Migrating::start(&etcd, &cluster)?;
+    let mut migration = Migration::start(&etcd, &cluster)?;
     for _ in &cluster.members {
-        migrating.says("on it now").await?;
+        migration.expect_line("on it now").await?;
     }
     cluster.start_all().await?;
-    migrating.says("level at revision").await?;
-    let level = Instant::now();
-    left.abort();
+    migration.expect_line("level at revision").await?;
+    let synced_at = Instant::now();
+    abandoned.abort();
     old.revoke(REVOKED).await?;
     delete(&old, "whole/", "whole0").await?;
-    // Longer than any lease lasts by itself, and until the old cluster has ended the one that nobody holds.
-    while level.elapsed() < Duration::from_secs(LEASE_TTL_S as u64 + 1)
-        || old.time_to_live(LEFT).await?.ttl >= 0
+    // Wait for longer than the lease TTL, and until the abandoned lease has expired on the old
+    // cluster.
+    while synced_at.elapsed() < Duration::from_secs(LEASE_TTL_S as u64 + 1)
+        || old.time_to_live(ABANDONED).await?.ttl >= 0
     {
         tokio::time::sleep(POLL_EVERY).await;
     }
-    migrating.interrupt()?;
-    migrating.says("Not yet: the old cluster is written to").await?;
+    migration.interrupt()?;
+    migration.expect_line("Not yet: the old cluster is written to").await?;
     writer.stop().await?;
     let stopped = Instant::now();
-    migrating.interrupt()?;
-    migrating.says("The last write came").await?;
-    migrating.says("Switch the clients over now").await?;
+    migration.interrupt()?;
+    migration.expect_line("The last write came").await?;
+    migration.expect_line("Switch the clients over now").await?;
     let pause = stopped.elapsed();
     scene.note(format!("write pause: {pause:?}"));
     ensure!(pause < WRITE_PAUSE_MAX, "clients had to wait for {pause:?}");
-    let ended = migrating.end().await?;
+    let ended = migration.end().await?;
     ensure!(ended.status.success(), "{ended:?}");
-    // The holder is a client of both, for as long as both are compared.
-    hold(cluster.client(0), HELD);
+    // Keep the lease alive on both clusters while they are compared.
+    keep_alive_in_background(cluster.client(0), HELD);
     let past = old.get("any").await?.header.context("a header")?.revision;
     let expected = Content::of(&old, past).await?;
     Content::of(&cluster.client(1), past).await?.must_equal(&expected)?;
     ensure!(expected.keys.len() as u64 == KEYS + 11, "{} keys", expected.keys.len());
-    // What is written to the new cluster alone is noticed at once.
+    // A second run detects writes that went only to the new cluster.
     cluster.client(0).put("own", "1").await?;
     cluster.client(0).put("own", "2").await?;
-    let again = run(&instarctl()?, &migrate_words(&etcd, &cluster, false)).await?;
+    let again = run(&instarctl()?, &migrate_arguments(&etcd, &cluster, false)).await?;
     let error = String::from_utf8_lossy(&again.stderr);
     ensure!(!again.status.success() && error.contains("the new cluster is at revision"), "{error}");
     Ok(Verdict::Passed)

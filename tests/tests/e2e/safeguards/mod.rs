@@ -1,4 +1,4 @@
-//! Safeguards around modules, machines and the finalisation of an upgrade.
+//! Tests of the safeguards for modules, state machines and upgrade finalisation.
 
 mod lockout;
 mod policies;
@@ -13,15 +13,15 @@ use tests::cluster::{Member, POLL_EVERY, READY_WITHIN, instarctl};
 use tokio::process::Command;
 
 use self::lockout::root_is_never_locked_out;
-use self::policies::{a_failing_module_stays_active_and_is_reported, a_module_cannot_forge_a_line};
-use self::upgrade::{a_loopback_member_does_not_open_uploads, a_new_cluster_starts_finalised};
+use self::policies::{failing_module_stays_active_and_is_reported, module_cannot_forge_log_lines};
+use self::upgrade::{loopback_member_does_not_enable_uploads, new_cluster_starts_finalised};
 use crate::safeguards;
 
 pub const CASES: &[Case] = &tests::cases![
-    safeguards::a_new_cluster_starts_finalised,
-    safeguards::a_loopback_member_does_not_open_uploads,
-    safeguards::a_failing_module_stays_active_and_is_reported,
-    safeguards::a_module_cannot_forge_a_line,
+    safeguards::new_cluster_starts_finalised,
+    safeguards::loopback_member_does_not_enable_uploads,
+    safeguards::failing_module_stays_active_and_is_reported,
+    safeguards::module_cannot_forge_log_lines,
     safeguards::root_is_never_locked_out,
 ];
 
@@ -29,7 +29,7 @@ fn only_instar() -> Result<Verdict> {
     Ok(Verdict::Skipped("etcd has no modules, machines or execution environments".to_owned()))
 }
 
-/// `instarctl`, pointed at one member.
+/// Runs `instarctl` against one member.
 #[derive(Clone)]
 struct Ctl(Vec<String>);
 
@@ -42,31 +42,32 @@ impl Ctl {
         Self([&self.0[..], &[format!("--user={credentials}")]].concat())
     }
 
-    /// Whether it succeeded, and all that it printed.
-    async fn run(&self, words: &[&str]) -> Result<(bool, String)> {
+    /// Returns whether the command succeeded, and its stdout and stderr together.
+    async fn run(&self, arguments: &[&str]) -> Result<(bool, String)> {
         let mut command = Command::new(instarctl()?);
-        command.args(&self.0).args(words).current_dir(std::env::temp_dir());
+        command.args(&self.0).args(arguments).current_dir(std::env::temp_dir());
         let output = command.kill_on_drop(true).output().await?;
         let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
         Ok((output.status.success(), printed))
     }
 
-    async fn succeeds(&self, words: &[&str]) -> Result<String> {
-        let (succeeded, printed) = self.run(words).await?;
-        ensure!(succeeded, "{words:?}: {printed}");
+    async fn succeeds(&self, arguments: &[&str]) -> Result<String> {
+        let (succeeded, printed) = self.run(arguments).await?;
+        ensure!(succeeded, "{arguments:?}: {printed}");
         Ok(printed)
     }
 
-    async fn fails(&self, words: &[&str], reason: &str) -> Result<String> {
-        let (succeeded, printed) = self.run(words).await?;
+    async fn fails(&self, arguments: &[&str], reason: &str) -> Result<String> {
+        let (succeeded, printed) = self.run(arguments).await?;
         ensure!(
             !succeeded && printed.contains(reason),
-            "{words:?} should fail with {reason:?}: {printed}"
+            "{arguments:?} should fail with {reason:?}: {printed}"
         );
         Ok(printed)
     }
 
-    /// Its exit code is left alone: it also judges the disk of the machine that runs the tests.
+    /// Checks the output of `doctor`. The exit code is ignored, because it also depends on the test
+    /// host's disk.
     async fn doctor_says(&self, part: &str) -> Result<()> {
         let (_, printed) = self.run(&["doctor"]).await?;
         ensure!(printed.contains(part), "no {part:?} in: {printed}");
@@ -74,7 +75,7 @@ impl Ctl {
     }
 }
 
-/// Writes a component to a file, and gives its path.
+/// Writes a component to a file, and returns its path.
 fn component_file(directory: &Path, name: &str, component: &[u8]) -> Result<String> {
     let path = directory.join(format!("{name}.wasm"));
     std::fs::write(&path, component)?;
@@ -82,9 +83,9 @@ fn component_file(directory: &Path, name: &str, component: &[u8]) -> Result<Stri
 }
 
 async fn wait_for_log(member: &Member, part: &str) -> Result<()> {
-    let began = Instant::now();
+    let started = Instant::now();
     while !member.log().contains(part) {
-        ensure!(began.elapsed() < READY_WITHIN, "{} does not log {part:?}", member.name);
+        ensure!(started.elapsed() < READY_WITHIN, "{} does not log {part:?}", member.name);
         tokio::time::sleep(POLL_EVERY).await;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A module that fails, as clients and the operator see it.
+//! Failure policies and log output of modules, as clients and operators see them.
 
 use anyhow::{Result, ensure};
 use host::limits::MODULE_FAILURES;
@@ -19,14 +19,14 @@ async fn with_hostile_module(plan: Plan) -> Result<(Cluster, Ctl)> {
     Ok((cluster, ctl))
 }
 
-/// Whether the module is enabled, and its failures in a row.
+/// Returns the module's `enabled` and `consecutive_failures` gauges.
 async fn gauges(cluster: &Cluster) -> Result<(f64, f64)> {
     let address = &cluster.members[0].address;
     let enabled = metric(address, "instar_module_enabled{module=\"hostile\"}").await?;
     Ok((enabled, metric(address, "instar_module_consecutive_failures").await?))
 }
 
-pub async fn a_failing_module_stays_active_and_is_reported(scene: Scene) -> Result<Verdict> {
+pub async fn failing_module_stays_active_and_is_reported(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return only_instar();
     }
@@ -34,7 +34,7 @@ pub async fn a_failing_module_stays_active_and_is_reported(scene: Scene) -> Resu
         with_hostile_module(Plan::new(scene.subject, 1, &scene.directory)).await?;
     let client = cluster.client(0);
     for _ in 0..=MODULE_FAILURES {
-        ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was passed by");
+        ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was bypassed");
     }
     ensure!(gauges(&cluster).await? == (1.0, f64::from(MODULE_FAILURES + 1)));
     ctl.doctor_says("MEND  module hostile has failed 11 times in a row: it panicked").await?;
@@ -48,7 +48,7 @@ pub async fn a_failing_module_stays_active_and_is_reported(scene: Scene) -> Resu
 
     ctl.succeeds(&activate("disable")).await?;
     for _ in 0..MODULE_FAILURES {
-        ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was passed by");
+        ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was bypassed");
     }
     client.put(KEY, "admit:panic").await?;
     ctl.doctor_says("MEND  module hostile is disabled since it failed 10 times").await?;
@@ -59,7 +59,7 @@ pub async fn a_failing_module_stays_active_and_is_reported(scene: Scene) -> Resu
     Ok(Verdict::Passed)
 }
 
-pub async fn a_module_cannot_forge_a_line(scene: Scene) -> Result<Verdict> {
+pub async fn module_cannot_forge_log_lines(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return only_instar();
     }

@@ -1,4 +1,4 @@
-//! What members have to agree on: the execution environment, and the right to upload code.
+//! Settings that members must agree on: the execution environment, and whether uploads are allowed.
 
 use std::net::TcpListener;
 
@@ -10,8 +10,9 @@ use tests::cluster::Plan;
 use super::{Ctl, component_file, only_instar, wait_for_log};
 use crate::metrics::metric;
 
-/// A majority is enough, and the first client finds it so. The last member catches up with it.
-pub async fn a_new_cluster_starts_finalised(scene: Scene) -> Result<Verdict> {
+/// A majority of a new cluster finalises before it serves its first client. The last member catches
+/// up later.
+pub async fn new_cluster_starts_finalised(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return only_instar();
     }
@@ -37,15 +38,16 @@ pub async fn a_new_cluster_starts_finalised(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// The server does not take an IPv4-mapped address for loopback, so a test can have a public member that nobody else reaches.
+/// The server does not treat an IPv4-mapped address as loopback. This gives the test a member that
+/// counts as public but is unreachable from other hosts.
 const MAPPED_LOOPBACK: &str = "[::ffff:127.0.0.1]";
 
-pub async fn a_loopback_member_does_not_open_uploads(scene: Scene) -> Result<Verdict> {
+pub async fn loopback_member_does_not_enable_uploads(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return only_instar();
     }
     if let Err(error) = TcpListener::bind(format!("{MAPPED_LOOPBACK}:0")) {
-        return Ok(Verdict::Skipped(format!("there is no IPv6: {error}")));
+        return Ok(Verdict::Skipped(format!("IPv6 is not available: {error}")));
     }
     let mut cluster = Plan::new(scene.subject, 2, &scene.directory).prepare()?;
     let listens = |flag: &&mut String| flag.starts_with("--listen-client-urls=");
@@ -63,7 +65,7 @@ pub async fn a_loopback_member_does_not_open_uploads(scene: Scene) -> Result<Ver
         ensure!(metric(&member.address, "instar_upload_disagreement").await? == 1.0);
     }
 
-    // An operator who gives the flag to one member has chosen it, and is still told.
+    // The flag allows uploads through this member, but the disagreement is still reported.
     cluster.members[0].kill();
     cluster.members[0].flags.push("--machine-upgrades".to_owned());
     cluster.members[0].start().await?;

@@ -1,4 +1,4 @@
-//! Disks that are slow, hang, or go back in time.
+//! Tests with disks that are slow, hang, or revert to an older state.
 
 use std::process::Command;
 use std::time::Duration;
@@ -31,27 +31,33 @@ pub async fn slow_disks_elect_a_leader(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-pub async fn a_leader_with_a_hung_disk_steps_aside(scene: Scene) -> Result<Verdict> {
+pub async fn leader_with_hung_disk_steps_down(scene: Scene) -> Result<Verdict> {
     let cluster = plan(&scene).with_disks().start().await?;
     let [hung, other, _] = roles(&cluster).await?;
     let (member, client) = (&cluster.members[hung], cluster.client(other));
     let hung_id = client.status().await?.leader;
     member.set_fsync(Fsync::Hung)?;
-    until("another member leads", async || {
-        client.put("key", "v").await.context("a put failed meanwhile")?;
+    until("another member is leader", async || {
+        client.put("key", "v").await.context("a put failed during the stall")?;
         Ok(![0, hung_id].contains(&client.status().await?.leader))
     })
     .await?;
     client.put("key", "last").await?;
 
-    until("it warns", async || Ok(member.log().contains("disk is stalled: a write"))).await?;
+    until("the member logs the stall", async || {
+        Ok(member.log().contains("disk is stalled: a write"))
+    })
+    .await?;
     for path in ["/readyz", "/health"] {
-        let answer = http(&member.address, "GET", path).await?;
-        ensure!(answer.status.contains("503"), "{path}: {} {}", answer.status, answer.body);
+        let response = http(&member.address, "GET", path).await?;
+        ensure!(response.status.contains("503"), "{path}: {} {}", response.status, response.body);
     }
     ensure!(metric(&member.address, "instar_disk_stalled").await? == 1.0);
-    let refused = member.client().put("key", "lost").await.err().context("it took a put")?;
-    ensure!(refused.code() == Code::Unavailable && refused.message().contains("disk"), "{refused}");
+    let rejected = member.client().put("key", "lost").await.err().context("the put succeeded")?;
+    ensure!(
+        rejected.code() == Code::Unavailable && rejected.message().contains("disk"),
+        "{rejected}"
+    );
 
     member.set_fsync(Fsync::Normal)?;
     let read = member.wait_answer(async || member.client().get("key").await).await?;
@@ -61,21 +67,22 @@ pub async fn a_leader_with_a_hung_disk_steps_aside(scene: Scene) -> Result<Verdi
     Ok(Verdict::Passed)
 }
 
-pub async fn a_hung_follower_does_not_hold_the_log(scene: Scene) -> Result<Verdict> {
+pub async fn hung_follower_does_not_block_log_purge(scene: Scene) -> Result<Verdict> {
     let cluster = with_short_log(&scene).with_disks().start().await?;
     let [leader, hung, _] = roles(&cluster).await?;
     cluster.members[hung].set_fsync(Fsync::Hung)?;
     let index = cluster.client(leader).status().await?.raft_index;
     write_until_purged(&cluster, leader, index + 3_000).await?;
     let log = cluster.members[leader].log();
-    ensure!(!log.contains("sending a snapshot"), "a snapshot was sent to a disk that hangs");
+    ensure!(!log.contains("sending a snapshot"), "the stalled member was sent a snapshot");
     cluster.members[hung].set_fsync(Fsync::Normal)?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
-/// A leader commits with its followers' disks, so a crash may leave it with a state that its own log has not reached.
-pub async fn a_state_ahead_of_its_log_can_be_forced(scene: Scene) -> Result<Verdict> {
+/// A leader can commit on its followers' fsyncs alone, so after a crash its state may be ahead of
+/// its own log.
+pub async fn force_new_cluster_accepts_state_ahead_of_log(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene).start().await?;
     let log = cluster.members[0].data_directory.join("member/log.wal");
     let earlier_log = scene.directory.join("log.wal");
@@ -94,7 +101,7 @@ pub async fn a_state_ahead_of_its_log_can_be_forced(scene: Scene) -> Result<Verd
     Ok(Verdict::Passed)
 }
 
-pub async fn an_older_copy_of_a_disk_is_refused(scene: Scene) -> Result<Verdict> {
+pub async fn stale_data_directory_is_rejected(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene).start().await?;
     let [leader, follower, other] = roles(&cluster).await?;
     let (data, copy) =

@@ -1,4 +1,4 @@
-//! Members that are far apart.
+//! Tests with high latency between members.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tests::cluster::Shape;
 
 use super::{plan, roles};
 
-/// Longer than the heartbeat interval, and then longer than half of the election timeout.
+/// The first exceeds the heartbeat interval, the second half of the election timeout.
 const ROUND_TRIPS_MS: [u64; 2] = [120, 600];
 
-pub async fn a_long_round_trip_is_served(scene: Scene) -> Result<Verdict> {
+pub async fn high_latency_causes_no_election(scene: Scene) -> Result<Verdict> {
     let cluster = plan(&scene).with_links().start().await?;
     let [leader, follower, _] = roles(&cluster).await?;
     let term = cluster.client(leader).status().await?.raft_term;
@@ -27,6 +27,6 @@ pub async fn a_long_round_trip_is_served(scene: Scene) -> Result<Verdict> {
             ensure!(reader.keep_alive(1).await.with_context(|| at("keep-alive"))?.ttl == 600);
         }
     }
-    ensure!(follower.status().await?.raft_term == term, "there was an election");
+    ensure!(follower.status().await?.raft_term == term, "the latency caused an election");
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,5 @@
-//! Slow links, slow disks and lost quorums. Members run with the default timing flags, since that is what has to work.
+//! Tests with slow links, slow disks and lost quorums. Members use the default timing flags, which
+//! must cope with all of these.
 
 mod disks;
 mod links;
@@ -15,18 +16,18 @@ use tokio::task::JoinSet;
 use crate::metrics::metric;
 
 pub const CASES: &[Case] = &tests::cases![
-    links::a_long_round_trip_is_served,
+    links::high_latency_causes_no_election,
     disks::slow_disks_elect_a_leader,
-    disks::a_leader_with_a_hung_disk_steps_aside,
-    disks::a_hung_follower_does_not_hold_the_log,
-    disks::a_state_ahead_of_its_log_can_be_forced,
-    disks::an_older_copy_of_a_disk_is_refused,
-    snapshots::one_is_enough_on_a_slow_link_under_writes: early,
+    disks::leader_with_hung_disk_steps_down,
+    disks::hung_follower_does_not_block_log_purge,
+    disks::force_new_cluster_accepts_state_ahead_of_log,
+    disks::stale_data_directory_is_rejected,
+    snapshots::one_snapshot_suffices_on_slow_link: early,
     outages::leases_outlive_a_lost_quorum,
-    outages::an_unrenewed_lease_expires_while_leaders_change,
-    outages::an_abandoned_put_is_not_applied,
-    outages::a_crashed_leader_is_replaced_without_a_timeout,
-    outages::a_leader_that_stops_passes_forwarded_puts_on: alone,
+    outages::lease_expires_across_leader_changes,
+    outages::cancelled_put_is_not_applied,
+    outages::crashed_leader_is_replaced_before_election_timeout,
+    outages::forwarded_puts_survive_leader_shutdown: alone,
 ];
 
 fn plan(scene: &Scene) -> Plan {
@@ -35,7 +36,7 @@ fn plan(scene: &Scene) -> Plan {
         .flag("election-timeout", 1_000)
 }
 
-/// The same with a log that is purged every thousand entries.
+/// Like `plan`, with a log that is purged every thousand entries.
 fn with_short_log(scene: &Scene) -> Plan {
     plan(scene).flag("snapshot-count", 100).flag("snapshot-catchup-entries", 100)
 }
@@ -59,7 +60,7 @@ async fn first_log_index(cluster: &Cluster, at: usize) -> Result<u64> {
     Ok(metric(&cluster.members[at].address, "instar_log_first_index").await? as u64)
 }
 
-/// A hundred small puts at once.
+/// Sends a hundred small puts concurrently.
 async fn burst(cluster: &Cluster, at: usize) -> Result<()> {
     let client = cluster.client(at);
     let mut puts = JoinSet::new();
@@ -71,7 +72,7 @@ async fn burst(cluster: &Cluster, at: usize) -> Result<()> {
     Ok(())
 }
 
-/// Writes until a member's log no longer has this entry.
+/// Writes until the member has purged the entry at `index`.
 async fn write_until_purged(cluster: &Cluster, at: usize, index: u64) -> Result<()> {
     until("the log is purged", async || {
         burst(cluster, at).await?;

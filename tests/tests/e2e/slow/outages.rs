@@ -1,4 +1,4 @@
-//! Times without a quorum or without a leader.
+//! Tests of periods without a quorum or a leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ pub async fn leases_outlive_a_lost_quorum(scene: Scene) -> Result<Verdict> {
     let client = cluster.client(leader);
     client.grant(1, TTL.as_secs() as i64).await?;
     client.put_leased("key", 1).await?;
-    // So that it is due while the leader has not stepped down yet.
+    // Make the lease's deadline pass before the leader steps down.
     tokio::time::sleep(TTL / 2).await;
     cluster.members[first].kill();
     cluster.members[second].kill();
@@ -42,17 +42,17 @@ pub async fn leases_outlive_a_lost_quorum(scene: Scene) -> Result<Verdict> {
     cluster.members[first].spawn()?;
     let renewed = cluster.members[leader].wait_answer(async || client.keep_alive(1).await).await?;
     ensure!(renewed.ttl > 0 && has_key(&cluster, leader, "key").await?, "the lease is gone");
-    until("it expires", async || Ok(!has_key(&cluster, leader, "key").await?)).await?;
+    until("the lease expires", async || Ok(!has_key(&cluster, leader, "key").await?)).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn an_unrenewed_lease_expires_while_leaders_change(scene: Scene) -> Result<Verdict> {
+pub async fn lease_expires_across_leader_changes(scene: Scene) -> Result<Verdict> {
     let ttl = Duration::from_secs(6);
     let cluster = plan(&scene).start().await?;
     let granted = Instant::now();
     cluster.client(0).grant(1, ttl.as_secs() as i64).await?;
     cluster.client(0).put_leased("key", 1).await?;
-    until("it expires", async || {
+    until("the lease expires", async || {
         let [leader, next, _] = roles(&cluster).await?;
         let next_id = cluster.client(next).status().await?.header.unwrap_or_default().member_id;
         cluster.client(leader).move_leader(next_id).await?;
@@ -66,29 +66,29 @@ pub async fn an_unrenewed_lease_expires_while_leaders_change(scene: Scene) -> Re
         Ok(false)
     })
     .await?;
-    ensure!(granted.elapsed() >= ttl, "it expired early");
+    ensure!(granted.elapsed() >= ttl, "the lease expired early");
     Ok(Verdict::Passed)
 }
 
-pub async fn an_abandoned_put_is_not_applied(scene: Scene) -> Result<Verdict> {
+pub async fn cancelled_put_is_not_applied(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene).start().await?;
     let [leader, first, second] = roles(&cluster).await?;
     let client = cluster.client(leader);
     cluster.members[first].pause()?;
     cluster.members[second].pause()?;
-    until("it has no leader", async || Ok(client.status().await?.leader == 0)).await?;
+    until("the member has no leader", async || Ok(client.status().await?.leader == 0)).await?;
     ensure!(within(Duration::from_millis(300), client.put("abandoned", "v")).await.is_err());
-    // The same connection: the server has seen the cancellation when it answers this.
+    // This uses the same connection, so the server has seen the cancellation when it responds.
     client.status().await?;
     cluster.members[first].resume()?;
     cluster.members[second].resume()?;
     cluster.members[leader].wait_answer(async || client.put("later", "v").await).await?;
-    ensure!(!has_key(&cluster, leader, "abandoned").await?, "it was applied");
+    ensure!(!has_key(&cluster, leader, "abandoned").await?, "the abandoned put was applied");
     Ok(Verdict::Passed)
 }
 
-/// The election timeout is twice as long as the read waits.
-pub async fn a_crashed_leader_is_replaced_without_a_timeout(scene: Scene) -> Result<Verdict> {
+/// The election timeout is twice the read's timeout, so the failover cannot rely on it.
+pub async fn crashed_leader_is_replaced_before_election_timeout(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene).start().await?;
     for at in 0..3 {
         let member = &mut cluster.members[at];
@@ -106,8 +106,9 @@ pub async fn a_crashed_leader_is_replaced_without_a_timeout(scene: Scene) -> Res
     Ok(Verdict::Passed)
 }
 
-/// Puts that a follower forwards during the transfer reach a leader that refuses them, and is about to exit.
-pub async fn a_leader_that_stops_passes_forwarded_puts_on(scene: Scene) -> Result<Verdict> {
+/// During the leadership transfer, forwarded puts reach a leader that rejects them and is about to
+/// exit. They must still succeed.
+pub async fn forwarded_puts_survive_leader_shutdown(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene).start().await?;
     for _ in 0..3 {
         let [leader, follower, _] = roles(&cluster).await?;

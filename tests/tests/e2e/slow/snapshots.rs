@@ -1,4 +1,4 @@
-//! Snapshots that take long.
+//! Tests of slow snapshot transfers.
 
 use anyhow::{Result, ensure};
 use rand::distr::{Alphanumeric, SampleString};
@@ -10,10 +10,10 @@ use super::{burst, roles, until, with_short_log, write_until_purged};
 use crate::metrics::metric;
 
 const STATE_MEGABYTES: usize = 6;
-/// A ping waits behind the data for several election timeouts.
+/// Slow enough that a ping queues behind the data for several election timeouts.
 const LINK_BYTES_PER_SECOND: u64 = 800_000;
 
-pub async fn one_is_enough_on_a_slow_link_under_writes(scene: Scene) -> Result<Verdict> {
+pub async fn one_snapshot_suffices_on_slow_link(scene: Scene) -> Result<Verdict> {
     let mut cluster = with_short_log(&scene).with_links().start().await?;
     let [leader, behind, _] = roles(&cluster).await?;
     cluster.members[behind].kill();
@@ -34,20 +34,23 @@ pub async fn one_is_enough_on_a_slow_link_under_writes(scene: Scene) -> Result<V
         burst(&cluster, leader).await?;
     }
     let reader = receiver.client();
-    until("it serves", async || {
+    until("the receiver serves reads", async || {
         client.put("key", "v").await?;
         Ok(within(POLL_EVERY * 50, reader.get("key")).await.is_ok())
     })
     .await?;
 
     let sent = |name: &'static str| metric(&sender.address, name);
-    ensure!(sent("etcd_network_snapshot_send_success{").await? == 1.0, "one was not enough");
+    ensure!(
+        sent("etcd_network_snapshot_send_success{").await? == 1.0,
+        "expected exactly one snapshot"
+    );
     ensure!(sent("etcd_network_snapshot_send_inflights_total{").await? == 0.0);
     let received = metric(&receiver.address, "instar_snapshot_receive_bytes_total{").await?;
     ensure!(received > STATE_MEGABYTES as f64 * 1e6);
     ensure!(received == sent("instar_snapshot_send_bytes_total{").await?);
     ensure!(sender.log().contains("finished sending the snapshot"));
-    // The log is kept no longer.
+    // The leader resumes purging its log.
     write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)

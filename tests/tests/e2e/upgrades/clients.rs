@@ -1,4 +1,5 @@
-//! The released `instarctl`, modules and machine against a new cluster of this tree.
+//! Runs the released `instarctl`, modules and state machine against a new cluster of the current
+//! version.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use super::version::{is_finalised, plan, released};
 use crate::backups::fixture::{self, must_fail};
 use crate::backups::operator::Services;
 
-/// Commands whose JSON is the same from one call to the next on an idle cluster.
+/// Commands whose JSON output is stable on an idle cluster.
 const COMMANDS: [&[&str]; 10] = [
     &["get", "dir/", "--prefix"],
     &["lease", "list"],
@@ -29,7 +30,7 @@ const COMMANDS: [&[&str]; 10] = [
 const EXAMPLES: [(&str, &str); 3] =
     [("rate-limit", "/limits/"), ("secondary-index", "/users"), ("json-shape", "/config/")];
 
-pub async fn old_clients_and_guests_work(scene: Scene) -> Result<Verdict> {
+pub async fn released_clients_and_components_work(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene, 1, "cluster").start().await?;
     ensure!(is_finalised(&cluster.members[0]).await?, "a new cluster is not finalised");
     let populated = fixture::populate(&mut cluster, &Released.instarctl()?, &released()?).await?;
@@ -37,14 +38,14 @@ pub async fn old_clients_and_guests_work(scene: Scene) -> Result<Verdict> {
     fixture::must_behave(member, populated).await?;
     use_examples(member).await?;
     let (old, new) = (Released.ctl(member)?, Current.ctl(member)?);
-    for words in COMMANDS {
-        let (before, now) = (old.json(words).await?, new.json(words).await?);
-        ensure!(includes(&now, &before), "{words:?} printed {before}, and now prints {now}");
+    for arguments in COMMANDS {
+        let (before, now) = (old.json(arguments).await?, new.json(arguments).await?);
+        ensure!(includes(&now, &before), "{arguments:?} printed {before}, and now prints {now}");
     }
     old.succeeds(&["module", "disable", "rate-limit"]).await?;
     old.succeeds(&["module", "remove", "rate-limit"]).await?;
-    for words in [&["endpoint", "health"][..], &["endpoint", "status"], &["defrag"]] {
-        old.succeeds(words).await?;
+    for arguments in [&["endpoint", "health"][..], &["endpoint", "status"], &["defrag"]] {
+        old.succeeds(arguments).await?;
     }
     Ok(Verdict::Passed)
 }
@@ -58,7 +59,7 @@ async fn use_examples(member: &Member) -> Result<()> {
     let take = json!({ "key": "api", "n": 1 });
     ctl.succeeds(&["module", "call", "rate-limit", "take", &take.to_string()]).await?;
     let taken = Services::of(member)?.call("rate-limit", "take", take).await?;
-    ensure!(taken["allowed"] == true && taken["left"] == 0, "rate-limit answered {taken}");
+    ensure!(taken["allowed"] == true && taken["left"] == 0, "rate-limit returned {taken}");
     client.put("/users/1", r#"{"email":"a@b"}"#).await?;
     ensure!(client.get("/users-by-email/a@b/1").await?.count == 1, "the user is not indexed");
     client.put("/config/.shape", r#"{"port":"integer"}"#).await?;
@@ -66,7 +67,8 @@ async fn use_examples(member: &Member) -> Result<()> {
     must_fail(client.put("/config/bad", r#"{"port":"1"}"#).await, Code::InvalidArgument)
 }
 
-/// Whether a script that read `before` finds the same in `now`: objects may have gained members.
+/// Whether `now` is backward compatible with `before`: equal, except that objects may have more
+/// fields.
 fn includes(now: &Value, before: &Value) -> bool {
     match (now, before) {
         (Value::Object(now), Value::Object(before)) => {

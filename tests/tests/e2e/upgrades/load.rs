@@ -1,7 +1,8 @@
-//! Clients of a cluster that is upgraded: every request must get exactly the outcome that it gets on one version.
+//! The client load during an upgrade. Every request must have exactly the outcome that it would
+//! have without the upgrade.
 //!
-//! Nothing is retried. As behind a load balancer, a member is drained before it stops and used again once it serves. To cover
-//! another kind of log entry, add it to one of the `Work`s.
+//! Nothing is retried. As behind a load balancer, a member is drained before it stops and used
+//! again once it serves. To cover another kind of log entry, add it to one of the `Work` variants.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,11 +22,11 @@ use crate::backups::fixture::{self, ALICE, LEASE, OVER_QUOTA, QUEUE, must_fail};
 use crate::backups::operator::Services;
 use crate::restoring::delete;
 
-/// Between two rounds of a client: the load must leave the CPU to members that start.
+/// The pause between a client's rounds, which leaves CPU time for starting members.
 const PAUSE: Duration = Duration::from_millis(25);
-/// What the hostile module is asked to do, in turn.
+/// The failing procedures of the hostile module, called in rotation.
 const FAULTS: [&str; 6] = ["panic", "loop", "recurse", "memory", "huge-answer", "write-and-panic"];
-/// Lease ids of the load begin here.
+/// The first lease ID that the load uses.
 const LEASES_FROM: i64 = 1000;
 
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +52,7 @@ impl Connection {
 }
 
 struct Shared {
-    /// One for each member. A client holds the read lock for a round; the write lock drains the member.
+    /// One per member. A client holds the read lock for a round; the write lock drains the member.
     connections: Vec<RwLock<Connection>>,
     alice_token: String,
     /// Completed rounds of each `Work`.
@@ -67,7 +68,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Needs the state of `version::released_cluster`. Tokens are issued once, and must be valid under every version.
+    /// Needs the state of `version::released_cluster`. Tokens are issued once, and must be valid
+    /// under every version.
     pub async fn start(cluster: &Cluster) -> Result<Self> {
         let connections = cluster.members.iter().map(|it| Connection::to(it).map(RwLock::new));
         let shared = Arc::new(Shared {
@@ -84,21 +86,21 @@ impl Load {
         Ok(Self { shared, clients })
     }
 
-    /// Waits until every client has gone through all its variants `times` more.
+    /// Waits until every client has run all its variants another `times` times.
     pub async fn progress(&mut self, times: u64) -> Result<()> {
         let rounds = || self.shared.rounds.each_ref().map(|it| it.load(Ordering::Relaxed));
         let goals = rounds().map(|done| done + times * FAULTS.len() as u64);
         while rounds().iter().zip(goals).any(|(done, goal)| *done < goal) {
             if let Some(ended) = self.clients.try_join_next() {
                 ended??;
-                bail!("a client has ended");
+                bail!("a client exited early");
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     }
 
-    /// Drains a member and restarts it as a version.
+    /// Drains a member and restarts it with the given version.
     pub async fn restart(&self, cluster: &mut Cluster, at: usize, version: Version) -> Result<()> {
         let mut connection = self.shared.connections[at].write().await;
         version.restart(&mut cluster.members[at]).await?;
@@ -106,7 +108,8 @@ impl Load {
         Ok(())
     }
 
-    /// Stops the clients, and checks that every acknowledged key is there. Returns the number of rounds.
+    /// Stops the clients, and checks that every acknowledged key exists. Returns the number of
+    /// rounds.
     pub async fn stop(mut self, client: &Client) -> Result<u64> {
         self.shared.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.clients.join_next().await {
@@ -114,14 +117,18 @@ impl Load {
         }
         let rounds = self.shared.rounds.each_ref().map(|it| it.load(Ordering::Relaxed));
         let (written, kept) = (rounds[Work::Keys as usize], client.range(prefix("load/")).await?);
-        ensure!(kept.kvs.len() as u64 == written, "{} of {written} keys are there", kept.kvs.len());
+        ensure!(
+            kept.kvs.len() as u64 == written,
+            "only {} of {written} keys exist",
+            kept.kvs.len()
+        );
         Ok(rounds.iter().sum())
     }
 }
 
 async fn run(shared: Arc<Shared>, work: Work) -> Result<()> {
     let rounds = &shared.rounds[work as usize];
-    // Not the round's number: each variant is to reach each member.
+    // Counted separately from the round, so that every variant reaches every member.
     let mut turn = 0;
     while !shared.stop.load(Ordering::Relaxed) {
         tokio::time::sleep(PAUSE).await;
@@ -145,7 +152,7 @@ async fn run(shared: Arc<Shared>, work: Work) -> Result<()> {
 async fn keys(client: &Client, round: u64) -> Result<()> {
     if let Some(before) = round.checked_sub(1) {
         let read = client.get(&format!("load/{before}")).await?;
-        ensure!(read.count == 1, "the write before, through another member, is not read");
+        ensure!(read.count == 1, "the previous write is not visible");
     }
     client.put(&format!("load/{round}"), "value").await?;
     // prefix-quota admits these and reacts to them.
@@ -159,7 +166,7 @@ async fn leases(client: &Client, round: u64) -> Result<()> {
     client.put_leased("lease/key", id).await?;
     ensure!(client.keep_alive(id).await?.ttl > 0, "the lease was not renewed");
     client.revoke(id).await?;
-    ensure!(client.get("lease/key").await?.count == 0, "a revoked lease keeps its key");
+    ensure!(client.get("lease/key").await?.count == 0, "the key outlived its lease");
     Ok(())
 }
 
@@ -173,7 +180,8 @@ async fn queue(services: &Services, last_token: &AtomicU64) -> Result<()> {
     Ok(())
 }
 
-/// Rejections by the machine, by a module, and by the host. Each is a log entry whose outcome is in the digest.
+/// Requests rejected by the state machine, a module and the host. Each is a log entry whose outcome
+/// is part of the digest.
 async fn rejections(Connection { client, services }: &Connection, alice: &str) -> Result<()> {
     must_fail(client.put_leased("rejected", LEASES_FROM - 1).await, Code::NotFound)?;
     must_fail(client.grant(LEASE, 60).await, Code::FailedPrecondition)?;
@@ -186,17 +194,19 @@ async fn rejections(Connection { client, services }: &Connection, alice: &str) -
 
 async fn faults(Connection { client, services }: &Connection, round: u64) -> Result<()> {
     let fault = FAULTS[round as usize % FAULTS.len()];
-    must_blame_module(services.call(HOSTILE, fault, Value::Null).await.map(drop))?;
+    expect_module_failure(services.call(HOSTILE, fault, Value::Null).await.map(drop))?;
     for hook in ["admit", "react"] {
-        must_blame_module(client.put("/hostile/key", &format!("{hook}:panic")).await.map(drop))?;
+        expect_module_failure(
+            client.put("/hostile/key", &format!("{hook}:panic")).await.map(drop),
+        )?;
     }
-    // A success resets the count of failures, after ten of which the module would be disabled.
+    // A success resets the failure count. Ten consecutive failures would disable the module.
     let echoed = services.call(HOSTILE, "echo", json!(round)).await?;
-    ensure!(echoed == round, "the module answered {echoed}");
+    ensure!(echoed == round, "the module returned {echoed}");
     Ok(())
 }
 
-fn must_blame_module(result: Result<(), Status>) -> Result<()> {
+fn expect_module_failure(result: Result<(), Status>) -> Result<()> {
     match result {
         Err(status) if status.message().contains(HOSTILE) => Ok(()),
         other => bail!("expected a failure of the module: {other:?}"),

@@ -1,7 +1,9 @@
-//! Compatibility with the released binary: `cargo xtask compat` builds that from git history, and runs these cases.
+//! Compatibility tests against the released binary. `cargo xtask compat` builds it from git history
+//! and runs these cases.
 //!
-//! To cover a new kind of state, extend `backups::fixture`; for a new kind of log entry, `load`; for a command whose output
-//! scripts read, `clients::COMMANDS`. `INSTAR_CAMPAIGN` makes the load at each step longer.
+//! To cover a new kind of state, extend `backups::fixture`; for a new kind of log entry, `load`;
+//! for a command whose output scripts read, `clients::COMMANDS`. `INSTAR_CAMPAIGN` lengthens the
+//! load at each step.
 
 mod clients;
 mod load;
@@ -17,7 +19,7 @@ use tests::client::Client;
 use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
 use tokio::task::JoinSet;
 
-use self::clients::old_clients_and_guests_work;
+use self::clients::released_clients_and_components_work;
 use self::load::Load;
 use self::version::Version::{self, Current, Released};
 use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan};
@@ -28,15 +30,16 @@ use crate::restoring::Content;
 use crate::upgrades;
 
 pub const CASES: &[Case] = &tests::cases![
-    upgrades::member_by_member_under_load,
-    upgrades::old_data_opens_whole,
-    upgrades::snapshots_and_joins_cross_versions,
-    upgrades::backups_cross_versions,
-    upgrades::old_clients_and_guests_work,
+    upgrades::rolling_upgrade_under_load,
+    upgrades::released_data_opens_without_loss,
+    upgrades::snapshots_and_joins_work_across_versions,
+    upgrades::backups_restore_across_versions,
+    upgrades::released_clients_and_components_work,
 ];
 
-/// Upgrade, rollback, upgrade and finalise, while clients work: no request fails, no alarm is raised, the digests are equal.
-async fn member_by_member_under_load(scene: Scene) -> Result<Verdict> {
+/// Upgrades, rolls back, upgrades again and finalises under load. No request fails, no alarm is
+/// raised, and the digests match.
+async fn rolling_upgrade_under_load(scene: Scene) -> Result<Verdict> {
     let (mut cluster, populated) =
         version::released_cluster(&scene, &plan(&scene, 3, "cluster")).await?;
     let mut load = Load::start(&cluster).await?;
@@ -46,17 +49,20 @@ async fn member_by_member_under_load(scene: Scene) -> Result<Verdict> {
     }
     let ctl = Current.ctl(&cluster.members[0])?;
     let doctor = async || anyhow::Ok(String::from_utf8(ctl.run(&["doctor"]).await?.stdout)?);
-    let said = doctor().await?;
-    ensure!(said.contains("upgrade finalise"), "doctor does not say that it is due: {said}");
-    ensure!(!is_finalised(&cluster.members[0]).await?, "it was finalised by nobody");
+    let output = doctor().await?;
+    ensure!(output.contains("upgrade finalise"), "doctor does not suggest finalising: {output}");
+    ensure!(!is_finalised(&cluster.members[0]).await?, "the upgrade was finalised automatically");
     ctl.succeeds(&["upgrade", "finalise"]).await?;
     load.progress(scene.campaign).await.context("finalised")?;
-    let said = doctor().await?;
-    ensure!(!said.contains("upgrade finalise"), "doctor still asks for it: {said}");
-    // The switch must survive a restart.
+    let output = doctor().await?;
+    ensure!(!output.contains("upgrade finalise"), "doctor still suggests finalising: {output}");
+    // Finalisation must survive a restart.
     let follower = (cluster.leader().await? + 1) % 3;
     load.restart(&mut cluster, follower, Current).await?;
-    ensure!(is_finalised(&cluster.members[follower]).await?, "it is not finalised");
+    ensure!(
+        is_finalised(&cluster.members[follower]).await?,
+        "finalisation was lost in the restart"
+    );
     load.progress(scene.campaign).await?;
     scene.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
     fixture::must_behave(&cluster.members[2], populated).await?;
@@ -65,8 +71,9 @@ async fn member_by_member_under_load(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Replaces all members by a version. A member of each version leads meanwhile. Leadership is moved before the leader stops:
-/// a stopping leader can drop requests that followers have just forwarded to it.
+/// Restarts all members with version `to`, so that each version leads the mixed cluster for a
+/// while. Leadership is transferred before the leader stops, because a stopping leader can drop
+/// requests that followers have just forwarded.
 async fn roll(scene: &Scene, cluster: &mut Cluster, load: &mut Load, to: Version) -> Result<()> {
     let leader = cluster.leader().await?;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -85,7 +92,8 @@ async fn roll(scene: &Scene, cluster: &mut Cluster, load: &mut Load, to: Version
     Ok(())
 }
 
-/// After finalising, the released binary says that it cannot go on, and leaves the data usable.
+/// After finalisation, the released binary reports that it cannot continue, and leaves the data
+/// usable.
 async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     let member = &mut cluster.members[0];
     Released.install(member)?;
@@ -101,9 +109,10 @@ async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_equal().await.map(drop)
 }
 
-/// A released cluster crashes with entries that only its log has. This tree opens it whole, replays them to the digest that the
-/// released binary had, and writes nothing that keeps the released binary from opening it again.
-async fn old_data_opens_whole(scene: Scene) -> Result<Verdict> {
+/// A released cluster crashes with entries that are only in its log. The current version opens the
+/// data, replays the entries to the same digest, and writes nothing that the released binary cannot
+/// open.
+async fn released_data_opens_without_loss(scene: Scene) -> Result<Verdict> {
     let (mut cluster, populated) =
         version::released_cluster(&scene, &plan(&scene, 3, "cluster")).await?;
     let earlier = scene.directory.join("earlier.redb");
@@ -116,7 +125,8 @@ async fn old_data_opens_whole(scene: Scene) -> Result<Verdict> {
     load.stop(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
     let expected = Contents::of(&cluster.members[0]).await?;
-    // Member 0 has applied everything, 2 is killed, and 1 has lost its latest state as in a power cut.
+    // Member 0 has applied everything, 2 is killed, and 1 loses its latest state as in a power
+    // failure.
     cluster.members[2].kill();
     cluster.members[1].kill();
     cluster.members[0].terminate().await?;
@@ -129,7 +139,7 @@ async fn old_data_opens_whole(scene: Scene) -> Result<Verdict> {
 
     start_all_as(&mut cluster, Current).await?;
     expected.must_be_in(&cluster).await?;
-    ensure!(!is_finalised(&cluster.members[0]).await?, "old data was finalised by nobody");
+    ensure!(!is_finalised(&cluster.members[0]).await?, "the old data was finalised automatically");
     fixture::must_behave(&cluster.members[1], populated).await?;
     Current.ctl(&cluster.members[1])?.succeeds(&["defrag"]).await?;
     let expected = Contents::of(&cluster.members[0]).await?;
@@ -143,7 +153,8 @@ async fn old_data_opens_whole(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// As with default flags: the member's directory has the components as the released engine compiled them.
+/// Puts the released engine's compiled components in the member's data directory, as default flags
+/// would.
 async fn keep_compiled_with_data(member: &mut Member) -> Result<()> {
     let own = member.data_directory.join("member/machine");
     fs::remove_dir_all(&own)?;
@@ -157,12 +168,12 @@ async fn start_all_as(cluster: &mut Cluster, version: Version) -> Result<()> {
     cluster.start_all().await
 }
 
-/// A member that is behind the log gets a snapshot from a leader of the other version, and so does one that joins.
-async fn snapshots_and_joins_cross_versions(scene: Scene) -> Result<Verdict> {
+/// A lagging member and a new member each receive a snapshot from a leader of the other version.
+async fn snapshots_and_joins_work_across_versions(scene: Scene) -> Result<Verdict> {
     let plan = plan(&scene, 3, "cluster");
     let plan = plan.flag("snapshot-count", 50).flag("snapshot-catchup-entries", 10);
     let (mut cluster, populated) = version::released_cluster(&scene, &plan).await?;
-    // Member 1 becomes current under the released leader 0, and then leads the released member 2.
+    // Member 1 is upgraded under the released leader 0, and then leads the released member 2.
     for (leader, behind, version) in [(0, 1, Current), (1, 2, Released)] {
         make_leader(&cluster, leader).await?;
         cluster.members[behind].terminate().await?;
@@ -187,7 +198,7 @@ async fn leave_behind(cluster: &Cluster, leader: usize, behind: usize) -> Result
     let client = cluster.client(leader);
     let last_index = client.status().await?.raft_index;
     let write = async || loop {
-        // Many at once: the log is purged a thousand entries at a time.
+        // Write concurrently, because the log is purged only every thousand entries.
         let put = |client: Client| async move { client.put("filler", "").await };
         let puts: JoinSet<_> = std::iter::repeat_n(client.clone(), 64).map(put).collect();
         puts.join_all().await.into_iter().try_for_each(|put| put.map(drop))?;
@@ -198,8 +209,9 @@ async fn leave_behind(cluster: &Cluster, leader: usize, behind: usize) -> Result
     }
 }
 
-/// Released backups restore here. Until the upgrade is finalised, this tree's backups restore with the released programs.
-async fn backups_cross_versions(scene: Scene) -> Result<Verdict> {
+/// Released backups restore with the current version. Until finalisation, current backups also
+/// restore with the released binaries.
+async fn backups_restore_across_versions(scene: Scene) -> Result<Verdict> {
     let (mut cluster, populated) =
         version::released_cluster(&scene, &plan(&scene, 1, "cluster")).await?;
     let expected = Contents::of(&cluster.members[0]).await?;

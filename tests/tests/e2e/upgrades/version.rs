@@ -1,4 +1,4 @@
-//! The two versions of the programs, and members that change from one to the other.
+//! The released and current binaries, and helpers that switch members between them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,26 +14,28 @@ use tokio::sync::OnceCell;
 use crate::backups::fixture::{self, Populated};
 use crate::backups::operator::{Ctl, text};
 
-/// Names the directory with the released programs and components; `cargo xtask compat` sets it.
+/// The environment variable that names the directory of the released binaries and components.
+/// `cargo xtask compat` sets it.
 const RELEASED: &str = "INSTAR_RELEASED";
 const CACHE_FLAG: &str = "--machine-cache-dir=";
-/// Does on demand whatever a module must not.
+/// The test module that misbehaves on demand.
 pub const HOSTILE: &str = "hostile";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     Released,
-    /// This tree.
+    /// The working tree.
     Current,
 }
 
-/// The directory with the released programs, modules, and `kv-1.1.0.wasm`.
+/// The directory with the released binaries, modules and `kv-1.1.0.wasm`.
 pub fn released() -> Result<PathBuf> {
     let directory = std::env::var_os(RELEASED).map(PathBuf::from);
     directory.with_context(|| format!("{RELEASED} is not set: run `cargo xtask compat`"))
 }
 
-/// Where released members keep compiled components. Each version discards the other's, so they share no directory.
+/// The compiled-component cache of released members. The versions need separate caches, because
+/// each discards the other's entries.
 pub fn released_cache() -> Result<PathBuf> {
     Ok(released()?.join("machine-cache"))
 }
@@ -50,7 +52,8 @@ impl Version {
         Ok(Ctl::of(&self.instarctl()?, member))
     }
 
-    /// Makes a member this version from its next start on. One that keeps compiled components with its data goes on so.
+    /// Selects this version for the member's next start. A member that caches compiled components
+    /// in its data directory keeps doing so.
     pub fn install(self, member: &mut Member) -> Result<()> {
         let cache = format!("{CACHE_FLAG}{}", released_cache()?.display());
         member.flags.retain(|flag| *flag != cache);
@@ -64,14 +67,14 @@ impl Version {
         Ok(())
     }
 
-    /// Members of this version that are not started yet.
+    /// Prepares members of this version without starting them.
     pub fn prepare(self, plan: &Plan) -> Result<Cluster> {
         let mut cluster = plan.prepare()?;
         cluster.members.iter_mut().try_for_each(|member| self.install(member))?;
         Ok(cluster)
     }
 
-    /// Stops a member in order, and starts it as this version.
+    /// Stops a member gracefully, and restarts it with this version.
     pub async fn restart(self, member: &mut Member) -> Result<()> {
         self.install(member)?;
         let restarted = member.restart_with(&member.binary.clone()).await;
@@ -79,16 +82,19 @@ impl Version {
     }
 }
 
-/// No case tolerates a failed request, so a busy machine must not cause an election.
+/// Uses long timeouts: no case tolerates a failed request, so a busy host must not cause an
+/// election.
 pub fn plan(scene: &Scene, members: usize, name: &str) -> Plan {
     let plan = Plan::new(Program::Instar, members, &scene.directory.join(name));
     plan.flag("bcrypt-cost", 4).flag("heartbeat-interval", 200).flag("election-timeout", 4000)
 }
 
-/// Starts a released cluster, and has the released `instarctl` fill it with the fixture and the hostile module.
+/// Starts a released cluster, and loads the fixture and the hostile module with the released
+/// `instarctl`.
 pub async fn released_cluster(scene: &Scene, plan: &Plan) -> Result<(Cluster, Populated)> {
     static COMPILED: OnceCell<()> = OnceCell::const_new();
-    // One member fills the caches of both versions first: many that compile at once exceed time limits on a busy machine.
+    // Fill the caches of both versions with one member first. Many members compiling at once would
+    // time out on a busy host.
     let compile = async || {
         let (mut alone, _) = start_released(&self::plan(scene, 1, "compiler")).await?;
         Version::Current.restart(&mut alone.members[0]).await
@@ -107,13 +113,13 @@ async fn start_released(plan: &Plan) -> Result<(Cluster, Populated)> {
     Ok((cluster, populated))
 }
 
-/// Whether the cluster has switched to this tree's formats.
+/// Whether the cluster has switched to the current version's formats.
 pub async fn is_finalised(member: &Member) -> Result<bool> {
     let status = Version::Current.ctl(member)?.json(&["upgrade", "status"]).await?;
     status["finalised"].as_bool().with_context(|| format!("upgrade status printed {status}"))
 }
 
-/// Makes the member at this position the leader.
+/// Transfers leadership to member `at`.
 pub async fn make_leader(cluster: &Cluster, at: usize) -> Result<()> {
     let (leader, id) = (cluster.leader().await?, cluster.id(at, at).await?);
     cluster.client(leader).move_leader(id).await.context("transfer leadership")
@@ -122,14 +128,15 @@ pub async fn make_leader(cluster: &Cluster, at: usize) -> Result<()> {
 /// Fails if a running member reports an alarm.
 pub async fn must_be_healthy(cluster: &Cluster) -> Result<()> {
     for member in cluster.members.iter().filter(|member| member.is_started()) {
-        let answer = member.client().maintenance.alarm(pb::AlarmRequest::default()).await;
-        let alarms = answer.with_context(|| member.name.clone())?.into_inner().alarms;
+        let response = member.client().maintenance.alarm(pb::AlarmRequest::default()).await;
+        let alarms = response.with_context(|| member.name.clone())?.into_inner().alarms;
         ensure!(alarms.is_empty(), "{} reports {alarms:?}", member.name);
     }
     Ok(())
 }
 
-/// Where the state on disk of a stopped member stands. It reads a copy, so this tree's code leaves no trace in the original.
+/// Reads the applied state of a stopped member from disk. It opens a copy, so that the current code
+/// cannot modify the original.
 pub async fn mark_on_disk(member: &Member) -> Result<Mark> {
     let copy = member.data_directory.with_extension("copy");
     copy_directory(&member.data_directory, &copy).await?;
@@ -139,11 +146,12 @@ pub async fn mark_on_disk(member: &Member) -> Result<Mark> {
 }
 
 pub async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
-    crate::restoring::run_well(Path::new("cp"), &["-R".to_owned(), text(from), text(to)]).await
+    crate::restoring::run_checked(Path::new("cp"), &["-R".to_owned(), text(from), text(to)]).await
 }
 
-/// Stops an idle cluster and compares the digests on disk. A digest is chained over all entries, so equal ones show that every
-/// entry had the same result on every member, whichever version applied it there.
+/// Stops an idle cluster and compares the digests on disk. The digest is chained over all entries,
+/// so equal digests show that every entry had the same result on every member, whichever version
+/// applied it.
 pub async fn must_end_equal(cluster: &mut Cluster) -> Result<()> {
     must_be_healthy(cluster).await?;
     // Followers learn the commit index late; a linearizable read waits for it.
@@ -154,7 +162,7 @@ pub async fn must_end_equal(cluster: &mut Cluster) -> Result<()> {
     for member in cluster.members.iter_mut().rev() {
         member.terminate().await?;
         let log = fs::read_to_string(&member.log_path)?;
-        ensure!(!log.contains("state differs"), "{} found its state to differ", member.name);
+        ensure!(!log.contains("state differs"), "{} reported a diverged state", member.name);
         let mark = mark_on_disk(member).await?;
         marks.push((mark.revision, mark.digest, mark.applied_index()));
     }

@@ -1,7 +1,8 @@
-//! Randomised backlogs of large and small values, resumed by several watches per stream while nothing is written.
+//! Randomised backlogs of large and small values, resumed by several watches per stream while
+//! nothing is written.
 //!
-//! No watch covers a backlog while it is written, and no write follows it. A write or a progress request would wake the
-//! server, and hide a watch that has stalled.
+//! No watch covers a backlog while it is written, and no write follows it. A write or a progress
+//! request would wake the server and hide a stalled watch.
 
 use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb as pb;
@@ -16,7 +17,7 @@ use tests::watching::{Log, Told, Watching, channel};
 
 const ROUNDS: u64 = 12;
 const STREAMS: usize = 3;
-/// The most values of a backlog, and the bytes of each.
+/// The backlog shapes: the maximum number of values, and the size of each in bytes.
 const BACKLOGS: [(usize, usize); 5] =
     [(3, 1_000_000), (8, 200_000), (60, 20_000), (600, 2_000), (1_500, 10)];
 
@@ -50,14 +51,16 @@ pub async fn backlogs_arrive_on_an_idle_store(scene: Scene) -> Result<Verdict> {
             stream.create(request).await?;
             watches.push((last_id, expected));
         }
-        let asks_progress = random.random_ratio(1, 4);
-        check(stream, &watches, asks_progress).await.with_context(|| format!("round {round}"))?;
+        let requests_progress = random.random_ratio(1, 4);
+        check(stream, &watches, requests_progress)
+            .await
+            .with_context(|| format!("round {round}"))?;
     }
     scene.note(format!("seed {}, {last_id} watches", scene.seed));
     Ok(Verdict::Passed)
 }
 
-/// Returns what was written, in order.
+/// Writes a random backlog, and returns its key-values in order.
 async fn write_backlog(
     client: &Client,
     directory: &str,
@@ -81,16 +84,17 @@ async fn write_backlog(
     Ok(written)
 }
 
-/// Waits until each watch has its events, and compares them. A progress response must come after all of them.
+/// Waits until each watch has received its events, and checks them. A progress response must come
+/// after all of them.
 async fn check(
     stream: &Watching,
     watches: &[(i64, &[KeyValue])],
-    asks_progress: bool,
+    requests_progress: bool,
 ) -> Result<()> {
     let has_all =
         |log: &Log| watches.iter().all(|(id, expected)| log.events(*id) >= expected.len());
     let mut is_early = false;
-    if asks_progress {
+    if requests_progress {
         stream.request_progress().await?;
     }
     let waited = stream.wait("the backlog", |log| {
@@ -116,7 +120,7 @@ async fn check(
             Told::Event { event: Event { kv, .. }, .. } => kv.as_ref(),
             _ => None,
         });
-        ensure!(kvs.eq(*expected), "watch {id} got other events than were written");
+        ensure!(kvs.eq(*expected), "watch {id} received different events than were written");
     }
     stream.log(|log| log.progress.clear());
     Ok(())

@@ -1,7 +1,8 @@
-//! Random writes and watches, with Instar's streams beside etcd's: event by event, header by header.
+//! Runs random writes and watches against Instar and etcd, and compares the streams event by event,
+//! including headers.
 //!
-//! What is written has its events foretold by a model, so that it is known when a stream is complete: only then the two
-//! are compared, and the next step is made.
+//! A model predicts the events of each write, which shows when a stream is complete. Only then are
+//! the two sides compared and the next step taken.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,20 +21,21 @@ use tests::watching::{Log, Told, Watching, channel};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-/// Watch operations in CI: creations, cancellations, requests for progress.
+/// The number of watch operations (create, cancel, progress request) in CI.
 const OPERATIONS: u64 = 20_000;
-/// Pairs of servers that are compared at the same time. The first one's seed is the test's.
-const AT_ONCE: u64 = 5;
-/// Streams at the same time.
+/// The number of server pairs compared in parallel. The first pair uses the case's seed.
+const PARALLEL_RUNS: u64 = 5;
+/// The number of concurrent streams.
 const STREAMS: usize = 4;
-/// Watchers of a stream, beyond which one is cancelled.
+/// A watcher is cancelled when a stream has more than this many.
 const WATCHERS: usize = 12;
 const KEYS: u32 = 12;
-/// A request for progress is dropped while a watcher is being caught up, which nothing shows: when each side is asked
-/// again. etcd looks after such watchers ten times a second; here it takes as long as a query does.
-const ASK_AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// The retry interval of progress requests, for etcd and the server under test. A request is
+/// silently dropped while a watcher is catching up. etcd syncs such watchers ten times per second;
+/// Instar needs the time of one query.
+const RETRY_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One of the two servers.
 struct Side {
@@ -43,22 +45,22 @@ struct Side {
     streams: Vec<Watching>,
 }
 
-/// What the test knows of a watcher.
+/// The model of a watcher.
 struct Watcher {
     key: Bytes,
     range_end: Bytes,
     no_put: bool,
     no_delete: bool,
-    /// As asked for.
+    /// The start revision in the request.
     start_revision: i64,
-    /// The first revision it is to be told of.
+    /// The first revision that the watcher should receive.
     from: i64,
-    /// Whether it has been refused its past.
+    /// Whether the start revision was already compacted.
     is_compacted: bool,
 }
 
 impl Watcher {
-    /// Whether it keeps its stream from being told of progress.
+    /// Whether this watcher suppresses progress responses on its stream.
     fn is_behind(&self, revision: i64) -> bool {
         self.is_compacted || self.start_revision > revision
     }
@@ -77,29 +79,30 @@ impl Watcher {
 struct Test {
     random: StdRng,
     sides: [Side; 2],
-    /// By stream, and id.
+    /// Indexed by stream, then by watch ID.
     watchers: Vec<BTreeMap<i64, Watcher>>,
-    /// All there ever were: revision, key, whether it is a deletion.
+    /// All events so far: revision, key, and whether it is a deletion.
     events: Vec<(i64, Bytes, bool)>,
     revision: i64,
     compacted: i64,
-    /// Events since the streams were last compared, a watcher.
-    due: Vec<BTreeMap<i64, usize>>,
+    /// The number of events expected since the last comparison, by stream and watch ID.
+    expected: Vec<BTreeMap<i64, usize>>,
     operations: u64,
 }
 
-/// Whether a watcher was told what `is_it` looks for.
-fn is_told(log: &Log, id: i64, is_it: impl Fn(&Told) -> bool) -> bool {
-    log.told.get(&id).into_iter().flatten().any(is_it)
+/// Whether watcher `id` received something that satisfies `predicate`.
+fn has_received(log: &Log, id: i64, predicate: impl Fn(&Told) -> bool) -> bool {
+    log.told.get(&id).into_iter().flatten().any(predicate)
 }
 
-pub async fn same_streams(scene: Scene) -> Result<Verdict> {
+pub async fn random_streams_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    // Most of the time goes by with waiting for etcd, which looks after watchers that lag ten times a second.
+    // Run pairs in parallel, because most of the time is spent waiting for etcd to sync lagging
+    // watchers.
     let mut runs = JoinSet::new();
-    for number in 0..AT_ONCE {
+    for number in 0..PARALLEL_RUNS {
         let directory = scene.directory.join(number.to_string());
         let seed = scene.seed.wrapping_add(number);
         runs.spawn(run(Scene { directory, seed, ..scene.clone() }));
@@ -113,7 +116,7 @@ pub async fn same_streams(scene: Scene) -> Result<Verdict> {
 async fn run(scene: Scene) -> Result<()> {
     std::fs::create_dir(&scene.directory)?;
     let mut test = Test::start(&scene).await?;
-    while test.operations < OPERATIONS / AT_ONCE * scene.campaign {
+    while test.operations < OPERATIONS / PARALLEL_RUNS * scene.campaign {
         test.step().await.map_err(|error| error.context(format!("seed {}", scene.seed)))?;
     }
     let Test { operations, revision, .. } = test;
@@ -137,7 +140,7 @@ impl Test {
             events: Vec::new(),
             revision: 1,
             compacted: 0,
-            due: vec![BTreeMap::new(); STREAMS],
+            expected: vec![BTreeMap::new(); STREAMS],
             operations: 0,
         };
         for at in 0..STREAMS {
@@ -162,9 +165,9 @@ impl Test {
         Ok(())
     }
 
-    /// A stream anew, the old one dropped.
+    /// Replaces a stream with a new one.
     async fn open(&mut self, at: usize) -> Result<()> {
-        self.settle().await?;
+        self.compare_streams().await?;
         let request = pb::WatchCreateRequest { key: "k0".into(), ..Default::default() };
         for side in &mut self.sides {
             let stream = Watching::open(side.channel.clone(), request.clone()).await?;
@@ -184,8 +187,8 @@ impl Test {
             is_compacted: false,
         };
         self.watchers[at] = BTreeMap::from([(0, watcher)]);
-        self.due[at].clear();
-        self.settle().await
+        self.expected[at].clear();
+        self.compare_streams().await
     }
 
     fn key(&mut self) -> Bytes {
@@ -215,30 +218,30 @@ impl Test {
         keys.into_iter().map(operation).collect()
     }
 
-    /// One to four transactions, and no waiting in between.
+    /// Sends one to four transactions without waiting for their events in between.
     async fn write(&mut self) -> Result<()> {
         for _ in 0..self.random.random_range(1..5) {
             let operations = self.operations();
             let txn = pb::TxnRequest { success: operations.clone(), ..Default::default() };
-            let mut answers = Vec::new();
+            let mut results = Vec::new();
             for side in &self.sides {
-                let mut answer = side.client.txn(txn.clone()).await?;
-                let revision = answer.header.unwrap_or_default().revision;
-                answer.header = Some(pb::ResponseHeader { revision, ..Default::default() });
-                answers.push(answer);
+                let mut result = side.client.txn(txn.clone()).await?;
+                let revision = result.header.unwrap_or_default().revision;
+                result.header = Some(pb::ResponseHeader { revision, ..Default::default() });
+                results.push(result);
             }
-            ensure!(answers[0] == answers[1], "answers differ: {answers:?}");
-            self.foretell(&operations, &answers[0]);
+            ensure!(results[0] == results[1], "responses differ: {results:?}");
+            self.predict_events(&operations, &results[0]);
         }
         match self.random.random_range(0..4) {
             0 => Ok(()),
-            _ => self.settle().await,
+            _ => self.compare_streams().await,
         }
     }
 
-    fn foretell(&mut self, operations: &[pb::RequestOp], answer: &pb::TxnResponse) {
-        let revision = answer.header.unwrap_or_default().revision;
-        for (operation, response) in operations.iter().zip(&answer.responses) {
+    fn predict_events(&mut self, operations: &[pb::RequestOp], result: &pb::TxnResponse) {
+        let revision = result.header.unwrap_or_default().revision;
+        for (operation, response) in operations.iter().zip(&result.responses) {
             let event = match (&operation.request, &response.response) {
                 (Some(Request::RequestPut(put)), _) => (revision, put.key.clone(), false),
                 (
@@ -247,9 +250,9 @@ impl Test {
                 ) if deleted.deleted > 0 => (revision, delete.key.clone(), true),
                 _ => continue,
             };
-            for (watchers, due) in self.watchers.iter().zip(&mut self.due) {
+            for (watchers, expected) in self.watchers.iter().zip(&mut self.expected) {
                 for (id, _) in watchers.iter().filter(|(_, watcher)| watcher.wants(&event)) {
-                    *due.entry(*id).or_default() += 1;
+                    *expected.entry(*id).or_default() += 1;
                 }
             }
             self.events.push(event);
@@ -258,44 +261,47 @@ impl Test {
     }
 
     async fn create(&mut self, at: usize) -> Result<()> {
-        self.settle().await?;
+        self.compare_streams().await?;
         self.operations += 1;
         let request = self.request();
         let is_past = (1..=self.revision).contains(&request.start_revision);
         if is_past {
             self.cancel_behind(at).await?;
         }
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         for side in &self.sides {
             let stream = &side.streams[at];
             let before = stream.log(|log| log.created.len());
             stream.create(request.clone()).await?;
             stream.wait("a creation", |log| log.created.len() > before).await?;
-            answers.push(stream.log(|log| log.created[before]));
+            results.push(stream.log(|log| log.created[before]));
         }
-        ensure!(answers[0] == answers[1], "{request:?} is answered with {answers:?}");
-        if let (id, false) = answers[0] {
+        ensure!(results[0] == results[1], "different responses to {request:?}: {results:?}");
+        if let (id, false) = results[0] {
             let watcher = self.watcher(request);
             let past = self.events.iter().filter(|event| watcher.wants(event)).count();
-            self.due[at].insert(id, past);
+            self.expected[at].insert(id, past);
             if watcher.is_compacted {
-                let is_it = |told: &Told| matches!(told, Told::Compacted { .. });
+                let predicate = |told: &Told| matches!(told, Told::Compacted { .. });
                 for side in &self.sides {
                     let stream = &side.streams[at];
-                    stream.wait("that it is compacted", |log| is_told(log, id, is_it)).await?;
+                    stream
+                        .wait("the compaction response", |log| has_received(log, id, predicate))
+                        .await?;
                 }
             }
             let is_caught_up = is_past && !watcher.is_compacted;
             self.watchers[at].insert(id, watcher);
             if is_caught_up {
-                // Where nothing matches, only this shows that etcd has caught it up; else its headers would differ.
+                // If no event matches, only a progress response shows that etcd has synced the
+                // watcher. Until then its headers would differ.
                 return self.progress(at).await;
             }
         }
-        self.settle().await
+        self.compare_streams().await
     }
 
-    /// Cancels those who keep their stream from being told of progress.
+    /// Cancels the watchers that suppress progress responses on the stream.
     async fn cancel_behind(&mut self, at: usize) -> Result<()> {
         let watchers = self.watchers[at].iter();
         let behind = watchers.filter(|(_, watcher)| watcher.is_behind(self.revision));
@@ -358,7 +364,7 @@ impl Test {
         }
     }
 
-    /// One that is there, or that is not.
+    /// Cancels a random watcher, or an unknown ID.
     async fn cancel(&mut self, at: usize) -> Result<()> {
         self.operations += 1;
         let ids: Vec<i64> = self.watchers[at].keys().copied().collect();
@@ -370,22 +376,22 @@ impl Test {
     }
 
     async fn cancel_watcher(&mut self, at: usize, id: i64) -> Result<()> {
-        self.settle().await?;
-        let is_there = self.watchers[at].remove(&id).is_some();
-        self.due[at].remove(&id);
-        let is_it = |told: &Told| matches!(told, Told::Canceled { .. });
+        self.compare_streams().await?;
+        let exists = self.watchers[at].remove(&id).is_some();
+        self.expected[at].remove(&id);
+        let predicate = |told: &Told| matches!(told, Told::Canceled { .. });
         for side in &self.sides {
             let stream = &side.streams[at];
             stream.cancel(id).await?;
-            if is_there {
-                stream.wait("a cancellation", |log| is_told(log, id, is_it)).await?;
+            if exists {
+                stream.wait("a cancellation", |log| has_received(log, id, predicate)).await?;
             }
         }
-        self.settle().await
+        self.compare_streams().await
     }
 
     async fn progress(&mut self, at: usize) -> Result<()> {
-        self.settle().await?;
+        self.compare_streams().await?;
         self.operations += 1;
         let mut watchers = self.watchers[at].values();
         if self.watchers[at].is_empty() || watchers.any(|it| it.is_behind(self.revision)) {
@@ -394,24 +400,25 @@ impl Test {
         for (number, side) in self.sides.iter().enumerate() {
             let stream = &side.streams[at];
             let before = stream.log(|log| log.progress.len());
-            let is_told = |log: &Log| log.progress.len() > before;
+            let has_progress = |log: &Log| log.progress.len() > before;
             stream.request_progress().await?;
-            let patient_until = Instant::now() + PATIENCE;
-            while !stream.log(|log| is_told(log)) {
-                ensure!(Instant::now() < patient_until, "progress did not come, side {number}");
-                let told = stream.wait("progress", is_told);
-                match tokio::time::timeout(ASK_AGAIN_AFTER[number], told).await {
-                    Ok(told) => told?,
+            let deadline = Instant::now() + PROGRESS_TIMEOUT;
+            while !stream.log(|log| has_progress(log)) {
+                ensure!(Instant::now() < deadline, "no progress response from side {number}");
+                let progress = stream.wait("progress", has_progress);
+                match tokio::time::timeout(RETRY_INTERVALS[number], progress).await {
+                    Ok(result) => result?,
                     Err(_) => stream.request_progress().await?,
                 }
             }
-            let told = stream.log(|log| log.progress[before]);
-            ensure!(told == self.revision, "progress is {told}, not {}", self.revision);
+            let reported = stream.log(|log| log.progress[before]);
+            ensure!(reported == self.revision, "progress is {reported}, not {}", self.revision);
         }
         Ok(())
     }
 
-    /// A request that is left without an answer: that a later request has one shows it.
+    /// Sends a progress request that must get no response. The response to a later request shows
+    /// that it was processed.
     async fn no_progress(&mut self, at: usize) -> Result<()> {
         let stream = &self.sides[1].streams[at];
         let before = stream.log(|log| log.progress.len());
@@ -421,11 +428,12 @@ impl Test {
         let id = self.watchers[at].keys().next().copied().unwrap_or(1);
         self.cancel_watcher(at, id).await?;
         let after = self.sides[1].streams[at].log(|log| log.progress.len());
-        ensure!(before == after, "progress although a watcher is behind");
+        ensure!(before == after, "progress was reported although a watcher is not synced");
         Ok(())
     }
 
-    /// After it is certain that etcd lags nowhere: it would refuse those it has not caught up.
+    /// Compacts, after making sure that etcd has synced all watchers: it would cancel those that
+    /// lag.
     async fn compact(&mut self) -> Result<()> {
         if self.compacted >= self.revision {
             return Ok(());
@@ -445,15 +453,15 @@ impl Test {
         Ok(())
     }
 
-    /// Waits until both have told all that is due, and compares.
-    async fn settle(&mut self) -> Result<()> {
+    /// Waits until both sides have delivered all expected events, and compares them.
+    async fn compare_streams(&mut self) -> Result<()> {
         for at in 0..self.sides[0].streams.len() {
-            let due = std::mem::take(&mut self.due[at]);
+            let expected = std::mem::take(&mut self.expected[at]);
             let mut logs = Vec::new();
             for side in &self.sides {
                 let is_complete =
-                    |log: &Log| due.iter().all(|(id, count)| log.events(*id) >= *count);
-                side.streams[at].wait(&format!("all of {due:?}"), is_complete).await?;
+                    |log: &Log| expected.iter().all(|(id, count)| log.events(*id) >= *count);
+                side.streams[at].wait(&format!("all of {expected:?}"), is_complete).await?;
                 let told = side.streams[at].log(|log| std::mem::take(&mut log.told));
                 let told = told.into_iter().filter(|(_, told)| !told.is_empty());
                 logs.push(told.collect::<BTreeMap<_, _>>());
@@ -463,10 +471,10 @@ impl Test {
                 etcd == subject,
                 "stream {at} differs\n  etcd: {etcd:#?}\n  here: {subject:#?}"
             );
-            for (id, count) in due {
+            for (id, count) in expected {
                 let told = etcd.get(&id).into_iter().flatten();
                 let events = told.filter(|told| matches!(told, Told::Event { .. })).count();
-                ensure!(events == count, "watcher {id} was told {events} events, not {count}");
+                ensure!(events == count, "watcher {id} received {events} events, expected {count}");
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Writers, and watchers that resume on another member after every break. At the end, what the watchers received is checked
-//! against what the writers did.
+//! A load of writers, and of watchers that resume on another member whenever their stream ends. At
+//! the end, the received events are checked against the writes.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -21,29 +21,29 @@ use tokio::time::timeout;
 use super::writer::Writer;
 
 /// How long writers and watchers may take to make progress on a healthy cluster.
-const PROGRESS_WITHIN: Duration = Duration::from_secs(60);
-pub const REQUEST_WITHIN: Duration = Duration::from_secs(2);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What writers and watchers share.
+/// State shared by writers and watchers.
 #[derive(Default)]
 struct Shared {
     has_ended: AtomicBool,
     written: AtomicU64,
-    /// The last revision there is, once it is known.
+    /// The final revision, or 0 until the writers have stopped.
     last_revision: AtomicI64,
-    /// What watchers were told, once each: long histories are kept of all of them.
-    told: Mutex<HashSet<Arc<Event>>>,
+    /// The received events, interned because every watcher keeps a long history.
+    interned: Mutex<HashSet<Arc<Event>>>,
 }
 
 impl Shared {
-    /// The event as others were told of it, if they were.
-    fn keep(&self, event: Event) -> Arc<Event> {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = told.get(&event) {
+    /// Returns the shared copy of an event.
+    fn intern(&self, event: Event) -> Arc<Event> {
+        let mut interned = self.interned.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = interned.get(&event) {
             return known.clone();
         }
         let event = Arc::new(event);
-        told.insert(event.clone());
+        interned.insert(event.clone());
         event
     }
 }
@@ -52,18 +52,18 @@ impl Shared {
 pub struct Intensity {
     pub writers: usize,
     pub watchers: usize,
-    /// Between two transactions of a writer.
+    /// The pause between a writer's transactions.
     pub write_pause: Duration,
-    /// How often a watcher looks at its stream, and requests progress if it does so.
+    /// How often a watcher polls its stream and, if it is one that does, requests progress.
     pub poll_every: Duration,
-    /// The most bytes of an occasional large value.
+    /// The maximum size of an occasional large value.
     pub large_value_bytes: usize,
 }
 
-/// What a watcher was told, and whether it had asked for what was before each event.
+/// Whether a watcher requested `prev_kv`, and the sessions that it recorded.
 type Watched = (bool, Vec<Session>);
 
-/// Running clients. They use the keys below `w/`.
+/// The running clients. They use the keys under `w/`.
 pub struct WatchLoad {
     shared: Arc<Shared>,
     writers: JoinSet<Vec<Event>>,
@@ -75,8 +75,8 @@ pub struct WatchLoad {
 pub struct Checked {
     pub changes: usize,
     pub sessions: usize,
-    /// Progress responses.
-    pub promises: usize,
+    /// The number of progress responses.
+    pub progress_responses: usize,
 }
 
 impl WatchLoad {
@@ -95,7 +95,7 @@ impl WatchLoad {
         Self { shared, writers, watchers }
     }
 
-    /// Waits until so many more transactions have been acknowledged.
+    /// Waits until `more` further transactions have been acknowledged.
     pub async fn wait_written(&self, more: u64) -> Result<()> {
         let goal = self.shared.written.load(Ordering::SeqCst) + more;
         let waited = async {
@@ -103,37 +103,40 @@ impl WatchLoad {
                 tokio::time::sleep(POLL_EVERY).await;
             }
         };
-        timeout(PROGRESS_WITHIN, waited).await.context("the writers are stuck")
+        timeout(PROGRESS_TIMEOUT, waited).await.context("the writers are stuck")
     }
 
-    /// Stops the writers, waits until every watcher has the last event, and checks all. `compacted` is the last compaction.
+    /// Stops the writers, waits until every watcher has the last event, and checks the histories.
+    /// `compacted` is the last compacted revision.
     pub async fn finish(self, compacted: i64) -> Result<Checked> {
         self.wait_written(1).await?;
         self.shared.has_ended.store(true, Ordering::SeqCst);
-        let events = timeout(PROGRESS_WITHIN, self.writers.join_all()).await;
+        let events = timeout(PROGRESS_TIMEOUT, self.writers.join_all()).await;
         let events = events.context("the writers are stuck")?.concat();
         let revisions = events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision);
         let last_revision = revisions.max().context("nothing was written")?;
         self.shared.last_revision.store(last_revision, Ordering::SeqCst);
-        let all = timeout(PROGRESS_WITHIN, self.watchers.join_all()).await;
-        let all = all.context("a watcher does not get the last event")?;
-        judge(Truth { events, compacted }, &all, last_revision)
+        let all = timeout(PROGRESS_TIMEOUT, self.watchers.join_all()).await;
+        let all = all.context("a watcher did not receive the last event")?;
+        check_histories(Truth { events, compacted }, &all, last_revision)
     }
 }
 
-fn judge(truth: Truth, all: &[Watched], last_revision: i64) -> Result<Checked> {
+fn check_histories(truth: Truth, all: &[Watched], last_revision: i64) -> Result<Checked> {
     let without_previous = |event: &Event| Event { prev_kv: None, ..event.clone() };
     let events = truth.events.iter().map(without_previous).collect();
     let truths = [Truth { events, ..truth }, truth];
     for (wants_previous, sessions) in all {
         let truth = &truths[usize::from(*wants_previous)];
         let checked = check_watch(truth, sessions, Some(last_revision));
-        checked.map_err(|broken| anyhow!("a promise is broken: {:.500}", format!("{broken:?}")))?;
+        checked.map_err(|violation| {
+            anyhow!("a watch guarantee was violated: {:.500}", format!("{violation:?}"))
+        })?;
     }
     let sessions = all.iter().flat_map(|(_, sessions)| sessions);
     let sights = sessions.clone().flat_map(|session| &session.sights);
-    let promises = sights.filter(|sight| matches!(sight, Sight::Progress(_))).count();
-    Ok(Checked { changes: truths[0].events.len(), sessions: sessions.count(), promises })
+    let progress_responses = sights.filter(|sight| matches!(sight, Sight::Progress(_))).count();
+    Ok(Checked { changes: truths[0].events.len(), sessions: sessions.count(), progress_responses })
 }
 
 async fn write(
@@ -153,15 +156,17 @@ async fn write(
     writer.events
 }
 
-/// Watches until all is told; on another member after every break, and after some time without one.
+/// Watches until the final revision arrives. Moves to another member when the stream ends, and
+/// after a random time.
 async fn watch(
     shared: Arc<Shared>,
     addresses: Vec<String>,
     watcher: usize,
     (seed, poll_every): (u64, Duration),
 ) -> Watched {
-    // A progress request wakes the server, so only a watcher without any shows that events arrive by themselves.
-    let asks_progress = watcher.is_multiple_of(2);
+    // A progress request wakes the server, so only watchers that send none show that events arrive
+    // unprompted.
+    let requests_progress = watcher.is_multiple_of(2);
     let wants_previous = watcher.is_multiple_of(3);
     let channels: Vec<_> = addresses.iter().map(|address| channel(address)).collect();
     let mut random = StdRng::seed_from_u64(seed);
@@ -176,21 +181,21 @@ async fn watch(
             ..Default::default()
         };
         let channel = channels[attempt % channels.len()].clone();
-        let opened = within(REQUEST_WITHIN, Watching::open_with(channel, request, true, true));
+        let opened = within(REQUEST_TIMEOUT, Watching::open_with(channel, request, true, true));
         let Ok(stream) = opened.await else {
             tokio::time::sleep(poll_every).await;
             continue;
         };
         let mut session = Session { start: next, sights: Vec::new() };
         for _ in 0..random.random_range(20..200) {
-            if asks_progress {
-                // If it fails the stream is over, which the log says as well.
+            if requests_progress {
+                // A failure means that the stream has ended, which its log records too.
                 let _ = stream.request_progress().await;
             }
             tokio::time::sleep(poll_every).await;
             let (responses, end) =
                 stream.log(|log| (std::mem::take(&mut log.responses), log.end.clone()));
-            next = take(&shared, &mut session, responses, next);
+            next = record(&shared, &mut session, responses, next);
             let last_revision = shared.last_revision.load(Ordering::SeqCst);
             if last_revision != 0 && next > last_revision {
                 sessions.push(session);
@@ -202,11 +207,11 @@ async fn watch(
         }
         sessions.push(session);
     }
-    unreachable!("it goes on until all is told")
+    unreachable!("the loop ends only by returning")
 }
 
-/// Adds responses to a session. Gives the revision to resume at.
-fn take(
+/// Appends responses to a session, and returns the revision to resume at.
+fn record(
     shared: &Shared,
     session: &mut Session,
     responses: Vec<pb::WatchResponse>,
@@ -216,7 +221,7 @@ fn take(
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let (resume_at, sight) = match last.map(|kv| kv.mod_revision) {
             Some(revision) => {
-                let events = response.events.into_iter().map(|event| shared.keep(event));
+                let events = response.events.into_iter().map(|event| shared.intern(event));
                 (revision + 1, Sight::Changes(events.collect()))
             }
             None if response.canceled => {

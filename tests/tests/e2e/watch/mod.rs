@@ -1,23 +1,24 @@
-//! Watches: beside etcd's, under faults, and against clients that mean no good.
+//! Tests of watches: compared with etcd, under faults, and with misbehaving clients.
 
 mod backlogs;
 mod differential;
+mod guarantees;
+mod known_bugs;
 mod load;
-mod named;
 mod progress;
-mod promises;
-mod shapes;
+mod streams;
 mod tools;
 mod writer;
 
 pub use backlogs::backlogs_arrive_on_an_idle_store;
-pub use differential::same_streams;
+pub use differential::random_streams_match_etcd;
+pub use guarantees::guarantees_hold_under_faults;
+pub use known_bugs::{known_etcd_bugs_are_absent, leader_loss_ends_require_leader_stream};
 pub use load::{Intensity, WatchLoad};
-pub use named::{etcds_known_bugs, no_leader_ends_the_stream};
-pub use progress::periodic_progress_is_etcds;
-pub use promises::promises_hold_under_faults;
-pub use shapes::{
-    a_stream_of_long_keys, a_stream_of_many_watchers, readers_that_stop,
-    requests_and_responses_are_etcds, ten_thousand_streams,
+pub use progress::periodic_progress_matches_etcd;
+pub use streams::{
+    fragments_and_half_close_match_etcd, key_bytes_per_stream_are_limited,
+    stalled_readers_use_bounded_memory, ten_thousand_streams_use_bounded_memory,
+    watchers_per_stream_are_limited,
 };
-pub use tools::etcds_tools_work;
+pub use tools::etcd_tools_work;

@@ -1,4 +1,4 @@
-//! Notifications of progress that come by themselves, as kube-apiserver asks for them.
+//! Periodic progress notifications, which kube-apiserver relies on.
 
 use std::time::{Duration, Instant};
 
@@ -8,11 +8,11 @@ use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Plan, Program, etcd_programs};
 use tests::watching::{Watching, channel};
 
-/// The least that etcd takes.
+/// The shortest interval that etcd accepts.
 const INTERVAL: &str = "100ms";
-/// Notifications that a quiet watcher is waited for.
-const NOTIFIED: usize = 10;
-/// How far ahead a watcher begins.
+/// The number of notifications to wait for.
+const NOTIFICATIONS: usize = 10;
+/// How far in the future the `FUTURE` watcher starts.
 const AHEAD: i64 = 1_000_000;
 
 const QUIET: i64 = 1;
@@ -20,22 +20,23 @@ const BUSY: i64 = 2;
 const FUTURE: i64 = 3;
 const UNASKED: i64 = 4;
 
-/// Who is told nothing else is notified, of the revision that the store has; who has events meanwhile, begins later or has
-/// not asked for it is not.
-pub async fn periodic_progress_is_etcds(scene: Scene) -> Result<Verdict> {
+/// An idle watcher is notified of the current revision. A watcher is not notified if it received
+/// events in the interval, starts in the future, or did not ask for notifications.
+pub async fn periodic_progress_matches_etcd(scene: Scene) -> Result<Verdict> {
     let mut programs = vec![(scene.subject, "subject")];
     if etcd_programs().is_ok() {
-        // What is expected here is expected of etcd as well.
+        // Run the same checks against etcd.
         programs.push((Program::Etcd, "etcd"));
     }
     for (program, name) in programs {
         let plan = Plan::new(program, 1, &scene.directory.join(name));
         let cluster = plan.flag("watch-progress-notify-interval", INTERVAL).start().await?;
-        let (quiet, busy) = notified(&cluster).await.map_err(|error| error.context(name))?;
+        let (quiet, busy) =
+            count_notifications(&cluster).await.map_err(|error| error.context(name))?;
         scene.note(format!(
             "{name}: {quiet} notifications of a quiet watcher, {busy} of a busy one"
         ));
-        // A busy machine may leave an interval without a put.
+        // On a busy host, an interval may pass without a put.
         ensure!(
             busy * 2 < quiet,
             "{name}: a busy watcher was notified {busy} times, a quiet one {quiet}"
@@ -44,8 +45,8 @@ pub async fn periodic_progress_is_etcds(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// How often a quiet and a busy watcher are notified while there are puts.
-async fn notified(cluster: &Cluster) -> Result<(usize, usize)> {
+/// Counts the notifications of an idle and a busy watcher while puts are running.
+async fn count_notifications(cluster: &Cluster) -> Result<(usize, usize)> {
     let client = cluster.client(0);
     let first = client.put("busy", "v").await?.header.unwrap_or_default().revision;
     let on = |watch_id, key: &str, start_revision| pb::WatchCreateRequest {
@@ -62,27 +63,27 @@ async fn notified(cluster: &Cluster) -> Result<(usize, usize)> {
     stream.create(on(UNASKED, "quiet", 0)).await?;
     stream.wait("all watchers", |log| log.created.len() == 4).await?;
     let mut last = first;
-    let began = Instant::now();
-    while stream.log(|log| log.progress.len()) < NOTIFIED {
-        ensure!(began.elapsed() < Duration::from_secs(60), "there is no progress");
+    let started = Instant::now();
+    while stream.log(|log| log.progress.len()) < NOTIFICATIONS {
+        ensure!(started.elapsed() < Duration::from_secs(60), "too few progress notifications");
         last = client.put("busy", "v").await?.header.unwrap_or_default().revision;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // With the puts at their end, the last notifications are of the last revision.
+    // Once the puts have stopped, notifications report the last revision.
     stream.wait("the last revision", |log| log.progress.last() == Some(&last)).await?;
     let responses = stream.log(|log| std::mem::take(&mut log.responses));
-    let mut told = first;
+    let mut reported = first;
     let mut counts = [0; 5];
     for response in responses.iter().filter(|response| !response.created) {
         let revision = response.header.unwrap_or_default().revision;
-        ensure!(revision >= told, "{revision} was told after {told}");
-        told = revision;
+        ensure!(revision >= reported, "revision {revision} was reported after {reported}");
+        reported = revision;
         if response.events.is_empty() {
             counts[usize::try_from(response.watch_id)?] += 1;
         }
     }
     let [_, quiet, busy, future, unasked] = counts;
-    ensure!(future == 0, "a watcher was notified before it began");
-    ensure!(unasked == 0, "a watcher was notified that had not asked for it");
+    ensure!(future == 0, "a watcher was notified before its start revision");
+    ensure!(unasked == 0, "a watcher without progress_notify was notified");
     Ok((quiet, busy))
 }

@@ -1,4 +1,5 @@
-//! etcd's own programs: `etcdctl watch` prints the same with both servers, `benchmark` runs to its end.
+//! Runs etcd's own tools: `etcdctl watch` prints the same for both servers, and `benchmark`
+//! completes without errors.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,7 +12,8 @@ use tests::cluster::{Cluster, Plan, Program, etcd_programs};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-/// Watches of what `write` does. What they print ends with a line that has `END`.
+/// Watch commands for the changes that `write` makes. The output of each ends with a line that
+/// contains `END`.
 const WATCHES: [&str; 8] = [
     "watch --rev=2 --prefix k",
     "watch --rev=2 --prefix k --prev-kv",
@@ -39,9 +41,9 @@ const BENCHMARKS: [&str; 15] = [
     "stm --total 100 --keys 2 --stm-locker lock-rpc",
     "range foo --total 300",
 ];
-const TOOL_WITHIN: Duration = Duration::from_secs(60);
+const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn etcds_tools_work(scene: Scene) -> Result<Verdict> {
+pub async fn etcd_tools_work(scene: Scene) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -66,7 +68,7 @@ pub async fn etcds_tools_work(scene: Scene) -> Result<Verdict> {
             .args(arguments.split(' '))
             .kill_on_drop(true)
             .output();
-        let output = tokio::time::timeout(TOOL_WITHIN, run).await.context(arguments)??;
+        let output = tokio::time::timeout(TOOL_TIMEOUT, run).await.context(arguments)??;
         let text = String::from_utf8_lossy(&output.stdout);
         let error = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "benchmark {arguments}: {text}{error}");
@@ -89,7 +91,7 @@ async fn write(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// What etcdctl prints until the end of what was written, ids aside.
+/// Returns etcdctl's output up to the end marker, with IDs masked.
 async fn watch(etcdctl: &Path, cluster: &Cluster, arguments: &str) -> Result<String> {
     let mut child = Command::new(etcdctl)
         .arg(format!("--endpoints={}", cluster.members[0].address))
@@ -102,7 +104,7 @@ async fn watch(etcdctl: &Path, cluster: &Cluster, arguments: &str) -> Result<Str
     let mut lines = BufReader::new(child.stdout.take().context("its output")?).lines();
     let mut printed = Vec::new();
     let read = async {
-        // In hexadecimal, and in base 64, the end looks different.
+        // The marker may be printed as text, hexadecimal or base64.
         let is_end =
             |line: &str| ["END", r"\x45\x4e\x44", "RU5E"].iter().any(|end| line.contains(end));
         while let Some(line) = lines.next_line().await? {
@@ -112,10 +114,10 @@ async fn watch(etcdctl: &Path, cluster: &Cluster, arguments: &str) -> Result<Str
                 return Ok(());
             }
         }
-        anyhow::bail!("etcdctl ended: {printed:?}")
+        anyhow::bail!("etcdctl exited early: {printed:?}")
     };
-    let read = tokio::time::timeout(TOOL_WITHIN, read).await;
-    read.with_context(|| format!("{arguments}: no end"))??;
+    let read = tokio::time::timeout(TOOL_TIMEOUT, read).await;
+    read.with_context(|| format!("{arguments}: timed out waiting for the end marker"))??;
     let header = cluster.client(0).status().await?.header.unwrap_or_default();
     let text = printed.join("\n");
     Ok(text

@@ -1,4 +1,4 @@
-//! Who writes while others watch, and knows each event that comes of it, whatever becomes of the answers.
+//! A writer for watch tests. It knows every event that it causes, even if responses are lost.
 
 use std::collections::BTreeMap;
 
@@ -14,29 +14,29 @@ use rand::{Rng, SeedableRng};
 use tests::client::{Client, within};
 use tests::cluster::POLL_EVERY;
 
-use super::load::REQUEST_WITHIN;
+use super::load::REQUEST_TIMEOUT;
 
-/// Keys of a writer beside its counter.
+/// The number of keys per writer, in addition to its counter.
 const KEYS: usize = 3;
-/// One transaction in so many has large values.
+/// One transaction in this many has large values.
 const LARGE_EVERY: u32 = 20;
 
-/// A key, and its new value; none if it is deleted.
+/// A key and its new value, or `None` for a deletion.
 type Change = (Bytes, Option<Bytes>);
 
-/// One writer, and the keys that only it writes.
+/// A writer with its own set of keys.
 pub struct Writer {
     random: StdRng,
-    /// What its keys begin with.
+    /// The prefix of the writer's keys.
     directory: String,
-    /// Put by every transaction: so its version tells how many there were.
+    /// A key that every transaction puts, so its version counts the transactions.
     counter: Bytes,
-    /// What is there now.
+    /// The current state of the writer's keys.
     kvs: BTreeMap<Bytes, KeyValue>,
-    /// The client that is asked.
+    /// The index of the client in use.
     at: usize,
     large_value_bytes: usize,
-    /// All there ever were.
+    /// All events that the writer has caused.
     pub events: Vec<Event>,
 }
 
@@ -54,14 +54,14 @@ impl Writer {
         }
     }
 
-    /// One transaction. It happens once, however often it has to be sent until somebody answers.
+    /// Sends one transaction, retrying until a member responds. It is applied exactly once.
     pub async fn write(&mut self, clients: &[Client]) {
-        let changes = self.draw();
+        let changes = self.random_changes();
         let txn = self.transaction(&changes);
         let revision = loop {
             let client = &clients[self.at % clients.len()];
-            match within(REQUEST_WITHIN, client.txn(txn.clone())).await {
-                Ok(answer) => break revision(answer),
+            match within(REQUEST_TIMEOUT, client.txn(txn.clone())).await {
+                Ok(response) => break revision(response),
                 Err(_) => {
                     self.at += 1;
                     tokio::time::sleep(POLL_EVERY).await;
@@ -69,7 +69,7 @@ impl Writer {
             }
         };
         for change in changes {
-            self.note(revision, change);
+            self.record(revision, change);
         }
     }
 
@@ -77,8 +77,9 @@ impl Writer {
         self.kvs.get(&self.counter).map_or(0, |kv| kv.version)
     }
 
-    /// The counter is put; the other keys are put, deleted, or left alone.
-    fn draw(&mut self) -> Vec<Change> {
+    /// Picks random changes: the counter is always put, and each other key is put, deleted or left
+    /// alone.
+    fn random_changes(&mut self) -> Vec<Change> {
         let mut value = self.count().to_string();
         if self.random.random_ratio(1, LARGE_EVERY) {
             value += &".".repeat(self.random.random_range(0..=self.large_value_bytes));
@@ -96,7 +97,8 @@ impl Writer {
         changes
     }
 
-    /// Where the counter has moved on, an earlier copy has been applied: then the counter is read, and nothing written.
+    /// Builds an idempotent transaction. If the counter has advanced, an earlier attempt was
+    /// applied, and the transaction only reads the counter.
     fn transaction(&self, changes: &[Change]) -> pb::TxnRequest {
         let operation = |request| pb::RequestOp { request: Some(request) };
         let request = |(key, value): &Change| match (key.clone(), value.clone()) {
@@ -121,8 +123,8 @@ impl Writer {
         }
     }
 
-    /// Notes the event of a change, which a deletion has only where something was.
-    fn note(&mut self, mod_revision: i64, (key, value): Change) {
+    /// Records the event of a change. Deleting a missing key causes none.
+    fn record(&mut self, mod_revision: i64, (key, value): Change) {
         let prev_kv = self.kvs.remove(&key);
         let (kind, kv) = match (value, &prev_kv) {
             (Some(value), before) => {
@@ -142,12 +144,13 @@ impl Writer {
     }
 }
 
-/// The revision in which a transaction was applied: now, or when an earlier copy was, which the counter tells.
-fn revision(answer: pb::TxnResponse) -> i64 {
-    let counter = answer.responses.into_iter().find_map(|operation| match operation.response {
+/// The revision at which a transaction was applied. If an earlier attempt succeeded, that is the
+/// counter's `mod_revision`.
+fn revision(response: pb::TxnResponse) -> i64 {
+    let counter = response.responses.into_iter().find_map(|operation| match operation.response {
         Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
         _ => None,
     });
-    let now = answer.header.unwrap_or_default().revision;
+    let now = response.header.unwrap_or_default().revision;
     counter.map_or(now, |counter| counter.mod_revision)
 }

@@ -1,4 +1,5 @@
-//! Starting and ending: what a member says when it cannot start, and that it leaves the disk alone.
+//! Tests of startup and shutdown. A member that cannot start must say why and leave its files
+//! unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,18 +16,18 @@ use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Member, POLL_EVERY, Plan, READY_WITHIN, free_port};
 use tests::load::Ledger;
 
-/// A start that fails must fail within this.
-const FAILS_WITHIN: Duration = Duration::from_secs(20);
-/// The promise for a graceful end.
-const ENDS_WITHIN: Duration = Duration::from_millis(1500);
-/// The promise for a start with a warm cache.
-const WARM_START: Duration = Duration::from_millis(200);
-/// How often it may be tried until one start keeps it. What else the machine has to do slows some of them down; a start that
-/// has become slow itself is so each time.
+/// The time limit for a failing start to exit.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The target for a graceful shutdown.
+const SHUTDOWN_TARGET: Duration = Duration::from_millis(1500);
+/// The target for a start with a warm cache.
+const WARM_START_TARGET: Duration = Duration::from_millis(200);
+/// The number of attempts to meet the target. Load on the host slows some starts, but a regression
+/// slows all of them.
 const WARM_STARTS: usize = 25;
 
-/// `--version` begins with the version of etcd that the program stands for.
-pub async fn version_is_etcds(scene: Scene) -> Result<Verdict> {
+/// The first line of `--version` gives the etcd version that the server is compatible with.
+pub async fn version_matches_etcd(scene: Scene) -> Result<Verdict> {
     let output = Command::new(scene.subject.binary()?).arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{output:?}");
@@ -34,13 +35,13 @@ pub async fn version_is_etcds(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// What a failed start printed, all streams together.
-fn said(output: &Output) -> String {
+/// The stdout and stderr of a process, concatenated.
+fn combined_output(output: &Output) -> String {
     let (out, error) = (&output.stdout, &output.stderr);
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(error))
 }
 
-/// Runs the program with these flags; it has to fail.
+/// Runs the server with these flags, and expects it to exit with an error.
 fn fails(scene: &Scene, flags: &[String]) -> Result<Output> {
     let mut child = Command::new(scene.subject.binary()?)
         .args(flags)
@@ -49,27 +50,27 @@ fn fails(scene: &Scene, flags: &[String]) -> Result<Output> {
         .spawn()?;
     let started = Instant::now();
     while child.try_wait()?.is_none() {
-        if started.elapsed() > FAILS_WITHIN {
+        if started.elapsed() > FAILURE_TIMEOUT {
             child.kill()?;
             let output = child.wait_with_output()?;
-            anyhow::bail!("it started with {flags:?}: {}", said(&output));
+            anyhow::bail!("the server started with {flags:?}: {}", combined_output(&output));
         }
         std::thread::sleep(Duration::from_millis(5));
     }
     let output = child.wait_with_output()?;
-    ensure!(!output.status.success(), "it ended without an error with {flags:?}");
+    ensure!(!output.status.success(), "the server exited successfully with {flags:?}");
     Ok(output)
 }
 
-/// One sentence that names what is wrong.
-fn is_one_sentence_about(scene: &Scene, output: &Output, word: &str) -> Result<()> {
-    let said = said(output);
-    ensure!(said.contains(word), "it says nothing of {word:?}: {said}");
-    // etcd prints its log, and help.
+/// Checks that the output is a single line that mentions `word`.
+fn expect_one_line_error(scene: &Scene, output: &Output, word: &str) -> Result<()> {
+    let printed = combined_output(output);
+    ensure!(printed.contains(word), "the error does not mention {word:?}: {printed}");
+    // etcd also prints log lines and usage.
     if scene.is_instar() {
-        let lines = said.lines().filter(|line| !line.trim().is_empty()).count();
-        ensure!(lines == 1, "{lines} lines, not one sentence: {said}");
-        ensure!(!said.contains("panicked"), "{said}");
+        let lines = printed.lines().filter(|line| !line.trim().is_empty()).count();
+        ensure!(lines == 1, "expected one line, got {lines}: {printed}");
+        ensure!(!printed.contains("panicked"), "{printed}");
     }
     Ok(())
 }
@@ -88,8 +89,8 @@ fn flags(directory: &Path) -> Vec<String> {
     ]
 }
 
-/// Unknown flags and bad values.
-pub async fn mistakes_are_one_sentence(scene: Scene) -> Result<Verdict> {
+/// Unknown flags and invalid values produce a one-line error, and create no files.
+pub async fn invalid_flags_give_one_line_error(scene: Scene) -> Result<Verdict> {
     let mistakes = [
         ("--no-such-flag=1", "no-such-flag"),
         ("--heartbeat-interval=soon", "heartbeat-interval"),
@@ -110,16 +111,16 @@ pub async fn mistakes_are_one_sentence(scene: Scene) -> Result<Verdict> {
         flags.push(mistake.into());
         let output = fails(&scene, &flags).with_context(|| mistake.to_owned())?;
         if scene.is_instar() {
-            is_one_sentence_about(&scene, &output, word).with_context(|| mistake.to_owned())?;
-            let there = contents(&scene.directory)?;
-            ensure!(there.is_empty(), "{mistake} left {:?}", there.keys());
+            expect_one_line_error(&scene, &output, word).with_context(|| mistake.to_owned())?;
+            let files = contents(&scene.directory)?;
+            ensure!(files.is_empty(), "{mistake} left {:?}", files.keys());
         }
     }
     Ok(Verdict::Passed)
 }
 
-/// A port that something else listens on.
-pub async fn a_port_in_use(scene: Scene) -> Result<Verdict> {
+/// A port that is in use produces a one-line error, and no files are created.
+pub async fn port_in_use_is_reported(scene: Scene) -> Result<Verdict> {
     for at in [2, 4] {
         let flags = flags(&scene.directory);
         let address = flags[at].split("//").nth(1).context("an address")?;
@@ -127,16 +128,16 @@ pub async fn a_port_in_use(scene: Scene) -> Result<Verdict> {
         let output = fails(&scene, &flags)?;
         let port = address.rsplit(':').next().context("a port")?;
         if scene.is_instar() {
-            is_one_sentence_about(&scene, &output, port)?;
-            let there = contents(&scene.directory)?;
-            ensure!(there.is_empty(), "it left {:?}", there.keys());
+            expect_one_line_error(&scene, &output, port)?;
+            let files = contents(&scene.directory)?;
+            ensure!(files.is_empty(), "the failed start left {:?}", files.keys());
         }
         drop(taken);
     }
     Ok(Verdict::Passed)
 }
 
-/// A member that ran and was killed, so that its directory is as a crash leaves it.
+/// Starts a member and kills it, leaving its data directory as after a crash.
 async fn crashed_member(scene: &Scene) -> Result<Cluster> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let client = cluster.client(0);
@@ -147,9 +148,10 @@ async fn crashed_member(scene: &Scene) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// A cluster had grown, had moved to other peer URLs, or was restored with a token of its own, and the flags of its members
-/// said something else of it: etcd's came back after a restart, and Instar's did not.
-pub async fn data_is_believed_and_not_the_flags(scene: Scene) -> Result<Verdict> {
+/// As in etcd, a restart uses the membership in the data directory even if the flags disagree. That
+/// happens after a cluster has grown, moved to other peer URLs, or been restored with another
+/// token.
+pub async fn stored_membership_overrides_flags(scene: Scene) -> Result<Verdict> {
     let mut cluster = crashed_member(&scene).await?;
     let member = &mut cluster.members[0];
     let (kept, peer) = (member.flags.clone(), free_port());
@@ -163,55 +165,55 @@ pub async fn data_is_believed_and_not_the_flags(scene: Scene) -> Result<Verdict>
         member.flags = kept.iter().chain(change).cloned().collect();
         member.start().await.with_context(|| change.join(" "))?;
         let found = member.client().get_serializable("k19").await?;
-        ensure!(found.kvs.len() == 1, "{change:?}: its data is gone");
+        ensure!(found.kvs.len() == 1, "{change:?}: the data is lost");
         member.kill();
     }
     Ok(Verdict::Passed)
 }
 
-/// Who has never heard of a leader may have had a mistake in its flags: once that is mended, it says that its data directory
-/// still has it.
-pub async fn data_of_a_start_that_failed(scene: Scene) -> Result<Verdict> {
+/// A member that never saw a leader may have been started with wrong flags. Once they are fixed, it
+/// reports that its data directory still has the old values.
+pub async fn data_from_misconfigured_start_is_reported(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Passed);
     }
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).prepare()?;
     let member = &mut cluster.members[0];
-    let right = member.flags.clone();
+    let correct_flags = member.flags.clone();
     member.flags.push("--initial-cluster-token=mistaken".to_owned());
     member.spawn()?;
     let deadline = Instant::now() + READY_WITHIN;
     while !member.data_directory.join("member/identity").exists() {
-        ensure!(Instant::now() < deadline, "it makes no data directory: {}", member.log());
+        ensure!(Instant::now() < deadline, "no data directory was created: {}", member.log());
         tokio::time::sleep(POLL_EVERY).await;
     }
     member.kill();
     let before = contents(&member.data_directory)?;
-    is_one_sentence_about(&scene, &fails(&scene, &right)?, "--initial-cluster-token")?;
+    expect_one_line_error(&scene, &fails(&scene, &correct_flags)?, "--initial-cluster-token")?;
     let after = contents(&member.data_directory)?;
-    ensure!(after == before, "it changed {:?}", changed(&before, &after));
+    ensure!(after == before, "the failed start changed {:?}", changed(&before, &after));
     Ok(Verdict::Passed)
 }
 
-/// Without `--initial-cluster` nothing says whose data it is but the name: that of another member is a mistake, a new one
-/// is taken, as by etcd.
-pub async fn data_under_another_name(scene: Scene) -> Result<Verdict> {
+/// Without `--initial-cluster`, only the name ties the flags to the data. Another member's name is
+/// rejected; a new name is accepted, as in etcd.
+pub async fn name_change_is_validated(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     cluster.wait_equal().await?;
-    // A member that ends in order has all on disk that it has applied.
+    // A graceful shutdown persists everything that was applied.
     cluster.members[0].terminate().await?;
     let other = format!("--name={}", cluster.members[1].name);
     let member = &mut cluster.members[0];
     if scene.is_instar() {
         let flags: Vec<String> = member.flags.iter().chain([&other]).cloned().collect();
-        let said = said(&fails(&scene, &flags)?);
-        ensure!(said.contains("belongs to member"), "{said}");
+        let printed = combined_output(&fails(&scene, &flags)?);
+        ensure!(printed.contains("belongs to member"), "{printed}");
     }
     member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
     if scene.is_instar() {
         let flags: Vec<String> = member.flags.iter().cloned().chain([other]).collect();
-        let said = said(&fails(&scene, &flags)?);
-        ensure!(said.contains("is another member of its cluster"), "{said}");
+        let printed = combined_output(&fails(&scene, &flags)?);
+        ensure!(printed.contains("is another member of its cluster"), "{printed}");
     }
     member.flags.push("--name=renamed".to_owned());
     member.start().await?;
@@ -222,40 +224,41 @@ pub async fn data_under_another_name(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Every file of a member, half of it or nonsense in its place: refused with its name and left alone, or
-/// not needed (a cache, a lock), but never data lost without a word.
-pub async fn foreign_and_half_written_files(scene: Scene) -> Result<Verdict> {
+/// Truncates, empties and overwrites each file of a member in turn. The member must either refuse
+/// to start, naming the file and changing nothing, or not need the file (a cache, a lock). It must
+/// never lose data silently.
+pub async fn damaged_files_never_lose_data_silently(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Passed);
     }
     let mut cluster = crashed_member(&scene).await?;
     let original = cluster.members[0].data_directory.clone();
     let saved = contents(&original)?;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (file, bytes) in &saved {
         let Some(bytes) = bytes.as_ref().filter(|bytes| !bytes.is_empty()) else { continue };
         for (what, damaged) in [
-            ("half of it", bytes[..bytes.len() / 2].to_vec()),
-            ("nothing in it", Vec::new()),
-            ("nonsense in it", vec![b'?'; bytes.len()]),
+            ("truncated", bytes[..bytes.len() / 2].to_vec()),
+            ("emptied", Vec::new()),
+            ("overwritten", vec![b'?'; bytes.len()]),
         ] {
             restore(&original, &saved)?;
             fs::write(original.join(file), &damaged)?;
-            let about = format!("{} with {what}", file.display());
+            let about = format!("{} {what}", file.display());
             match start_damaged(&mut cluster.members[0], file).await {
                 Ok(how) => scene.note(format!("{about}: {how}")),
-                Err(error) => wrong.push(format!("{about}: {error:#}")),
+                Err(error) => failures.push(format!("{about}: {error:#}")),
             }
             cluster.members[0].kill();
         }
     }
     restore(&original, &saved)?;
-    cluster.members[0].start().await.context("the original files afterwards")?;
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    cluster.members[0].start().await.context("start with the original files")?;
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(Verdict::Passed)
 }
 
-/// Starts a member one of whose files is damaged; how it went, if it went as it should.
+/// Starts a member with one damaged file. Returns a description of the outcome if it is acceptable.
 async fn start_damaged(member: &mut Member, file: &Path) -> Result<&'static str> {
     let directory = member.data_directory.clone();
     let before = contents(&directory)?;
@@ -263,24 +266,24 @@ async fn start_damaged(member: &mut Member, file: &Path) -> Result<&'static str>
     if member.wait_ready().await.is_ok() {
         let client = member.client();
         let read = member.wait_answer(async || client.get("k19").await).await?;
-        ensure!(read.kvs.len() == 1, "it serves, and has lost what was acknowledged");
+        ensure!(read.kvs.len() == 1, "the member serves, but lost an acknowledged write");
         return Ok("serves, nothing is lost");
     }
     let log = member.log();
     let status = member.ended()?;
-    ensure!(!log.contains("panicked"), "it panicked: {log}");
-    ensure!(status.is_some_and(|status| !status.success()), "it ended with {status:?}");
+    ensure!(!log.contains("panicked"), "the member panicked: {log}");
+    ensure!(status.is_some_and(|status| !status.success()), "the member exited with {status:?}");
     let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    ensure!(log.lines().count() == 1, "not one sentence: {log}");
-    ensure!(log.contains(&name), "it does not name the file: {log}");
+    ensure!(log.lines().count() == 1, "expected one line: {log}");
+    ensure!(log.contains(&name), "the error does not name the file: {log}");
     let after = contents(&directory)?;
-    ensure!(after == before, "it is refused, but {:?} changed", changed(&before, &after));
+    ensure!(after == before, "the failed start changed {:?}", changed(&before, &after));
     Ok("refused")
 }
 
-/// A data directory that holds somebody else's files where Instar's would be; `lost+found` and the like
-/// beside them are nobody's business.
-pub async fn a_foreign_directory(scene: Scene) -> Result<Verdict> {
+/// A data directory with foreign files in place of Instar's is rejected and left unchanged. Other
+/// entries, such as `lost+found`, are ignored by the server.
+pub async fn foreign_data_directory_is_rejected(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Passed);
     }
@@ -291,14 +294,18 @@ pub async fn a_foreign_directory(scene: Scene) -> Result<Verdict> {
         fs::write(&path, "dear reader")?;
         let before = contents(&directory)?;
         let output = fails(&scene, &flags(&directory)).with_context(|| place.to_owned())?;
-        is_one_sentence_about(&scene, &output, "data").with_context(|| place.to_owned())?;
+        expect_one_line_error(&scene, &output, "data").with_context(|| place.to_owned())?;
         let after = contents(&directory)?;
-        ensure!(after == before, "{place}: it changed {:?}", changed(&before, &after));
+        ensure!(
+            after == before,
+            "{place}: the failed start changed {:?}",
+            changed(&before, &after)
+        );
     }
     Ok(Verdict::Passed)
 }
 
-/// Every path below a directory, and what is in the files.
+/// Every path below a directory, with the content of each file.
 type Contents = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 fn contents(directory: &Path) -> Result<Contents> {
@@ -336,8 +343,8 @@ fn changed(before: &Contents, after: &Contents) -> Vec<PathBuf> {
     all.into_iter().filter(|path| before.get(*path) != after.get(*path)).cloned().collect()
 }
 
-/// The line that everybody who starts etcd waits for is a JSON object as etcd writes it.
-pub async fn the_ready_line(scene: Scene) -> Result<Verdict> {
+/// Log lines are JSON in etcd's format, and include the readiness line that scripts wait for.
+pub async fn ready_log_line_matches_etcd(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let log = cluster.members[0].log();
     for line in log.lines() {
@@ -347,7 +354,7 @@ pub async fn the_ready_line(scene: Scene) -> Result<Verdict> {
             ensure!(value[field].is_string(), "no {field} in {line}");
         }
         let level = value["level"].as_str().unwrap_or_default();
-        // etcd itself sometimes has one, about its storage version.
+        // etcd sometimes logs an error about its storage version.
         let quiet = ["info", "warn", "debug"].contains(&level) || !scene.is_instar();
         ensure!(quiet, "an error in normal use: {line}");
     }
@@ -355,13 +362,13 @@ pub async fn the_ready_line(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Alerts on logs look for what etcd says of slow requests.
-pub async fn slow_requests_are_told_of(scene: Scene) -> Result<Verdict> {
+/// Slow requests are logged with etcd's messages, which log-based alerts match.
+pub async fn slow_requests_are_logged(scene: Scene) -> Result<Verdict> {
     let slow = ["warning-unary-request-duration", "warning-apply-duration"];
     let plan = Plan::new(scene.subject, 1, &scene.directory);
     let mut cluster = plan.flag(slow[0], "1ns").flag(slow[1], "1ns").start().await?;
     cluster.client(0).put("key", "value").await?;
-    // A thread of its own writes the log, which is complete once the member has exited.
+    // A background thread writes the log, so it is complete only after the member has exited.
     cluster.members[0].terminate().await?;
     let log = cluster.members[0].log();
     for message in ["request stats", "apply request took too long"] {
@@ -371,8 +378,8 @@ pub async fn slow_requests_are_told_of(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A unit with `Type=notify` waits for a word of its process, and ends one that never says it.
-pub async fn systemd_is_told(scene: Scene) -> Result<Verdict> {
+/// The server sends `READY=1`. systemd kills a `Type=notify` unit that never does.
+pub async fn systemd_is_notified(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
     let member = &cluster.members[0];
     let path = scene.directory.join("notify");
@@ -385,16 +392,17 @@ pub async fn systemd_is_told(scene: Scene) -> Result<Verdict> {
         .stderr(fs::File::create(&member.log_path)?)
         .spawn()?;
     let mut message = [0; 64];
-    let told = socket.recv(&mut message);
+    let received = socket.recv(&mut message);
     child.kill()?;
     child.wait()?;
-    let told = &message[..told.context("systemd is told nothing")?];
-    ensure!(told == b"READY=1", "{}", String::from_utf8_lossy(told));
+    let received = &message[..received.context("no notification was received")?];
+    ensure!(received == b"READY=1", "{}", String::from_utf8_lossy(received));
     Ok(Verdict::Passed)
 }
 
-/// The log may stand on a disk of its own, and for tests it need not wait for that: a member that is killed loses nothing.
-pub async fn a_log_elsewhere(scene: Scene) -> Result<Verdict> {
+/// With `--wal-dir` and `--unsafe-no-fsync`, the log is in the given directory, and killing the
+/// process loses nothing.
+pub async fn wal_dir_holds_the_log(scene: Scene) -> Result<Verdict> {
     let place = scene.directory.join("wal");
     let plan = Plan::new(scene.subject, 1, &scene.directory).flag("wal-dir", place.display());
     let mut cluster = plan.flag("unsafe-no-fsync", true).start().await?;
@@ -406,9 +414,9 @@ pub async fn a_log_elsewhere(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// What a member has in memory is kept there, if it says so; where the system does not allow that, one sentence says how it
-/// would.
-pub async fn memory_is_locked(scene: Scene) -> Result<Verdict> {
+/// `--memory-mlock` locks the member's memory. If the system forbids that, the error says how to
+/// allow it.
+pub async fn mlock_locks_memory(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 1, &scene.directory).flag("memory-mlock", true);
     let mut cluster = plan.prepare()?;
     let member = &mut cluster.members[0];
@@ -422,22 +430,24 @@ pub async fn memory_is_locked(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// SIGUSR1, which etcd passes over, ended a member at once.
-pub async fn signals_that_mean_nothing(scene: Scene) -> Result<Verdict> {
+/// SIGUSR1, SIGUSR2 and SIGALRM are ignored, as in etcd.
+pub async fn unused_signals_are_ignored(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    let pid = cluster.members[0].pid().context("it runs")?;
+    let pid = cluster.members[0].pid().context("the member is not running")?;
     for signal in [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM] {
         kill(Pid::from_raw(i32::try_from(pid)?), signal)?;
         cluster.client(0).put("signal", signal.as_str()).await?;
     }
     let exit = cluster.members[0].terminate().await?;
-    ensure!(exit.took < ENDS_WITHIN, "it took {:?}", exit.took);
+    ensure!(exit.took < SHUTDOWN_TARGET, "shutdown took {:?}", exit.took);
     Ok(Verdict::Passed)
 }
 
-/// SIGTERM ends every member in time; the leader hands over first, so that clients hardly notice.
-pub async fn sigterm_hands_leadership_over(scene: Scene) -> Result<Verdict> {
-    /// Longer than the test waits for the next leader: it must not be an election that finds it.
+/// Every member exits promptly on SIGTERM. The leader transfers leadership first, so that clients
+/// are barely affected.
+pub async fn sigterm_transfers_leadership(scene: Scene) -> Result<Verdict> {
+    /// Longer than the test waits for a new leader, so that an election timeout cannot pass the
+    /// test.
     const ELECTION_MS: u64 = 5_000;
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("election-timeout", ELECTION_MS);
     let mut cluster = plan.start().await?;
@@ -450,22 +460,26 @@ pub async fn sigterm_hands_leadership_over(scene: Scene) -> Result<Verdict> {
     let next = (leader + 1) % 3;
     let client = cluster.client(next);
     cluster.members[next].wait_answer(async || client.put("k", "v").await).await?;
-    scene.note(format!("ended in {:?}, the next put {:?} later", exit.took, ended.elapsed()));
-    ensure!(exit.took < ENDS_WITHIN, "it took {:?}", exit.took);
-    let handed_over = ended.elapsed() < Duration::from_millis(ELECTION_MS / 2);
-    ensure!(handed_over, "the next put succeeded {:?} later", ended.elapsed());
+    scene.note(format!(
+        "exited in {:?}, next put succeeded {:?} later",
+        exit.took,
+        ended.elapsed()
+    ));
+    ensure!(exit.took < SHUTDOWN_TARGET, "shutdown took {:?}", exit.took);
+    let transferred = ended.elapsed() < Duration::from_millis(ELECTION_MS / 2);
+    ensure!(transferred, "the next put succeeded {:?} later", ended.elapsed());
     cluster.members[leader].start().await?;
     ledger.settle(&cluster.client(leader)).await?;
     cluster.wait_equal().await?;
     for member in &mut cluster.members {
         let exit = member.terminate().await?;
-        ensure!(exit.took < ENDS_WITHIN, "{} took {:?}", member.name, exit.took);
+        ensure!(exit.took < SHUTDOWN_TARGET, "{} took {:?}", member.name, exit.took);
     }
     Ok(Verdict::Passed)
 }
 
-/// The second start finds the compiled machine.
-pub async fn a_warm_cache(scene: Scene) -> Result<Verdict> {
+/// A restart is fast because the compiled state machine is cached.
+pub async fn warm_start_is_fast(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 1, &scene.directory).without_shared_cache();
     let mut cluster = plan.start().await?;
     cluster.client(0).put("k", "v").await?;
@@ -475,10 +489,10 @@ pub async fn a_warm_cache(scene: Scene) -> Result<Verdict> {
         let started = Instant::now();
         cluster.members[0].start().await?;
         fastest = fastest.min(started.elapsed());
-        if fastest < WARM_START || !scene.is_instar() {
+        if fastest < WARM_START_TARGET || !scene.is_instar() {
             scene.note(format!("ready {fastest:?} after start {tried}"));
             return Ok(Verdict::Passed);
         }
     }
-    anyhow::bail!("of {WARM_STARTS} warm starts the fastest took {fastest:?}")
+    anyhow::bail!("the fastest of {WARM_STARTS} warm starts took {fastest:?}")
 }

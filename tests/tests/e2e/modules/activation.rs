@@ -4,10 +4,11 @@ use anyhow::{Result, ensure};
 use tests::case::{Scene, Verdict};
 use tests::cluster::Plan;
 
-use super::{Modules, by_command_line};
+use super::{Modules, module_command};
 
-/// All voters have to have compiled it. `instarctl` said for a minute that 2 of 3 have, but not whom it waits for.
-pub async fn awaited(scene: Scene) -> Result<Verdict> {
+/// Activation waits until all voters have compiled the module. `instarctl` names the member that it
+/// is waiting for.
+pub async fn activation_waits_for_all_voters(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
@@ -16,9 +17,9 @@ pub async fn awaited(scene: Scene) -> Result<Verdict> {
     cluster.members[if leader == 0 { 2 } else { 0 }].kill();
     Modules::of(&cluster, 1).await?.put(::modules::FENCED_QUEUE).await?;
     let activate = ["activate", "fenced-queue", "--grant=/queue/", "--command-timeout=5s"];
-    let (activated, _, said) = by_command_line(&cluster, &activate).await?;
-    let is_named = said.contains("2 of 3 members have compiled it; ")
-        && said.contains(": it does not answer\n");
-    ensure!(!activated && is_named, "{said}");
+    let (activated, _, stderr) = module_command(&cluster, &activate).await?;
+    let is_named = stderr.contains("2 of 3 members have compiled it; ")
+        && stderr.contains(": it does not answer\n");
+    ensure!(!activated && is_named, "{stderr}");
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,4 @@
-//! Those of etcd's known correctness bugs that were watch bugs, by the numbers of their issues.
+//! Regression tests for etcd's known watch bugs, named after their etcd issue numbers.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use tests::watching::{Log, Told, Watching, channel};
 use tonic::Code;
 use tonic::transport::Channel;
 
-pub async fn etcds_known_bugs(scene: Scene) -> Result<Verdict> {
+pub async fn known_etcd_bugs_are_absent(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let (client, channel) = (cluster.client(0), channel(&cluster.members[0].address));
-    progress_only_after_all_events_15220(&client, &channel).await?;
-    no_progress_before_a_future_revision_20221(&client, &channel).await?;
-    a_deletion_at_the_compacted_revision_19179(&client, &channel).await?;
-    no_deletion_is_lost_to_a_compaction_18089(&client, &channel).await?;
+    progress_follows_events_15220(&client, &channel).await?;
+    no_progress_before_start_revision_20221(&client, &channel).await?;
+    delete_at_compacted_revision_is_delivered_19179(&client, &channel).await?;
+    compaction_loses_no_delete_18089(&client, &channel).await?;
     Ok(Verdict::Passed)
 }
 
-fn on(key: &str, start_revision: i64) -> pb::WatchCreateRequest {
+fn watch_request(key: &str, start_revision: i64) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.to_owned().into(), start_revision, ..Default::default() }
 }
 
@@ -32,8 +32,8 @@ async fn put(client: &Client, key: &str) -> Result<i64> {
 
 async fn delete(client: &Client, key: &str) -> Result<i64> {
     let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
-    let answer = client.kv.clone().delete_range(request).await?.into_inner();
-    Ok(answer.header.unwrap_or_default().revision)
+    let response = client.kv.clone().delete_range(request).await?.into_inner();
+    Ok(response.header.unwrap_or_default().revision)
 }
 
 async fn compact(client: &Client, revision: i64) -> Result<()> {
@@ -50,10 +50,10 @@ fn revisions(log: &Log) -> Vec<i64> {
     log.told.values().flatten().filter_map(revision).collect()
 }
 
-/// While puts go on, a promised revision has everything up to it before it.
-async fn progress_only_after_all_events_15220(client: &Client, channel: &Channel) -> Result<()> {
+/// Under concurrent puts, a progress response comes after all events up to its revision.
+async fn progress_follows_events_15220(client: &Client, channel: &Channel) -> Result<()> {
     const PUTS: usize = 2_000;
-    let stream = Watching::open_with(channel.clone(), on("p", 0), true, false).await?;
+    let stream = Watching::open_with(channel.clone(), watch_request("p", 0), true, false).await?;
     let writer = client.clone();
     let writing = tokio::spawn(async move {
         let mut revision = 0;
@@ -69,65 +69,66 @@ async fn progress_only_after_all_events_15220(client: &Client, channel: &Channel
     let last = writing.await??;
     stream.wait("the last put", |log| log.events(0) == PUTS).await?;
     let responses = stream.log(|log| std::mem::take(&mut log.responses));
-    let (mut promised, mut promises) = (0, 0);
+    let (mut progress_revision, mut progress_count) = (0, 0);
     for response in responses.iter().filter(|response| !response.created) {
         match response.events.first().and_then(|event| event.kv.as_ref()) {
             Some(kv) => {
-                ensure!(kv.mod_revision > promised, "{promised} was promised before {kv:?}")
+                ensure!(
+                    kv.mod_revision > progress_revision,
+                    "progress {progress_revision} was reported before {kv:?}"
+                )
             }
             None => {
-                promised = response.header.unwrap_or_default().revision;
-                promises += 1;
+                progress_revision = response.header.unwrap_or_default().revision;
+                progress_count += 1;
             }
         }
     }
-    ensure!(promises > 0 && promised <= last, "{promises} promises");
+    ensure!(progress_count > 0 && progress_revision <= last, "{progress_count} progress responses");
     Ok(())
 }
 
-/// A watcher that begins later is promised nothing, and told nothing, before that.
-async fn no_progress_before_a_future_revision_20221(
-    client: &Client,
-    channel: &Channel,
-) -> Result<()> {
+/// A watcher with a future start revision receives no progress and no events before that revision.
+async fn no_progress_before_start_revision_20221(client: &Client, channel: &Channel) -> Result<()> {
     let revision = put(client, "f").await?;
-    let request = pb::WatchCreateRequest { progress_notify: true, ..on("f", revision + 3) };
+    let request =
+        pb::WatchCreateRequest { progress_notify: true, ..watch_request("f", revision + 3) };
     let stream = Watching::open(channel.clone(), request).await?;
     stream.request_progress().await?;
     for _ in 0..4 {
         put(client, "f").await?;
     }
-    stream.wait("what it asked for", |log| log.events(0) == 2).await?;
-    ensure!(stream.log(|log| revisions(log)) == [revision + 3, revision + 4], "others were told");
-    ensure!(stream.log(|log| log.progress.is_empty()), "progress before its beginning");
+    stream.wait("the events from the start revision", |log| log.events(0) == 2).await?;
+    ensure!(
+        stream.log(|log| revisions(log)) == [revision + 3, revision + 4],
+        "unexpected revisions"
+    );
+    ensure!(stream.log(|log| log.progress.is_empty()), "progress before the start revision");
     stream.request_progress().await?;
     stream.wait("progress", |log| log.progress == [revision + 4]).await
 }
 
-/// A watch from the compacted revision on has the deletion that happened there.
-async fn a_deletion_at_the_compacted_revision_19179(
+/// A watch that starts at the compacted revision receives a deletion at that revision.
+async fn delete_at_compacted_revision_is_delivered_19179(
     client: &Client,
     channel: &Channel,
 ) -> Result<()> {
     put(client, "d").await?;
     let deleted = delete(client, "d").await?;
     compact(client, deleted).await?;
-    let stream = Watching::open(channel.clone(), on("d", deleted)).await?;
+    let stream = Watching::open(channel.clone(), watch_request("d", deleted)).await?;
     stream.wait("the deletion", |log| log.events(0) == 1).await?;
     let is_delete = |told: &Told| match told {
         Told::Event { event, .. } => event.r#type() == EventType::Delete,
         _ => false,
     };
     ensure!(stream.log(|log| log.told.values().flatten().any(is_delete)), "no deletion");
-    ensure!(stream.log(|log| revisions(log)) == [deleted], "another revision");
+    ensure!(stream.log(|log| revisions(log)) == [deleted], "unexpected revision");
     Ok(())
 }
 
-/// Deletions and compactions in turn, and a watcher that begins anew behind each compaction.
-async fn no_deletion_is_lost_to_a_compaction_18089(
-    client: &Client,
-    channel: &Channel,
-) -> Result<()> {
+/// Alternates deletions and compactions, and starts a new watcher at each compacted revision.
+async fn compaction_loses_no_delete_18089(client: &Client, channel: &Channel) -> Result<()> {
     for _ in 0..20 {
         let first = put(client, "c").await?;
         let second = delete(client, "c").await?;
@@ -135,33 +136,36 @@ async fn no_deletion_is_lost_to_a_compaction_18089(
         let fourth = delete(client, "c").await?;
         for start in [first, second] {
             compact(client, start).await?;
-            let stream = Watching::open(channel.clone(), on("c", start)).await?;
+            let stream = Watching::open(channel.clone(), watch_request("c", start)).await?;
             let expected: Vec<i64> = (start..=fourth).collect();
-            stream.wait("all from then on", |log| log.events(0) == expected.len()).await?;
-            let told = stream.log(|log| revisions(log));
-            ensure!(told == expected, "{told:?}, not {expected:?}");
+            stream
+                .wait("all events since the compaction", |log| log.events(0) == expected.len())
+                .await?;
+            let received = stream.log(|log| revisions(log));
+            ensure!(received == expected, "received {received:?}, expected {expected:?}");
         }
     }
     Ok(())
 }
 
-/// Who wants a leader is told when there is none any more; who does not goes on waiting.
-pub async fn no_leader_ends_the_stream(scene: Scene) -> Result<Verdict> {
+/// A stream that requires a leader ends when the leader is lost. Other streams keep waiting.
+pub async fn leader_loss_ends_require_leader_stream(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let channel = channel(&cluster.members[0].address);
-    let wanting = Watching::open_with(channel.clone(), on("k", 0), false, true).await?;
-    let patient = Watching::open(channel.clone(), on("k", 0)).await?;
+    let requires_leader =
+        Watching::open_with(channel.clone(), watch_request("k", 0), false, true).await?;
+    let plain = Watching::open(channel.clone(), watch_request("k", 0)).await?;
     cluster.members[1].kill();
     cluster.members[2].kill();
-    let end = wanting.ended().await?;
+    let end = requires_leader.ended().await?;
     ensure!(end.code() == Code::Unavailable && end.message() == "etcdserver: no leader", "{end}");
-    let refused = Watching::open_with(channel, on("k", 0), false, true).await;
-    let refused = refused.err().context("a stream without a leader")?;
-    ensure!(refused.message() == "etcdserver: no leader", "{refused}");
+    let rejected = Watching::open_with(channel, watch_request("k", 0), false, true).await;
+    let rejected = rejected.err().context("a stream was opened without a leader")?;
+    ensure!(rejected.message() == "etcdserver: no leader", "{rejected}");
 
     cluster.members[1].start().await?;
     let client = cluster.client(0);
     cluster.members[0].wait_answer(async || client.put("k", "v").await).await?;
-    patient.wait("the put", |log| log.events(0) >= 1).await?;
+    plain.wait("the put", |log| log.events(0) >= 1).await?;
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,4 @@
-//! Requests that make no sense, sent to every method beside the real etcd: the same codes, and the same texts.
+//! Sends invalid requests to every method, and compares the status codes and messages with etcd's.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use tests::cluster::{Cluster, Plan, Program, etcd_programs};
 
 use crate::{raw, shapes};
 
-/// The methods that end by themselves when they are sent an empty message.
+/// The methods that return when they are sent an empty message.
 const METHODS: [&str; 30] = [
     "etcdserverpb.KV/Range",
     "etcdserverpb.KV/RangeStream",
@@ -46,20 +46,20 @@ const METHODS: [&str; 30] = [
     "v3electionpb.Election/Resign",
 ];
 
-/// Those that wait for something then, or own it.
-const WAITING: [&str; 4] = [
+/// The methods that block, or acquire something, when they are sent an empty message.
+const BLOCKING: [&str; 4] = [
     "grpc.health.v1.Health/Watch",
     "v3lockpb.Lock/Lock",
     "v3electionpb.Election/Campaign",
     "v3electionpb.Election/Observe",
 ];
 
-/// Goes on even after a client that has sent nothing, and will not.
+/// This stream stays open even if the client half-closes without sending a message.
 const WATCH: &str = "etcdserverpb.Watch/Watch";
 
-/// Bytes that are no message, whatever its fields: a tag without a value, one that has no end, more bytes promised than
-/// there are, the field 0, the end of a group that never began, a wire type that there is not, a number of 12 bytes, and
-/// a group without an end.
+/// Bytes that are invalid protobuf for any message type: a tag without a value, an unterminated
+/// tag, a length beyond the end, field number 0, an unmatched end of group, an unknown wire type, a
+/// 12-byte varint, and an unterminated group.
 const MALFORMED: [&[u8]; 8] = [
     b"\x08",
     b"\xff\xff\xff",
@@ -71,14 +71,14 @@ const MALFORMED: [&[u8]; 8] = [
     b"\x0b",
 ];
 
-async fn both(scene: &Scene) -> Result<[Cluster; 2]> {
+async fn start_both(scene: &Scene) -> Result<[Cluster; 2]> {
     let start = |program, name| Plan::new(program, 1, &scene.directory.join(name)).start();
     let (etcd, subject) =
         tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
-/// Sends requests to both, and collects what was answered differently.
+/// Sends requests to both servers, and collects the responses that differ.
 struct Comparison {
     clusters: [Cluster; 2],
     differences: Vec<String>,
@@ -86,16 +86,16 @@ struct Comparison {
 
 impl Comparison {
     async fn start(scene: &Scene) -> Result<Comparison> {
-        Ok(Comparison { clusters: both(scene).await?, differences: Vec::new() })
+        Ok(Comparison { clusters: start_both(scene).await?, differences: Vec::new() })
     }
 
-    /// `body` is what stands behind the headers: messages with their prefixes, or nothing.
-    async fn ask(&mut self, path: &str, header: Option<(&'static str, HeaderValue)>, body: Bytes) {
-        let told = [0, 1].map(|at| {
+    /// `body` is the raw request body: length-prefixed messages, or nothing.
+    async fn send(&mut self, path: &str, header: Option<(&'static str, HeaderValue)>, body: Bytes) {
+        let calls = [0, 1].map(|at| {
             let address = &self.clusters[at].members[0].address;
-            answer(address, format!("/{path}"), header.clone(), body.clone())
+            call_status(address, format!("/{path}"), header.clone(), body.clone())
         });
-        let [etcd, here] = told;
+        let [etcd, here] = calls;
         let (etcd, here) = tokio::join!(etcd, here);
         if etcd != here {
             let header = header.map_or(String::new(), |(name, value)| format!("{name}: {value:?}"));
@@ -104,54 +104,55 @@ impl Comparison {
         }
     }
 
-    fn judge(self) -> Result<Verdict> {
+    fn verdict(self) -> Result<Verdict> {
         ensure!(self.differences.is_empty(), "{}", self.differences.join("\n"));
         Ok(Verdict::Passed)
     }
 }
 
-async fn answer(
+async fn call_status(
     address: &str,
     path: String,
     header: Option<(&'static str, HeaderValue)>,
     body: Bytes,
 ) -> String {
-    let answer = async {
+    let status = async {
         let mut request = raw::grpc_request(address, &path)?;
         if let Some((name, value)) = header {
             request.headers_mut().insert(name, value);
         }
-        raw::grpc_answer_to(address, request, body).await
+        raw::grpc_status_of(address, request, body).await
     };
-    let answer = answer.await.unwrap_or_else(|error| format!("{error:#}"));
-    // Go writes this space in one of two ways, differently from build to build, so that nobody relies on it.
-    let answer = answer.replace("%C2%A0", " ");
-    // A call that went well has an empty message, or none.
-    if answer.starts_with("0 ") { "0".to_owned() } else { answer }
+    let status = status.await.unwrap_or_else(|error| format!("{error:#}"));
+    // Go's protobuf library uses a non-breaking space in some builds, to keep callers from relying
+    // on error texts.
+    let status = status.replace("%C2%A0", " ");
+    // On success, `grpc-message` may be empty or absent.
+    if status.starts_with("0 ") { "0".to_owned() } else { status }
 }
 
-/// Every method says of bytes that are no message, of an empty message and of none what etcd says.
-pub async fn malformed_messages(scene: Scene) -> Result<Verdict> {
+/// Every method responds like etcd to a malformed, empty or missing message.
+pub async fn malformed_messages_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let mut comparison = Comparison::start(&scene).await?;
-    for method in METHODS.into_iter().chain(WAITING).chain([WATCH]) {
+    for method in METHODS.into_iter().chain(BLOCKING).chain([WATCH]) {
         for message in MALFORMED {
-            comparison.ask(method, None, raw::framed(message)).await;
+            comparison.send(method, None, raw::framed(message)).await;
         }
     }
-    for method in METHODS.into_iter().chain(WAITING) {
-        comparison.ask(method, None, Bytes::new()).await;
+    for method in METHODS.into_iter().chain(BLOCKING) {
+        comparison.send(method, None, Bytes::new()).await;
     }
     for method in METHODS {
-        comparison.ask(method, None, raw::framed(b"")).await;
+        comparison.send(method, None, raw::framed(b"")).await;
     }
-    // A string that is no text.
+    // A string field with invalid UTF-8.
     for method in ["etcdserverpb.Cluster/MemberAdd", "grpc.health.v1.Health/Check"] {
-        comparison.ask(method, None, raw::framed(b"\x0a\x01\xff")).await;
+        comparison.send(method, None, raw::framed(b"\x0a\x01\xff")).await;
     }
-    comparison.judge()
+    comparison.verdict()
 }
 
 fn ops(requests: Vec<Request>) -> Vec<pb::RequestOp> {
@@ -170,8 +171,8 @@ fn range(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
-/// Puts and ranges that are refused, alone and within a transaction. The key "a" exists, "none" does not.
-fn refused_puts() -> Vec<pb::PutRequest> {
+/// Puts that are rejected, both alone and in a transaction. The key "a" exists and "none" does not.
+fn invalid_puts() -> Vec<pb::PutRequest> {
     vec![
         pb::PutRequest { lease: 9, ..put("a") },
         pb::PutRequest { lease: -1, ..put("a") },
@@ -182,7 +183,7 @@ fn refused_puts() -> Vec<pb::PutRequest> {
     ]
 }
 
-fn refused_ranges() -> Vec<pb::RangeRequest> {
+fn invalid_ranges() -> Vec<pb::RangeRequest> {
     vec![
         pb::RangeRequest { range_end: "a".into(), ..range("") },
         pb::RangeRequest { sort_order: 7, ..range("a") },
@@ -194,16 +195,17 @@ fn refused_ranges() -> Vec<pb::RangeRequest> {
     ]
 }
 
-fn kv_rows() -> Vec<(&'static str, Vec<u8>)> {
-    let mut rows = Vec::new();
-    for put in refused_puts() {
-        rows.push(("etcdserverpb.KV/Put", put.encode_to_vec()));
-        rows.push(("etcdserverpb.KV/Txn", txn(vec![Request::RequestPut(put)]).encode_to_vec()));
+fn kv_requests() -> Vec<(&'static str, Vec<u8>)> {
+    let mut calls = Vec::new();
+    for put in invalid_puts() {
+        calls.push(("etcdserverpb.KV/Put", put.encode_to_vec()));
+        calls.push(("etcdserverpb.KV/Txn", txn(vec![Request::RequestPut(put)]).encode_to_vec()));
     }
-    for range in refused_ranges() {
-        rows.push(("etcdserverpb.KV/Range", range.encode_to_vec()));
-        rows.push(("etcdserverpb.KV/RangeStream", range.encode_to_vec()));
-        rows.push(("etcdserverpb.KV/Txn", txn(vec![Request::RequestRange(range)]).encode_to_vec()));
+    for range in invalid_ranges() {
+        calls.push(("etcdserverpb.KV/Range", range.encode_to_vec()));
+        calls.push(("etcdserverpb.KV/RangeStream", range.encode_to_vec()));
+        calls
+            .push(("etcdserverpb.KV/Txn", txn(vec![Request::RequestRange(range)]).encode_to_vec()));
     }
     let delete = |key: &str| {
         let key = key.to_owned().into();
@@ -224,17 +226,17 @@ fn kv_rows() -> Vec<(&'static str, Vec<u8>)> {
         compare(pb::Compare { result: 9, key: "a".into(), ..Default::default() }),
         compare(pb::Compare { target: 9, key: "a".into(), ..Default::default() }),
     ] {
-        rows.push(("etcdserverpb.KV/Txn", txn.encode_to_vec()));
+        calls.push(("etcdserverpb.KV/Txn", txn.encode_to_vec()));
     }
     for revision in [-1, 0, 1_000] {
         let compaction = pb::CompactionRequest { revision, physical: true };
-        rows.push(("etcdserverpb.KV/Compact", compaction.encode_to_vec()));
+        calls.push(("etcdserverpb.KV/Compact", compaction.encode_to_vec()));
     }
-    rows
+    calls
 }
 
-fn member_rows() -> Vec<(&'static str, Vec<u8>)> {
-    const NO_PEER_URLS: [&str; 7] = [
+fn member_requests() -> Vec<(&'static str, Vec<u8>)> {
+    const INVALID_PEER_URLS: [&str; 7] = [
         "",
         "x",
         "http://host",
@@ -243,50 +245,50 @@ fn member_rows() -> Vec<(&'static str, Vec<u8>)> {
         "http://127.0.0.1:port",
         "127.0.0.1:9",
     ];
-    let mut rows = Vec::new();
-    for url in NO_PEER_URLS {
+    let mut calls = Vec::new();
+    for url in INVALID_PEER_URLS {
         let add = pb::MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: false };
-        rows.push(("etcdserverpb.Cluster/MemberAdd", add.encode_to_vec()));
+        calls.push(("etcdserverpb.Cluster/MemberAdd", add.encode_to_vec()));
         let update = pb::MemberUpdateRequest { id: 9, peer_ur_ls: vec![url.to_owned()] };
-        rows.push(("etcdserverpb.Cluster/MemberUpdate", update.encode_to_vec()));
+        calls.push(("etcdserverpb.Cluster/MemberUpdate", update.encode_to_vec()));
     }
-    rows.push((
+    calls.push((
         "etcdserverpb.Cluster/MemberRemove",
         pb::MemberRemoveRequest { id: 9 }.encode_to_vec(),
     ));
     let promote = pb::MemberPromoteRequest { id: 9 };
-    rows.push(("etcdserverpb.Cluster/MemberPromote", promote.encode_to_vec()));
-    rows
+    calls.push(("etcdserverpb.Cluster/MemberPromote", promote.encode_to_vec()));
+    calls
 }
 
-fn maintenance_rows() -> Vec<(&'static str, Vec<u8>)> {
-    let mut rows = Vec::new();
+fn maintenance_requests() -> Vec<(&'static str, Vec<u8>)> {
+    let mut calls = Vec::new();
     for (action, version) in
         [(0, ""), (0, "x"), (0, "9.9"), (0, "v3.6"), (1, "3.7"), (1, "3.5.0"), (2, ""), (7, "3.6")]
     {
         let downgrade = pb::DowngradeRequest { action, version: version.to_owned() };
-        rows.push(("etcdserverpb.Maintenance/Downgrade", downgrade.encode_to_vec()));
+        calls.push(("etcdserverpb.Maintenance/Downgrade", downgrade.encode_to_vec()));
     }
     for revision in [-1, 1_000] {
         let hash = pb::HashKvRequest { revision };
-        rows.push(("etcdserverpb.Maintenance/HashKV", hash.encode_to_vec()));
+        calls.push(("etcdserverpb.Maintenance/HashKV", hash.encode_to_vec()));
     }
-    // To ask for alarms of a kind that there is not, and to take one back that nobody has raised.
+    // List alarms of an unknown type, and disarm an alarm that was never raised.
     for (action, alarm) in [(0, 7), (2, 1)] {
         let request = pb::AlarmRequest { action, member_id: 9, alarm };
-        rows.push(("etcdserverpb.Maintenance/Alarm", request.encode_to_vec()));
+        calls.push(("etcdserverpb.Maintenance/Alarm", request.encode_to_vec()));
     }
     let move_leader = pb::MoveLeaderRequest { target_id: 9 };
-    rows.push(("etcdserverpb.Maintenance/MoveLeader", move_leader.encode_to_vec()));
+    calls.push(("etcdserverpb.Maintenance/MoveLeader", move_leader.encode_to_vec()));
     for service in ["x", "etcdserverpb.KV"] {
         let check = HealthCheckRequest { service: service.to_owned() };
-        rows.push(("grpc.health.v1.Health/Check", check.encode_to_vec()));
+        calls.push(("grpc.health.v1.Health/Check", check.encode_to_vec()));
     }
-    rows
+    calls
 }
 
-/// Of leases, locks and elections. The lease 7 exists, 9 does not.
-const LEASE_ROWS: [(&str, &[u8]); 11] = [
+/// Requests for leases, locks and elections. Lease 7 exists and lease 9 does not.
+const LEASE_REQUESTS: [(&str, &[u8]); 11] = [
     ("etcdserverpb.Lease/LeaseGrant", b"\x08\x81\xb4\xc4\xc3\x21"), // 9,000,000,001 s
     ("etcdserverpb.Lease/LeaseGrant", b"\x08\x64\x10\x07"),
     ("etcdserverpb.Lease/LeaseRevoke", b"\x08\x09"),
@@ -300,30 +302,30 @@ const LEASE_ROWS: [(&str, &[u8]); 11] = [
     ("v3electionpb.Election/Leader", b"\x0a\x01x"),
 ];
 
-/// Well-formed requests that cannot be served get etcd's codes and texts.
-pub async fn messages_without_sense(scene: Scene) -> Result<Verdict> {
+/// Well-formed but invalid requests get etcd's status codes and messages.
+pub async fn invalid_arguments_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let mut comparison = Comparison::start(&scene).await?;
-    // Without one, etcd has other things to say of downgrades.
+    // etcd responds differently to downgrades until it has a cluster version.
     shapes::wait_cluster_version(&comparison.clusters).await?;
     for cluster in &comparison.clusters {
         cluster.client(0).put("a", "1").await?;
         cluster.client(0).grant(7, 1_000).await?;
     }
-    let rows = [kv_rows(), member_rows(), maintenance_rows()].concat();
-    for (method, message) in rows {
-        comparison.ask(method, None, raw::framed(&message)).await;
+    let calls = [kv_requests(), member_requests(), maintenance_requests()].concat();
+    for (method, message) in calls {
+        comparison.send(method, None, raw::framed(&message)).await;
     }
-    for (method, message) in LEASE_ROWS {
-        comparison.ask(method, None, raw::framed(message)).await;
+    for (method, message) in LEASE_REQUESTS {
+        comparison.send(method, None, raw::framed(message)).await;
     }
-    comparison.judge()
+    comparison.verdict()
 }
 
-/// Headers that etcd checks for every call, one method a service.
-pub async fn wrong_headers(scene: Scene) -> Result<Verdict> {
+/// Invalid request headers are handled as in etcd, by every service.
+pub async fn invalid_headers_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
@@ -345,8 +347,8 @@ pub async fn wrong_headers(scene: Scene) -> Result<Verdict> {
             ("grpc-encoding", HeaderValue::from_static("nothing")),
             ("grpc-timeout", HeaderValue::from_static("soon")),
         ] {
-            comparison.ask(method, Some((name, value)), raw::framed(b"")).await;
+            comparison.send(method, Some((name, value)), raw::framed(b"")).await;
         }
     }
-    comparison.judge()
+    comparison.verdict()
 }

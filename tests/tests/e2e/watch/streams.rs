@@ -1,4 +1,4 @@
-//! What requests and responses look like, and what many of them cost.
+//! Tests of watch response framing, and of the cost of many streams and watchers.
 
 use std::time::{Duration, Instant};
 
@@ -18,34 +18,34 @@ fn resident_mib(cluster: &Cluster) -> Result<u64> {
     Ok(cluster.members[0].resident_bytes()? >> 20)
 }
 
-fn on(key: String) -> pb::WatchCreateRequest {
+fn watch_request(key: String) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.into(), ..Default::default() }
 }
 
-/// A response without what differs between clusters.
-fn plain(response: &pb::WatchResponse) -> pb::WatchResponse {
+/// Strips the header fields that differ between clusters.
+fn normalize(response: &pb::WatchResponse) -> pb::WatchResponse {
     let header = response
         .header
         .map(|header| pb::ResponseHeader { revision: header.revision, ..Default::default() });
     pb::WatchResponse { header, ..response.clone() }
 }
 
-/// Response by response: fragments, a request without content, a half-closed stream.
-pub async fn requests_and_responses_are_etcds(scene: Scene) -> Result<Verdict> {
+/// Fragments, an empty request and a half-closed stream produce the same responses as in etcd.
+pub async fn fragments_and_half_close_match_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let mut told = Vec::new();
+    let mut results = Vec::new();
     for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
         let cluster = Plan::new(program, 1, &scene.directory.join(name)).start().await?;
-        told.push((fragments(&cluster).await?, half_closed(&cluster).await?));
+        results.push((fragments(&cluster).await?, half_closed(&cluster).await?));
     }
-    let [etcd, subject] = &told[..] else { unreachable!("two programs") };
+    let [etcd, subject] = &results[..] else { unreachable!("two servers") };
     let sizes = |responses: &[pb::WatchResponse]| -> Vec<(usize, bool)> {
         responses.iter().map(|it| (it.events.len(), it.fragment)).collect()
     };
     ensure!(etcd.0 == subject.0, "fragments: {:?}, {:?}", sizes(&etcd.0), sizes(&subject.0));
-    ensure!(etcd.0.iter().any(|response| response.fragment), "nothing was cut");
+    ensure!(etcd.0.iter().any(|response| response.fragment), "no response was fragmented");
     ensure!(etcd.1 == subject.1, "a half-closed stream: {:?}, {:?}", etcd.1, subject.1);
     Ok(Verdict::Passed)
 }
@@ -53,7 +53,7 @@ pub async fn requests_and_responses_are_etcds(scene: Scene) -> Result<Verdict> {
 const LARGE_KEYS: usize = 6;
 const LARGE_VALUE_BYTES: usize = 700 << 10;
 
-/// Large values are deleted at once, with the previous values: more than a response may have.
+/// Deletes large values in one revision. With `prev_kv`, the events exceed the response size limit.
 async fn fragments(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
     let client = cluster.client(0);
     let range = prefix("large/");
@@ -75,21 +75,21 @@ async fn fragments(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
         let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
         client.kv.clone().delete_range(delete).await?;
         stream.wait("all deletions", |log| log.events(0) == LARGE_KEYS).await?;
-        responses.extend(stream.log(|log| log.responses.iter().map(plain).collect::<Vec<_>>()));
+        responses.extend(stream.log(|log| log.responses.iter().map(normalize).collect::<Vec<_>>()));
     }
     Ok(responses)
 }
 
-/// A client that has nothing more to ask for is told all the same. A request without content is no request.
+/// A client that has half-closed its stream still receives events. An empty request is ignored.
 async fn half_closed(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
-    let requests = [None, Some(RequestUnion::CreateRequest(on("half".into())))];
+    let requests = [None, Some(RequestUnion::CreateRequest(watch_request("half".into())))];
     let requests = requests.map(|request_union| pb::WatchRequest { request_union });
     let mut client = WatchClient::new(channel(&cluster.members[0].address));
     let mut stream = client.watch(tokio_stream::iter(requests)).await?.into_inner();
     let mut responses = Vec::new();
     for round in 0..3 {
         let next = tokio::time::timeout(Duration::from_secs(20), stream.message()).await??;
-        responses.push(plain(&next.context("the stream has ended")?));
+        responses.push(normalize(&next.context("the stream has ended")?));
         cluster.client(0).put("half", &format!("{round}")).await?;
     }
     Ok(responses)
@@ -97,18 +97,18 @@ async fn half_closed(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
 
 const STREAMS: usize = 10_000;
 const CONNECTIONS: usize = 10;
-/// What they may cost beside an idle member, in MiB.
+/// The memory limit for all streams, in MiB above an idle member.
 const STREAMS_MIB: u64 = 400;
 
-/// Each watches a key of its own; a few keys are put, and only those are told.
-pub async fn ten_thousand_streams(scene: Scene) -> Result<Verdict> {
+/// Each stream watches its own key. A put reaches only the stream that watches that key.
+pub async fn ten_thousand_streams_use_bounded_memory(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let idle_mib = resident_mib(&cluster)?;
     let mut streams = Vec::new();
     let channels: Vec<_> = (0..CONNECTIONS).map(|_| channel(&cluster.members[0].address)).collect();
     for number in 0..STREAMS {
         let channel = channels[number % CONNECTIONS].clone();
-        streams.push(Watching::open(channel, on(format!("key/{number}"))).await?);
+        streams.push(Watching::open(channel, watch_request(format!("key/{number}"))).await?);
     }
     let used_mib = resident_mib(&cluster)?.saturating_sub(idle_mib);
     scene.note(format!("{STREAMS} streams take {used_mib} MiB"));
@@ -117,29 +117,30 @@ pub async fn ten_thousand_streams(scene: Scene) -> Result<Verdict> {
         cluster.client(0).put(&format!("key/{number}"), "v").await?;
         streams[number].wait("its put", |log| log.events(0) == 1).await?;
     }
-    let told: usize = streams.iter().map(|stream| stream.log(|log| log.events(0))).sum();
-    ensure!(told == 100, "{told} events");
+    let received: usize = streams.iter().map(|stream| stream.log(|log| log.events(0))).sum();
+    ensure!(received == 100, "{received} events");
     Ok(Verdict::Passed)
 }
 
-/// What a member lets one stream have while nobody else watches.
+/// The watcher limit of one stream when there are no other streams.
 const WATCHERS: usize = 1_000_000;
-/// For each watcher, in bytes.
+/// The memory limit per watcher.
 const WATCHER_BYTES: u64 = 2_048;
 const PUTS: usize = 1_000;
-/// What so many watchers may make of the time of a put. To look at each of them would take ten times as long and more.
+/// The allowed slowdown of a put with this many watchers. Scanning all of them would cost a factor
+/// of ten or more.
 const PUT_FACTOR: u32 = 5;
 
-/// One key, or a range that has no other.
+/// A create request for one key, or for a range that holds only that key.
 fn create(number: usize) -> pb::WatchRequest {
-    let mut request = on(format!("key/{number}"));
+    let mut request = watch_request(format!("key/{number}"));
     if number.is_multiple_of(2) {
         request.range_end = format!("key/{number}/").into();
     }
     pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
 }
 
-/// The median of puts, each of a key that another one of the watchers watches.
+/// The median latency of puts, each to the key of a different watcher.
 async fn put_time(client: &Client) -> Result<Duration> {
     let mut times = Vec::with_capacity(PUTS);
     for number in (0..WATCHERS).step_by(WATCHERS / PUTS - 1).take(PUTS) {
@@ -151,9 +152,9 @@ async fn put_time(client: &Client) -> Result<Duration> {
     Ok(times[PUTS / 2])
 }
 
-/// One stream creates a million watchers, and is refused the next: memory is bounded for each, a put does not look at all of
-/// them, and others may watch as well.
-pub async fn a_stream_of_many_watchers(scene: Scene) -> Result<Verdict> {
+/// One stream creates a million watchers, and the next is rejected. Memory per watcher is bounded,
+/// a put does not scan all watchers, and other clients can still watch.
+pub async fn watchers_per_stream_are_limited(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let (address, client) = (&cluster.members[0].address, cluster.client(0));
     let unwatched = put_time(&client).await?;
@@ -162,11 +163,11 @@ pub async fn a_stream_of_many_watchers(scene: Scene) -> Result<Verdict> {
     let requests = tokio_stream::iter((0..=WATCHERS).map(create));
     let requests = tokio_stream::StreamExt::chain(requests, tokio_stream::pending());
     let mut stream = WatchClient::new(channel(address)).watch(requests).await?.into_inner();
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..=WATCHERS {
-        let answer = stream.message().await?.context("the stream has ended")?;
-        ensure!(answer.created, "{answer:?}");
-        refused += usize::from(answer.canceled);
+        let response = stream.message().await?.context("the stream has ended")?;
+        ensure!(response.created, "{response:?}");
+        rejected += usize::from(response.canceled);
     }
     let took = started.elapsed();
     let used_mib = resident_mib(&cluster)?.saturating_sub(idle_mib);
@@ -174,58 +175,62 @@ pub async fn a_stream_of_many_watchers(scene: Scene) -> Result<Verdict> {
     scene.note(format!(
         "{WATCHERS} watchers take {took:.1?} and {used_mib} MiB; a put takes {watched:.0?}, without them {unwatched:.0?}"
     ));
-    ensure!(refused == usize::from(scene.is_instar()), "{refused} were refused");
+    ensure!(rejected == usize::from(scene.is_instar()), "{rejected} watchers were rejected");
     ensure!(used_mib << 20 < WATCHERS as u64 * WATCHER_BYTES, "{used_mib} MiB");
     ensure!(watched < unwatched * PUT_FACTOR, "a put takes {watched:?}, not {unwatched:?}");
-    let mut told = 0;
-    while told < PUTS {
-        told += stream.message().await?.context("the stream has ended")?.events.len();
+    let mut received = 0;
+    while received < PUTS {
+        received += stream.message().await?.context("the stream has ended")?.events.len();
     }
-    others_may_watch(&cluster).await?;
+    check_others_can_watch(&cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// Whatever one client has, others are told of what they watch, on each of the threads that serve clients.
-async fn others_may_watch(cluster: &Cluster) -> Result<()> {
+/// Checks that other clients can still watch, on every worker thread.
+async fn check_others_can_watch(cluster: &Cluster) -> Result<()> {
     for number in 0..std::thread::available_parallelism()?.get() {
         let key = format!("other/{number}");
-        let other = Watching::open(channel(&cluster.members[0].address), on(key.clone())).await?;
+        let other =
+            Watching::open(channel(&cluster.members[0].address), watch_request(key.clone()))
+                .await?;
         cluster.client(0).put(&key, "v").await?;
         other.wait("the event of another client", |log| log.events(0) == 1).await?;
     }
     Ok(())
 }
 
-/// Keys as long as requests may be: more than a member keeps for all of its clients.
+/// Keys close to the request size limit. Together they exceed a member's budget for watched keys.
 const LONG_KEYS: usize = 300;
 const LONG_KEY_BYTES: usize = 1 << 20;
 
-/// One stream watches very long keys, until it is refused more of them.
-pub async fn a_stream_of_long_keys(scene: Scene) -> Result<Verdict> {
+/// A stream that watches very long keys is eventually denied more.
+pub async fn key_bytes_per_stream_are_limited(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    let stream = Watching::open(channel(&cluster.members[0].address), on("key".into())).await?;
+    let stream =
+        Watching::open(channel(&cluster.members[0].address), watch_request("key".into())).await?;
     for number in 0..LONG_KEYS {
-        stream.create(on(format!("{number}/{}", "k".repeat(LONG_KEY_BYTES)))).await?;
+        stream.create(watch_request(format!("{number}/{}", "k".repeat(LONG_KEY_BYTES)))).await?;
     }
-    stream.wait("the answers", |log| log.created.len() == 1 + LONG_KEYS).await?;
-    let refused = stream.log(|log| log.created.iter().filter(|(_, refused)| *refused).count());
-    ensure!(!scene.is_instar() || refused > 0, "one stream may keep any number of long keys");
-    others_may_watch(&cluster).await?;
+    stream.wait("the create responses", |log| log.created.len() == 1 + LONG_KEYS).await?;
+    let rejected = stream.log(|log| log.created.iter().filter(|(_, rejected)| *rejected).count());
+    ensure!(!scene.is_instar() || rejected > 0, "watched keys are not limited per stream");
+    check_others_can_watch(&cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// Puts of a round, which the storage's caches have grown to hold after the first.
+/// Puts per round. The first round fills the storage caches.
 const SLOW_PUTS: usize = 3_000;
 const SLOW_VALUE_BYTES: usize = 32 << 10;
 const SLOW_STREAMS: usize = 10;
-/// Events that wait for such a stream: what it has room for, and a response or two.
+/// The limit on pending events per stalled stream: its buffer, plus one or two responses.
 const SLOW_EVENTS: usize = 40;
 
-/// Clients that stop reading cost nobody else a thing, little is kept for them, and they get everything in the end.
-pub async fn readers_that_stop(scene: Scene) -> Result<Verdict> {
+/// Clients that stop reading do not hold up others, use little memory, and receive all events when
+/// they resume.
+pub async fn stalled_readers_use_bounded_memory(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let address = &cluster.members[0].address;
-    let quick = Watching::open(channel(address), on("k".into())).await?;
+    let quick = Watching::open(channel(address), watch_request("k".into())).await?;
     let writer = cluster.client(0);
     let value = "v".repeat(SLOW_VALUE_BYTES);
     let round = async || {
@@ -239,8 +244,9 @@ pub async fn readers_that_stop(scene: Scene) -> Result<Verdict> {
     let before_mib = round().await?;
     let mut slow = Vec::new();
     for _ in 0..SLOW_STREAMS {
-        let create =
-            pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(on("k".into()))) };
+        let create = pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(watch_request("k".into()))),
+        };
         let open =
             tokio_stream::StreamExt::chain(tokio_stream::iter([create]), tokio_stream::pending());
         let mut client = WatchClient::new(channel(address)).max_decoding_message_size(usize::MAX);
@@ -250,19 +256,20 @@ pub async fn readers_that_stop(scene: Scene) -> Result<Verdict> {
     let pending = metric(address, "etcd_debugging_mvcc_pending_events_total").await?;
     let mib = (SLOW_PUTS * SLOW_VALUE_BYTES) >> 20;
     scene.note(format!(
-        "{SLOW_STREAMS} streams with {mib} MiB of events each: {pending} wait; memory grew by {used_mib} MiB"
+        "{SLOW_STREAMS} streams with {mib} MiB of events each: {pending} pending; memory grew by \
+         {used_mib} MiB"
     ));
     let most = (SLOW_STREAMS * SLOW_EVENTS) as f64;
-    ensure!(!scene.is_instar() || pending < most, "{pending} events are kept");
+    ensure!(!scene.is_instar() || pending < most, "{pending} events are pending");
     ensure!(used_mib < mib as u64, "memory grew by {used_mib} MiB");
-    let (mut told, mut last) = (0, 0);
-    while told < SLOW_PUTS {
+    let (mut received, mut last) = (0, 0);
+    while received < SLOW_PUTS {
         let response = tokio::time::timeout(Duration::from_secs(30), slow[0].message()).await??;
         for event in response.context("the stream has ended")?.events {
             let revision = event.kv.unwrap_or_default().mod_revision;
             ensure!(last == 0 || revision == last + 1, "{revision} after {last}");
             last = revision;
-            told += 1;
+            received += 1;
         }
     }
     Ok(Verdict::Passed)

@@ -1,4 +1,5 @@
-//! `instarctl machine prepare --shadow`: a machine runs beside the active one, and a report says what it does differently.
+//! Tests of shadow runs (`instarctl machine prepare --shadow`): a candidate state machine runs in
+//! parallel with the active one, and the differences are reported.
 
 use std::process::{Output, Stdio};
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use super::machines::{Answers, machines_of, put, twin, write};
 const WRITERS: usize = 6;
 
 fn skipped() -> Result<Verdict> {
-    Ok(Verdict::Skipped("etcd has no machine to rehearse".to_owned()))
+    Ok(Verdict::Skipped("etcd has no shadow runs".to_owned()))
 }
 
-/// Clients that write to all members until told.
+/// Clients that write to all members until stopped.
 struct Load {
     stop: Arc<AtomicBool>,
     writers: Vec<JoinHandle<Result<u64>>>,
@@ -37,7 +38,7 @@ impl Load {
         Self { stop, writers }
     }
 
-    /// Ends it. No request may have failed.
+    /// Stops the writers and returns the number of writes. Fails if any request failed.
     async fn end(self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         let mut writes = 0;
@@ -48,8 +49,8 @@ impl Load {
     }
 }
 
-/// `instarctl machine prepare` at one member.
-fn rehearsal(cluster: &Cluster, at: usize, digest: &[u8], time: &str) -> Result<Command> {
+/// Builds the `instarctl machine prepare --shadow` command for one member.
+fn shadow_command(cluster: &Cluster, at: usize, digest: &[u8], time: &str) -> Result<Command> {
     let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut command = Command::new(instarctl()?);
     command
@@ -67,8 +68,9 @@ fn report(output: &Output) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| format!("no report: {error}"))
 }
 
-/// A machine that does the same is found to do the same, on any member, and the load does not notice.
-pub async fn an_equal_machine(scene: Scene) -> Result<Verdict> {
+/// An equivalent state machine shows no differences, on the leader or a follower, and no client
+/// request fails.
+pub async fn equivalent_machine_shows_no_differences(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return skipped();
     }
@@ -77,20 +79,21 @@ pub async fn an_equal_machine(scene: Scene) -> Result<Verdict> {
     let load = Load::start(&cluster);
     let (leader, mut compared) = (cluster.leader().await?, 0);
     for at in [leader, (leader + 1) % 3] {
-        let output = rehearsal(&cluster, at, &digest, "2s")?.output().await?;
+        let output = shadow_command(&cluster, at, &digest, "2s")?.output().await?;
         let report = report(&output)?;
-        ensure!(output.status.success(), "a twin was refused: {output:?}");
-        ensure!(report["entries"].as_u64() > Some(100), "hardly anything was compared: {report}");
-        ensure!(report["differing_entries"] == 0, "entries of a twin differ: {report}");
-        ensure!(report["differing_batches"] == 0, "rows of a twin differ: {report}");
+        ensure!(output.status.success(), "the equivalent machine was rejected: {output:?}");
+        ensure!(report["entries"].as_u64() > Some(100), "too few entries were compared: {report}");
+        ensure!(report["differing_entries"] == 0, "outcomes differ: {report}");
+        ensure!(report["differing_batches"] == 0, "writes differ: {report}");
         for side in ["active", "shadow"] {
-            ensure!(report[side]["fuel"].as_u64() > Some(0), "{side} took no fuel: {report}");
+            ensure!(report[side]["fuel"].as_u64() > Some(0), "{side} used no fuel: {report}");
             ensure!(report[side]["time_us"].as_u64() > Some(0), "{side} took no time: {report}");
         }
-        // Instances are made anew at different entries.
+        // Fuel differs slightly, because the two sides recreate their instances at different
+        // entries.
         let fuel = |side: &str| report[side]["fuel"].as_f64().unwrap_or_default();
         let ratio = fuel("shadow") / fuel("active");
-        ensure!((0.99..1.01).contains(&ratio), "twins differ: {report}");
+        ensure!((0.99..1.01).contains(&ratio), "fuel differs: {report}");
         compared += report["entries"].as_u64().unwrap_or_default();
     }
     let writes = load.end().await?;
@@ -99,8 +102,9 @@ pub async fn an_equal_machine(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A machine that answers one request differently is found out by the entry, with both answers.
-pub async fn another_machine(scene: Scene) -> Result<Verdict> {
+/// A state machine that responds differently to one request is detected. The report shows the entry
+/// and both responses.
+pub async fn different_machine_is_reported(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return skipped();
     }
@@ -109,46 +113,51 @@ pub async fn another_machine(scene: Scene) -> Result<Verdict> {
     let before = put(&mut client, &twin()).await?.machines.context("machines")?.active;
     let digest = put(&mut client, &Bytes::from(hostile::kv("answer"))).await?.digest;
     let trap = put(&mut client, &Bytes::from(hostile::kv("trap"))).await?.digest;
-    // It writes a table of its schema as if it were finalised: once active, it would fail.
+    // This one writes to a table of its new schema before finalisation, so it would fail once
+    // active.
     let early = put(&mut client, &Bytes::from(hostile::kv("early"))).await?.digest;
     let failed = "failed on this request";
     for (digest, side) in [(&digest, "answered"), (&trap, failed), (&early, failed)] {
         let load = Load::start(&cluster);
-        let rehearsing = rehearsal(&cluster, 1, digest, "2s")?.spawn()?;
-        // One of these comes in its time, whenever that begins.
-        let mut provocations = 0;
-        let mut ended = std::pin::pin!(rehearsing.wait_with_output());
+        let child = shadow_command(&cluster, 1, digest, "2s")?.spawn()?;
+        // Keep sending the trigger, because the start time of the shadow run is unknown.
+        let mut triggers = 0;
+        let mut ended = std::pin::pin!(child.wait_with_output());
         let output = loop {
             tokio::select! {
                 output = &mut ended => break output?,
                 () = tokio::time::sleep(std::time::Duration::from_millis(50)) => {}
             }
-            provocations += 1;
-            cluster.client(0).put("machines/provoke", &provocations.to_string()).await?;
+            triggers += 1;
+            cluster.client(0).put("machines/provoke", &triggers.to_string()).await?;
         };
         load.end().await?;
         let report = report(&output)?;
-        ensure!(output.status.code() == Some(1), "it is not refused: {:?}", output.status);
+        ensure!(
+            output.status.code() == Some(1),
+            "the machine was not rejected: {:?}",
+            output.status
+        );
         let error = String::from_utf8_lossy(&output.stderr);
         ensure!(error.contains("does not do what the active machine does"), "{error}");
         let differing = report["differing_entries"].as_u64().unwrap_or_default();
-        ensure!((1..=provocations).contains(&differing), "{provocations} of {report}");
+        ensure!((1..=triggers).contains(&differing), "{triggers} of {report}");
         let entries = report["entries"].as_u64().unwrap_or_default();
-        ensure!(entries > differing, "only provocations were compared: {report}");
+        ensure!(entries > differing, "only the trigger entries were compared: {report}");
         let first = &report["differences"][0];
-        ensure!(first["part"] == "response", "another part: {first}");
+        ensure!(first["part"] == "response", "unexpected part: {first}");
         ensure!(first["command"].as_str().is_some_and(|it| it.contains("provoke")), "{first}");
         ensure!(first["active"].as_str().is_some_and(|it| it.starts_with("answered")), "{first}");
         ensure!(first["shadow"].as_str().is_some_and(|it| it.contains(side)), "{first}");
     }
     let listed = client.list(proto::instar::v1::ListRequest {}).await?.into_inner();
-    ensure!(listed.active == before, "a rehearsal has switched the machine");
+    ensure!(listed.active == before, "the shadow run changed the active machine");
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
-/// A rehearsal ends with the call that asked for it, and there is one at a time.
-pub async fn who_goes_away(scene: Scene) -> Result<Verdict> {
+/// Only one shadow run is allowed at a time, and it ends when its caller disconnects.
+pub async fn run_is_exclusive_and_ends_with_caller(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return skipped();
     }
@@ -156,17 +165,20 @@ pub async fn who_goes_away(scene: Scene) -> Result<Verdict> {
     let mut client = machines_of(&cluster, 0).await?;
     let response = put(&mut client, &twin()).await?;
     let (digest, active) = (response.digest, response.machines.context("machines")?.active);
-    let output = rehearsal(&cluster, 0, &active, "1s")?.output().await?;
+    let output = shadow_command(&cluster, 0, &active, "1s")?.output().await?;
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(error.contains("is active already"), "the active one is rehearsed: {error}");
+    ensure!(error.contains("is active already"), "the active machine was shadowed: {error}");
 
     let request = proto::instar::v1::ShadowRequest { digest: digest.clone(), duration_ms: 600_000 };
     client.prepare(proto::instar::v1::PrepareRequest { digest: digest.clone() }).await?;
     let mut reports = client.shadow(request.clone()).await?.into_inner();
     reports.message().await?.context("a report")?;
-    let output = rehearsal(&cluster, 0, &digest, "1s")?.output().await?;
+    let output = shadow_command(&cluster, 0, &digest, "1s")?.output().await?;
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(error.contains("another machine is being rehearsed"), "two at a time: {error}");
+    ensure!(
+        error.contains("another machine is being rehearsed"),
+        "a second shadow run started: {error}"
+    );
 
     drop(reports);
     let member = &cluster.members[0];
@@ -175,7 +187,7 @@ pub async fn who_goes_away(scene: Scene) -> Result<Verdict> {
     });
     let mut reports = again.await?.into_inner();
 
-    // A switch ends it, and the last report says so.
+    // Activation aborts the shadow run, and the last report says why.
     let request = proto::instar::v1::ActivateRequest { digest, ..Default::default() };
     client.activate(request).await?;
     let last = loop {

@@ -1,5 +1,5 @@
-//! Watchers that resume on another member while members are killed, paused and cut off, and history is compacted: the
-//! six promises, and whole events.
+//! Checks etcd's six watch guarantees and the content of events. Watchers resume on other members
+//! while members are killed, paused and partitioned, and history is compacted.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::load::{Intensity, WatchLoad};
 
-/// What happens, and whether to the leader or to anyone.
+/// The faults, and whether each hits the leader or a random member.
 const FAULTS: [(Fault, bool); 7] = [
     (Fault::Dies, false),
     (Fault::IsCutOff, true),
@@ -33,22 +33,22 @@ const INTENSITY: Intensity = Intensity {
 /// Transactions acknowledged between two faults.
 const WRITES_BETWEEN: u64 = 300;
 
-pub async fn promises_hold_under_faults(scene: Scene) -> Result<Verdict> {
+pub async fn guarantees_hold_under_faults(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 500);
     let mut cluster = plan.with_links().start().await?;
     let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
     let load = WatchLoad::start(&addresses, INTENSITY, scene.seed);
-    let compacted = disturb(&scene, &mut cluster, &load).await?;
-    let told = load.finish(compacted).await.with_context(|| format!("seed {}", scene.seed))?;
+    let compacted = inject_faults(&scene, &mut cluster, &load).await?;
+    let checked = load.finish(compacted).await.with_context(|| format!("seed {}", scene.seed))?;
     cluster.wait_equal().await?;
-    let was_tested = told.sessions > INTENSITY.watchers && told.promises > 0;
-    ensure!(was_tested, "nothing was resumed, or nothing promised");
-    scene.note(format!("{told:?}, seed {}", scene.seed));
+    let was_tested = checked.sessions > INTENSITY.watchers && checked.progress_responses > 0;
+    ensure!(was_tested, "no watch was resumed, or no progress was reported");
+    scene.note(format!("{checked:?}, seed {}", scene.seed));
     Ok(Verdict::Passed)
 }
 
-/// Gives the last revision that was compacted.
-async fn disturb(scene: &Scene, cluster: &mut Cluster, load: &WatchLoad) -> Result<i64> {
+/// Injects the faults, and returns the last compacted revision.
+async fn inject_faults(scene: &Scene, cluster: &mut Cluster, load: &WatchLoad) -> Result<i64> {
     let mut random = StdRng::seed_from_u64(scene.seed);
     let mut compacted = 0;
     for _ in 0..scene.campaign {
@@ -61,7 +61,8 @@ async fn disturb(scene: &Scene, cluster: &mut Cluster, load: &WatchLoad) -> Resu
             cluster.strike(at, fault)?;
             tokio::time::sleep(Duration::from_millis(random.random_range(0..1_500))).await;
             load.wait_written(WRITES_BETWEEN).await?;
-            // Who watches on the member that sleeps is behind. Once a round: most have to be told of the past.
+            // The watchers on the paused member now lag. Compact only once per round, so that most
+            // watchers can resume from history.
             if fault == Fault::Sleeps {
                 compacted = compact(cluster, (at + 1) % 3).await?;
             }
@@ -75,7 +76,7 @@ async fn disturb(scene: &Scene, cluster: &mut Cluster, load: &WatchLoad) -> Resu
     Ok(compacted)
 }
 
-/// Compacts up to a revision that is new: so it may be tried again if nobody answers.
+/// Compacts at a newly created revision, which makes the request safe to retry.
 async fn compact(cluster: &Cluster, at: usize) -> Result<i64> {
     let client = cluster.client(at);
     let compacting = async || {

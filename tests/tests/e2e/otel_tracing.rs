@@ -1,4 +1,4 @@
-//! Distributed tracing: requests arrive at a collector as spans.
+//! Tests of distributed tracing: requests reach an OpenTelemetry collector as spans.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-/// A client's trace, and its span that the request belongs to.
+/// The client's trace ID, and the ID of the request's parent span.
 const TRACE: [u8; 16] = [0x11; 16];
 const PARENT: [u8; 8] = [0x22; 8];
 const TRACEPARENT: &str = "00-11111111111111111111111111111111-2222222222222222-01";
@@ -37,7 +37,7 @@ impl TraceService for Collector {
         for of_resource in request.into_inner().resource_spans {
             let resource = of_resource.resource.unwrap_or_default().attributes;
             for span in of_resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-                // Whoever has seen enough listens no more.
+                // The test drops the receiver once it has enough spans.
                 drop(self.0.send((resource.clone(), span)));
             }
         }
@@ -45,22 +45,23 @@ impl TraceService for Collector {
     }
 }
 
-/// The attributes that are texts.
-fn texts(attributes: &[KeyValue]) -> BTreeMap<&str, &str> {
-    let texts = attributes.iter().filter_map(|it| match it.value.as_ref()?.value.as_ref()? {
-        Value::StringValue(text) => Some((it.key.as_str(), text.as_str())),
-        _ => None,
-    });
-    texts.collect()
+/// The attributes with string values.
+fn string_attributes(attributes: &[KeyValue]) -> BTreeMap<&str, &str> {
+    let string_attributes =
+        attributes.iter().filter_map(|it| match it.value.as_ref()?.value.as_ref()? {
+            Value::StringValue(text) => Some((it.key.as_str(), text.as_str())),
+            _ => None,
+        });
+    string_attributes.collect()
 }
 
-/// A put and a range are spans as etcd's are; the range is part of the trace of its client. All have arrived when the member
-/// has ended.
-pub async fn of_requests(scene: Scene) -> Result<Verdict> {
+/// Puts and ranges produce the same spans as in etcd, and a range joins its client's trace. All
+/// spans are exported before the member exits.
+pub async fn requests_are_exported_as_spans(scene: Scene) -> Result<Verdict> {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?;
     let address = incoming.local_addr()?;
-    let (arrive, mut arrived) = mpsc::unbounded_channel();
-    let collector = Server::builder().add_service(TraceServiceServer::new(Collector(arrive)));
+    let (sender, mut receiver) = mpsc::unbounded_channel();
+    let collector = Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
     tokio::spawn(collector.serve_with_incoming(incoming));
     let plan = Plan::new(scene.subject, 1, &scene.directory)
         .flag("enable-distributed-tracing", true)
@@ -73,17 +74,17 @@ pub async fn of_requests(scene: Scene) -> Result<Verdict> {
     let mut range = Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
     range.metadata_mut().insert("traceparent", TRACEPARENT.parse()?);
     client.kv.clone().range(range).await?;
-    ensure!(client.put("", "v").await.is_err(), "an empty key was taken");
+    ensure!(client.put("", "v").await.is_err(), "an empty key was accepted");
     cluster.members[0].terminate().await?;
 
     let mut spans = Vec::new();
     while spans.len() < 3 {
-        let next = tokio::time::timeout(READY_WITHIN, arrived.recv()).await;
+        let next = tokio::time::timeout(READY_WITHIN, receiver.recv()).await;
         let (resource, span) = next.context("spans are missing")?.context("the collector")?;
-        let of = texts(&resource);
-        ensure!(of.get("service.name") == Some(&"etcd"), "{of:?}");
-        ensure!(of.get("service.instance.id") == Some(&"first"), "{of:?}");
-        // etcd has further ones for the steps of a request.
+        let service = string_attributes(&resource);
+        ensure!(service.get("service.name") == Some(&"etcd"), "{service:?}");
+        ensure!(service.get("service.instance.id") == Some(&"first"), "{service:?}");
+        // etcd also exports spans for the steps of a request.
         if span.name.starts_with("etcdserverpb.KV/") {
             spans.push(span);
         }
@@ -95,11 +96,11 @@ pub async fn of_requests(scene: Scene) -> Result<Verdict> {
     ] {
         ensure!(span.name == name && span.kind == SpanKind::Server as i32, "{span:?}");
         ensure!(span.start_time_unix_nano < span.end_time_unix_nano, "{span:?}");
-        let told = texts(&span.attributes);
+        let attributes = string_attributes(&span.attributes);
         for (key, value) in
             [("rpc.system.name", "grpc"), ("rpc.method", name), ("rpc.response.status_code", code)]
         {
-            ensure!(told.get(key) == Some(&value), "{key} of {name}: {told:?}");
+            ensure!(attributes.get(key) == Some(&value), "{key} of {name}: {attributes:?}");
         }
     }
     ensure!(spans[0].parent_span_id.is_empty(), "{:?}", spans[0]);

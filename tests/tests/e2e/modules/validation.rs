@@ -1,4 +1,4 @@
-//! Components that are no modules, or not this contract's.
+//! Uploading components that are not valid modules.
 
 use anyhow::{Context, Result, ensure};
 use host::limits::COMPONENT_BYTES;
@@ -10,8 +10,9 @@ use tonic::Code;
 
 use super::Modules;
 
-/// What each is refused with: the import, the export or the limit by its name.
-fn refused_at_once() -> [(&'static str, Vec<u8>, &'static str); 6] {
+/// Invalid components, each with the part of the error that names the import, export or limit at
+/// fault.
+fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 6] {
     let with = |from: &str, to: &str| {
         hostile::replaced(::modules::HOSTILE, from.as_bytes(), to.as_bytes())
     };
@@ -28,26 +29,26 @@ fn refused_at_once() -> [(&'static str, Vec<u8>, &'static str); 6] {
             b"\0asm\x0d\0\x01\0".to_vec(),
             "does not export `describe`",
         ),
-        ("too much", vec![0; COMPONENT_BYTES + 1], "more than the 16777216 bytes"),
+        ("too large", vec![0; COMPONENT_BYTES + 1], "more than the 16777216 bytes"),
         ("a name with a slash", with("hostile", "host/le"), "without blanks and slashes"),
     ]
 }
 
-/// It says why, and nothing of it is in the cluster.
-pub async fn refused(scene: Scene) -> Result<Verdict> {
+/// An invalid component is rejected with an explanation, and leaves nothing in the cluster.
+pub async fn invalid_components_are_rejected(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let mut modules = Modules::of(&cluster, 0).await?;
-    for (what, component, part) in refused_at_once() {
+    for (what, component, part) in invalid_components() {
         let status = modules.put(&component).await.err();
-        let status = status.with_context(|| format!("{what} was taken"))?;
+        let status = status.with_context(|| format!("{what} was accepted"))?;
         let is_explained =
             status.code() == Code::InvalidArgument && status.message().contains(part);
         ensure!(is_explained, "{what}: {status}");
         let listed = modules.0.list(module_pb::ListModulesRequest {}).await?.into_inner();
-        ensure!(listed == module_pb::Modules::default(), "{what} has left something: {listed:?}");
+        ensure!(listed == module_pb::Modules::default(), "{what} left state behind: {listed:?}");
     }
     Ok(Verdict::Passed)
 }
