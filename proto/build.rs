@@ -22,13 +22,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut compiler = protox::Compiler::new([&root])?;
     compiler.include_imports(true).open_files(files)?;
     let descriptors = compiler.file_descriptor_set();
-    // Encoded by the compiler itself, with the HTTP annotations, which prost's own types drop.
+    // Let protox encode the set: prost's descriptor types would drop the HTTP annotations.
     let encoded = compiler.encode_file_descriptor_set();
     std::fs::write(PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin"), encoded)?;
 
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
-    // A comment that is indented in a .proto would be run as a documentation test.
+    // An indented comment in a .proto file would be run as a doctest.
     config.disable_comments(["."]);
     if std::env::var_os("CARGO_FEATURE_SERVICE").is_some() {
         tonic_prost_build::configure().compile_fds_with_config(descriptors, config)?;

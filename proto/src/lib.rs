@@ -1,9 +1,10 @@
-//! The wire formats and their generated types, one Rust module a protobuf package.
+//! The protobuf wire formats and their generated types, with one Rust module per protobuf package.
 //!
-//! `protos/etcd` is etcd's API as upstream publishes it (v3.7.1; without its OpenAPI annotations), `protos/instar` is
-//! our own. Nothing but generated code lives here.
+//! `protos/etcd` is etcd's API as published upstream (v3.7.1, without its OpenAPI annotations).
+//! `protos/instar` holds Instar's own protocols.
 
-/// The descriptors of everything below, with the HTTP annotations of etcd's services: a `FileDescriptorSet`.
+/// An encoded `FileDescriptorSet` of all packages below, including the HTTP annotations of etcd's
+/// services.
 pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 macro_rules! package {

@@ -1,4 +1,4 @@
-//! What the contracts say of limits, in their words, with the numbers that the host has.
+//! The phrases in which the WIT files must state their limits, built from the host's constants.
 
 use std::fmt::Display;
 
@@ -11,36 +11,40 @@ use host::limits::{
 };
 use host::runtime::{Budget, Budgets};
 
-/// What a contract says before its first item, in one line.
-pub fn preface(contract: &str) -> String {
-    let lines = contract.lines().map_while(|line| line.strip_prefix("///"));
+/// The doc comment at the top of a WIT file, joined into one line.
+pub fn preface(wit: &str) -> String {
+    let lines = wit.lines().map_while(|line| line.strip_prefix("///"));
     lines.map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
-/// What `wit/machine.wit` has to say.
+/// The phrases that `wit/machine.wit` must contain.
 pub fn of_machines() -> Vec<String> {
     let Budgets { alone, probation, query, brief, .. } = Budgets::PINNED;
     let factor = Budgets::PROBATION_FACTOR;
     vec![
         component(),
         format!("have 1 to {MACHINE_NAME_BYTES} printable ASCII characters"),
-        format!("Numbers of tables from {HOST_TABLES_FROM:#x} on"),
-        format!("{} for an entry, and for a step of `rebuild`", means(alone)),
-        format!("{} for a query, and for a step of `check`", means(query)),
-        format!("{} for `describe`, `admit` and `next-task`", means(brief)),
-        format!("{} units for an entry, or {factor} times what", count(probation.fuel)),
-        format!("a key of {} and a value of {}", size(ROW_KEY_BYTES), size(ROW_VALUE_BYTES)),
-        format!("removes {} rows at most", count(ENTRY_WRITES)),
-        format!("and writes {}.", size(ENTRY_WRITE_BYTES as usize)),
-        format!("has {} events", count(ENTRY_EVENTS)),
-        format!("A response has {} at most", size(RESPONSE_BYTES)),
-        format!("the message of a rejection {}", size(REJECTION_MESSAGE_BYTES)),
-        format!("a query's answer {}", size(ANSWER_BYTES)),
-        format!("what a query goes on with have {}", size(CONTINUATION_BYTES)),
+        format!("Table numbers from {HOST_TABLES_FROM:#x} up"),
+        format!("{} per entry or `rebuild` step", fuel_and_memory(alone)),
+        format!("{} per query or `check` step", fuel_and_memory(query)),
+        format!("{} for `describe`, `admit` and `next-task`", fuel_and_memory(brief)),
+        format!("{} units per entry, or {factor} times the fuel", count(probation.fuel)),
+        format!(
+            "a key of at most {} and a value of at most {}",
+            size(ROW_KEY_BYTES),
+            size(ROW_VALUE_BYTES)
+        ),
+        format!("removes at most {} rows", count(ENTRY_WRITES)),
+        format!("and writes at most {}.", size(ENTRY_WRITE_BYTES as usize)),
+        format!("has at most {} events", count(ENTRY_EVENTS)),
+        format!("{} for an entry's response", size(RESPONSE_BYTES)),
+        format!("{} for a rejection message", size(REJECTION_MESSAGE_BYTES)),
+        format!("{} for a query's response", size(ANSWER_BYTES)),
+        format!("{} for a cursor", size(CONTINUATION_BYTES)),
     ]
 }
 
-/// What `wit/module/module.wit` has to say.
+/// The phrases that `wit/module/module.wit` must contain.
 pub fn of_modules() -> Vec<String> {
     let (writes, events) = (count(MODULE_WRITES), count(MODULE_EVENTS));
     vec![
@@ -48,27 +52,30 @@ pub fn of_modules() -> Vec<String> {
         format!("1 to {MACHINE_NAME_BYTES} printable ASCII characters"),
         format!("more than {} units of fuel", count(MODULE_FUEL)),
         format!("more than {} of memory", size(MODULE_MEMORY_BYTES)),
-        format!("to answer with more than {}", size(MODULE_RESULT_BYTES)),
+        format!("returns more than {}", size(MODULE_RESULT_BYTES)),
         format!("a message of more than {}", size(REJECTION_MESSAGE_BYTES)),
-        format!("{writes} keys and {writes} rows at most, of {}", size(MODULE_WRITE_BYTES)),
-        format!("{events} operations at most, and `react` {events} keys"),
-        format!("of {} with their values", size(MODULE_EVENT_BYTES)),
-        format!("{LOG_LINES_PER_CALL} lines of {} at most", size(MACHINE_LOG_LINE_BYTES)),
+        format!("at most {writes} keys and {writes} rows, of {}", size(MODULE_WRITE_BYTES)),
+        format!("at most {events} operations, and `react` at most {events} keys"),
+        format!("of {} including their values", size(MODULE_EVENT_BYTES)),
+        format!("at most {LOG_LINES_PER_CALL} lines of {}", size(MACHINE_LOG_LINE_BYTES)),
     ]
 }
 
 fn component() -> String {
     let functions = count(COMPONENT_FUNCTIONS);
-    format!("A component has {} and {functions} functions at most", size(COMPONENT_BYTES))
+    format!("A component has at most {} and {functions} functions", size(COMPONENT_BYTES))
 }
 
-fn means(budget: Budget) -> String {
+fn fuel_and_memory(budget: Budget) -> String {
     format!("{} units and {}", count(budget.fuel), size(budget.memory_bytes))
 }
 
-/// A number as one says it: `1,000`, `40 million`.
+/// Formats a number for prose: `1,000`, `40 million`, `2 billion`.
 fn count(number: impl Display) -> String {
     let digits = number.to_string();
+    if let Some(billions) = digits.strip_suffix("000000000") {
+        return format!("{} billion", count(billions));
+    }
     if let Some(millions) = digits.strip_suffix("000000") {
         return format!("{} million", count(millions));
     }
