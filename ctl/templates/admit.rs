@@ -1,10 +1,10 @@
-//! A module that refuses what is no number, to begin with.
+//! A starter module that rejects values that are not numbers.
 
 use instar_sdk::{Module, Moment, Operation, Rejection, Served, export};
 
-pub struct Own;
+pub struct MyModule;
 
-impl Module for Own {
+impl Module for MyModule {
     const NAME: &'static str = "{name}";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::ADMIT;
@@ -22,7 +22,7 @@ impl Module for Own {
     }
 }
 
-export!(Own);
+export!(MyModule);
 
 #[cfg(test)]
 mod tests {
@@ -31,11 +31,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_only() {
+    fn rejects_values_that_are_not_numbers() {
         let mut host = Host::granting(["/{name}/"]);
-        host.put::<Own>("/{name}/a", "7").unwrap();
-        host.put::<Own>("/{name}/a", "seven").unwrap_err();
-        host.put::<Own>("/elsewhere", "seven").unwrap();
+        host.put::<MyModule>("/{name}/a", "7").unwrap();
+        host.put::<MyModule>("/{name}/a", "seven").unwrap_err();
+        host.put::<MyModule>("/elsewhere", "seven").unwrap();
         assert_eq!(host.value("/{name}/a"), Some(&b"7"[..]));
     }
 }

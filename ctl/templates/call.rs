@@ -1,13 +1,13 @@
-//! A module that counts, to begin with.
+//! A starter module with one procedure, which adds to a counter.
 
 use instar_sdk::{Module, Moment, Rejection, Served, export, json, kv};
 
-pub struct Own;
+pub struct MyModule;
 
-/// A prefix that the module is to be granted.
+/// The prefix that the operator must grant to this module.
 const PREFIX: &str = "/{name}/";
 
-impl Module for Own {
+impl Module for MyModule {
     const NAME: &'static str = "{name}";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL;
@@ -27,7 +27,7 @@ fn add(by: u64) -> Result<u64, Rejection> {
     Ok(before + by)
 }
 
-export!(Own);
+export!(MyModule);
 
 #[cfg(test)]
 mod tests {
@@ -36,10 +36,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_counts() {
+    fn add_increments_the_counter() {
         let mut host = Host::granting([PREFIX]);
-        assert_eq!(host.call::<Own>("add", "2").unwrap(), b"2");
-        assert_eq!(host.call::<Own>("add", "3").unwrap(), b"5");
+        assert_eq!(host.call::<MyModule>("add", "2").unwrap(), b"2");
+        assert_eq!(host.call::<MyModule>("add", "3").unwrap(), b"5");
         assert_eq!(host.value("/{name}/count"), Some(&b"5"[..]));
     }
 }

@@ -1,13 +1,13 @@
-//! A module that keeps the value before, to begin with.
+//! A starter module that saves the previous value of each changed key.
 
 use instar_sdk::{Event, Module, Moment, Served, export, kv, log};
 
-pub struct Own;
+pub struct MyModule;
 
 const PREFIX: &[u8] = b"/{name}/";
-const BEFORE: &[u8] = b"/{name}-before/";
+const PREVIOUS_PREFIX: &[u8] = b"/{name}-before/";
 
-impl Module for Own {
+impl Module for MyModule {
     const NAME: &'static str = "{name}";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::REACT;
@@ -16,14 +16,14 @@ impl Module for Own {
         for event in events {
             let Some(name) = event.key.strip_prefix(PREFIX) else { continue };
             let Some(previous) = &event.previous else { continue };
-            if let Err(refusal) = kv::put([BEFORE, name].concat(), &previous.value) {
+            if let Err(refusal) = kv::put([PREVIOUS_PREFIX, name].concat(), &previous.value) {
                 log::warn(format!("the value before is not kept: {refusal:?}"));
             }
         }
     }
 }
 
-export!(Own);
+export!(MyModule);
 
 #[cfg(test)]
 mod tests {
@@ -32,11 +32,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_value_before_is_kept() {
+    fn saves_the_previous_value() {
         let mut host = Host::granting(["/{name}/", "/{name}-before/"]);
-        host.put::<Own>("/{name}/a", "1").unwrap();
+        host.put::<MyModule>("/{name}/a", "1").unwrap();
         assert_eq!(host.value("/{name}-before/a"), None);
-        host.put::<Own>("/{name}/a", "2").unwrap();
+        host.put::<MyModule>("/{name}/a", "2").unwrap();
         assert_eq!(host.value("/{name}-before/a"), Some(&b"1"[..]));
     }
 }

@@ -1,8 +1,9 @@
-// A module in C: values of a directory have to have the shape that `.shape` in it says.
+// A module in C: values in a directory must match the shape (schema) stored in its `.shape` key.
 //
-// The operator grants it a prefix. Any client puts a shape under `<directory>/.shape`; from then on a put of any other
-// key in that directory, or below it where no nearer one has a shape of its own, is refused unless its value has it.
-// It serves `admit`, and nothing else: what `module.h` says is generated from the contract, wit/module/module.wit.
+// The operator grants the module a prefix, and any client can put a shape at `<directory>/.shape`.
+// From then on, a put to any other key in or below that directory is rejected unless its value
+// matches the nearest shape. The module implements only `admit`. `module.h` is generated from
+// wit/module/module.wit.
 
 #include "module.h"
 #include "shape.h"
@@ -10,9 +11,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-static const char SETTING[] = ".shape";
+static const char SHAPE_KEY[] = ".shape";
 
-// gRPC's codes.
+// gRPC status codes.
 enum { INVALID_ARGUMENT = 3, UNIMPLEMENTED = 12 };
 
 void exports_module_describe(module_description_t *ret) {
@@ -23,7 +24,7 @@ void exports_module_describe(module_description_t *ret) {
 
 static text text_of(module_list_u8_t list) { return (text){list.ptr, list.len}; }
 
-// How much of a key is its directory, the slash included; 0 if it is in none.
+// Returns the length of a key's directory including the slash, or 0 if it has none.
 static size_t directory(const uint8_t *key, size_t length) {
   while (length > 0 && key[length - 1] != '/') {
     length--;
@@ -32,25 +33,25 @@ static size_t directory(const uint8_t *key, size_t length) {
 }
 
 static bool is_setting(text key) {
-  size_t begin = directory(key.ptr, key.len), length = strlen(SETTING);
-  return begin > 0 && key.len - begin == length && memcmp(key.ptr + begin, SETTING, length) == 0;
+  size_t begin = directory(key.ptr, key.len), length = strlen(SHAPE_KEY);
+  return begin > 0 && key.len - begin == length && memcmp(key.ptr + begin, SHAPE_KEY, length) == 0;
 }
 
-// The shape of the nearest directory that has one.
+// Finds the shape of the nearest enclosing directory that has one.
 static bool nearest_shape(text key, text *shape) {
-  uint8_t *name = malloc(key.len + strlen(SETTING));
+  uint8_t *name = malloc(key.len + strlen(SHAPE_KEY));
   if (name == NULL) {
     abort();
   }
   memcpy(name, key.ptr, key.len);
   for (size_t length = directory(key.ptr, key.len); length > 0;
        length = directory(key.ptr, length - 1)) {
-    memcpy(name + length, SETTING, strlen(SETTING));
-    module_list_u8_t asked = {name, length + strlen(SETTING)};
+    memcpy(name + length, SHAPE_KEY, strlen(SHAPE_KEY));
+    module_list_u8_t asked = {name, length + strlen(SHAPE_KEY)};
     instar_module_kv_option_key_value_t found;
     instar_module_kv_refusal_t refusal;
     if (!instar_module_kv_get(&asked, &found, &refusal)) {
-      // It is above what the module was granted.
+      // The directory is outside the granted prefix.
       return false;
     }
     if (found.is_some) {
@@ -62,7 +63,7 @@ static bool nearest_shape(text key, text *shape) {
   return false;
 }
 
-static bool is_admitted(const module_put_operation_t *put, sentence *why) {
+static bool is_admitted(const module_put_operation_t *put, error_message *why) {
   text key = text_of(put->key), value = text_of(put->value), shape;
   quote(why, key);
   say(why, ": ");
@@ -77,7 +78,7 @@ bool exports_module_admit(module_list_operation_t *operations, module_moment_t *
   (void)moment;
   for (size_t at = 0; at < operations->len; at++) {
     const module_operation_t *operation = &operations->ptr[at];
-    sentence why = {.len = 0};
+    error_message why = {.len = 0};
     if (operation->tag == MODULE_OPERATION_PUT && !is_admitted(&operation->val.put, &why)) {
       err->code = INVALID_ARGUMENT;
       module_string_dup_n(&err->message, why.text, why.len);
@@ -87,7 +88,7 @@ bool exports_module_admit(module_list_operation_t *operations, module_moment_t *
   return true;
 }
 
-// Never called: `describe` does not say that it serves them. The contract has them all the same.
+// The WIT world requires these two exports, but `describe` omits them, so they are never called.
 bool exports_module_call(module_string_t *procedure, module_list_u8_t *argument,
                          module_moment_t *moment, module_list_u8_t *ret, module_rejection_t *err) {
   (void)procedure, (void)argument, (void)moment, (void)ret;

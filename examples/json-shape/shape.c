@@ -2,8 +2,8 @@
 
 #include <string.h>
 
-#define MOST_FIELDS 64
-#define MOST_DEPTH 64
+#define MAX_FIELDS 64
+#define MAX_DEPTH 64
 
 typedef enum { INVALID, NOTHING, BOOLEAN, INTEGER, NUMBER, STRING, ARRAY, OBJECT } kind;
 
@@ -12,7 +12,7 @@ typedef struct {
   const uint8_t *end;
 } reader;
 
-// A name and the type that its value is to have.
+// A field name and its required type.
 typedef struct {
   text name;
   text type;
@@ -21,28 +21,28 @@ typedef struct {
 
 typedef struct {
   size_t count;
-  field fields[MOST_FIELDS];
+  field fields[MAX_FIELDS];
 } fields;
 
 static const char *const TYPES[] = {"string", "number", "integer", "boolean", "array", "object", "any"};
 
-void say(sentence *to, const char *words) {
+void say(error_message *to, const char *words) {
   quote(to, (text){(const uint8_t *)words, strlen(words)});
 }
 
-void quote(sentence *to, text bytes) {
+void quote(error_message *to, text bytes) {
   for (size_t at = 0; at < bytes.len && to->len < sizeof to->text; at++) {
     uint8_t byte = bytes.ptr[at];
     to->text[to->len++] = byte >= ' ' && byte <= '~' ? (char)byte : '?';
   }
 }
 
-static bool refuse(sentence *why, const char *words) {
+static bool refuse(error_message *why, const char *words) {
   say(why, words);
   return false;
 }
 
-static bool refuse_field(sentence *why, text name, const char *words) {
+static bool refuse_field(error_message *why, text name, const char *words) {
   say(why, "the field \"");
   quote(why, name);
   say(why, "\" ");
@@ -85,7 +85,7 @@ static bool is_hexadecimal(uint8_t byte) {
   return (byte >= '0' && byte <= '9') || (byte >= 'a' && byte <= 'f') || (byte >= 'A' && byte <= 'F');
 }
 
-// A string, whose text is what stands between its quotes, escapes and all.
+// Parses a string. `string` is the raw text between the quotes, with escapes left as they are.
 static bool take_string(reader *from, text *string) {
   if (!take(from, '"')) {
     return false;
@@ -150,7 +150,7 @@ static kind take_number(reader *from) {
 
 static kind take_value(reader *from, unsigned depth);
 
-// The name of the next field of an object, and the colon behind it.
+// Parses the name of an object's next field and the colon after it.
 static bool take_name(reader *from, text *name) {
   skip_space(from);
   if (!take_string(from, name)) {
@@ -178,9 +178,9 @@ static kind take_members(reader *from, kind of, uint8_t close, unsigned depth) {
   return take(from, close) ? of : INVALID;
 }
 
-// Any value. It goes as deep as MOST_DEPTH, and no deeper: the stack is small.
+// Parses any value. Nesting is limited to MAX_DEPTH because the stack is small.
 static kind take_value(reader *from, unsigned depth) {
-  if (depth > MOST_DEPTH) {
+  if (depth > MAX_DEPTH) {
     return INVALID;
   }
   skip_space(from);
@@ -208,8 +208,8 @@ static kind take_value(reader *from, unsigned depth) {
   }
 }
 
-// Whether it is one valid object, and nothing else; if so, a reader of its fields.
-static bool open_object(text json, reader *inside, sentence *why) {
+// Checks that `json` is exactly one valid object, and points `inside` at its first field.
+static bool open_object(text json, reader *inside, error_message *why) {
   reader whole = {json.ptr, json.ptr + json.len};
   kind found = take_value(&whole, 0);
   skip_space(&whole);
@@ -225,7 +225,7 @@ static bool open_object(text json, reader *inside, sentence *why) {
   return true;
 }
 
-// The next field of an object that is known to be valid; where it begins, its value is to be taken.
+// Reads the next field name of a validated object, and leaves the reader at the field's value.
 static bool next_field(reader *from, text *name) {
   skip_space(from);
   take(from, ',');
@@ -250,7 +250,7 @@ static field *find(fields *among, text name) {
   return NULL;
 }
 
-static bool read_shape(text shape, fields *into, sentence *why) {
+static bool read_shape(text shape, fields *into, error_message *why) {
   reader from;
   if (!open_object(shape, &from, why)) {
     return false;
@@ -273,7 +273,7 @@ static bool read_shape(text shape, fields *into, sentence *why) {
     if (find(into, name) != NULL) {
       return refuse_field(why, name, "is there twice");
     }
-    if (into->count == MOST_FIELDS) {
+    if (into->count == MAX_FIELDS) {
       return refuse(why, "it has more than 64 fields");
     }
     into->fields[into->count++] = (field){name, type, optional};
@@ -281,7 +281,7 @@ static bool read_shape(text shape, fields *into, sentence *why) {
   return true;
 }
 
-bool is_shape(text shape, sentence *why) {
+bool is_shape(text shape, error_message *why) {
   fields ignored;
   return read_shape(shape, &ignored, why);
 }
@@ -305,13 +305,13 @@ static bool has_type(kind found, text type) {
   }
 }
 
-bool has_shape(text value, text shape, sentence *why) {
+bool has_shape(text value, text shape, error_message *why) {
   fields wanted;
   reader from;
   if (!read_shape(shape, &wanted, why) || !open_object(value, &from, why)) {
     return false;
   }
-  bool seen[MOST_FIELDS] = {false};
+  bool seen[MAX_FIELDS] = {false};
   text name;
   while (next_field(&from, &name)) {
     field *want = find(&wanted, name);

@@ -1,8 +1,11 @@
-// What values of a directory have to look like. It knows nothing of modules, so that it can be tested on its own.
+// Validates JSON values against a shape. It does not depend on the module API, so it can be tested
+// natively.
 //
-// A shape is a JSON object that names fields and their types: {"host": "string", "port": "integer", "tls": "boolean?"}.
-// A value has that shape if it is an object that has these fields and no others; one whose type ends in `?` may be
-// missing. The types are `string`, `number`, `integer`, `boolean`, `array`, `object` and `any`.
+// A shape is a JSON object that maps field names to types:
+//   {"host": "string", "port": "integer", "tls": "boolean?"}
+// A value matches if it is an object with exactly these fields; a type that ends in `?` makes the
+// field optional. The types are `string`, `number`, `integer`, `boolean`, `array`, `object` and
+// `any`.
 
 #ifndef SHAPE_H
 #define SHAPE_H
@@ -16,20 +19,20 @@ typedef struct {
   size_t len;
 } text;
 
-// A sentence of printable ASCII, whatever was read; cut where it gets too long.
+// An error message. It is always printable ASCII, and is truncated if too long.
 typedef struct {
   size_t len;
   char text[256];
-} sentence;
+} error_message;
 
-// Adds the text up to its zero byte.
-void say(sentence *to, const char *words);
-// Adds bytes of the client's.
-void quote(sentence *to, text bytes);
+// Appends a NUL-terminated string.
+void say(error_message *to, const char *words);
+// Appends client-supplied bytes, replacing unprintable ones with `?`.
+void quote(error_message *to, text bytes);
 
-// Whether `shape` is a shape; if not, `why` says why.
-bool is_shape(text shape, sentence *why);
-// Whether `value` has the shape, which is one; if not, `why` says why.
-bool has_shape(text value, text shape, sentence *why);
+// Returns whether `shape` is a valid shape. If not, appends the reason to `why`.
+bool is_shape(text shape, error_message *why);
+// Returns whether `value` matches `shape`. If not, appends the reason to `why`.
+bool has_shape(text value, text shape, error_message *why);
 
 #endif

@@ -1,4 +1,4 @@
-// The tests of shape.c, on the machine that they are built on: `instarctl module test` runs them.
+// Native tests for shape.c. `instarctl module test` runs them.
 
 #include "shape.c"
 
@@ -11,7 +11,7 @@ static int failures = 0;
 
 static text of(const char *words) { return (text){(const uint8_t *)words, strlen(words)}; }
 
-static void expect(const char *what, bool passed, sentence *why, const char *wanted) {
+static void expect(const char *what, bool passed, error_message *why, const char *wanted) {
   text said = {(const uint8_t *)why->text, why->len};
   if (passed != (wanted == NULL) || (wanted != NULL && !is(said, wanted))) {
     printf("FAILED: %s: %.*s\n", what, (int)why->len, why->text);
@@ -19,15 +19,15 @@ static void expect(const char *what, bool passed, sentence *why, const char *wan
   }
 }
 
-// `wanted` is why it is refused; NULL if it is not.
+// `wanted` is the expected error message, or NULL if the value is valid.
 static void value(const char *json, const char *wanted) {
-  sentence why = {.len = 0};
+  error_message why = {.len = 0};
   bool passed = has_shape(of(json), of(SHAPE), &why);
   expect(json, passed, &why, wanted);
 }
 
 static void shape(const char *json, const char *wanted) {
-  sentence why = {.len = 0};
+  error_message why = {.len = 0};
   bool passed = is_shape(of(json), &why);
   expect(json, passed, &why, wanted);
 }

@@ -1,7 +1,8 @@
-// The part of C's library that a module and the code generated for it need. `instarctl module build` adds it.
+// The subset of the C library that a module and its generated bindings need. `instarctl module
+// build` links it in.
 //
-// Every call of a module has an instance of its own, whose memory is thrown away behind it. So nothing is ever given
-// back here: `free` does nothing, and there is no cheaper allocator.
+// Every module call runs in a fresh instance, whose memory is discarded afterwards. A bump
+// allocator is therefore enough, and `free` does nothing.
 
 #include <stdint.h>
 #include <stdlib.h>
@@ -10,12 +11,12 @@
 #define PAGE_BYTES 65536
 #define ALIGN_BYTES 16
 
-// Set by the linker: where the program's own data ends.
+// Set by the linker: the end of the program's static data.
 extern unsigned char __heap_base;
 
 static uintptr_t heap_end;
 
-// What stands before everything that was allocated.
+// Precedes every allocation.
 typedef struct {
   size_t size;
   uint8_t padding[ALIGN_BYTES - sizeof(size_t)];
@@ -45,7 +46,7 @@ void *calloc(size_t count, size_t size) {
   if (__builtin_mul_overflow(count, size, &bytes)) {
     return NULL;
   }
-  // Memory that was never used is zero.
+  // Memory is never reused, so it is still zero.
   return malloc(bytes);
 }
 
@@ -65,7 +66,7 @@ void free(void *allocated) { (void)allocated; }
 
 void abort(void) { __builtin_trap(); }
 
-// With bulk memory, each of these three is one instruction.
+// With bulk memory, each of these three compiles to one instruction.
 void *memcpy(void *restrict to, const void *restrict from, size_t size) {
   return __builtin_memcpy(to, from, size);
 }

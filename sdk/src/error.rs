@@ -1,8 +1,9 @@
-//! Refusals: answers like any other, the same on every member, and no failure of the module.
+//! Rejections. A rejection is a normal, deterministic result, and does not count as a module
+//! failure.
 
 use std::fmt;
 
-/// gRPC's status codes that a refusal may have.
+/// The gRPC status codes that a rejection may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Code {
@@ -18,7 +19,7 @@ pub enum Code {
     Internal = 13,
 }
 
-/// Why a call or a request is refused.
+/// The reason why a call or a request is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
     pub code: Code,
@@ -30,7 +31,8 @@ impl Rejection {
         Rejection { code, message: message.into() }
     }
 
-    /// The request does not fit the state: etcd's own code for what a transaction cannot do.
+    /// The current state does not allow the request. etcd uses this code for transactions that it
+    /// cannot execute.
     pub fn failed_precondition(message: impl Into<String>) -> Self {
         Self::new(Code::FailedPrecondition, message)
     }
@@ -52,7 +54,7 @@ impl fmt::Display for Rejection {
 
 impl std::error::Error for Rejection {}
 
-/// An argument or a value that is not the JSON that was expected, or an answer that cannot be written as JSON.
+/// An argument or value is not the expected JSON, or a result cannot be serialised.
 impl From<serde_json::Error> for Rejection {
     fn from(error: serde_json::Error) -> Self {
         Rejection::invalid_argument(format!("this is not the JSON that was expected: {error}"))

@@ -1,6 +1,7 @@
-//! The keys that clients see: those under the prefixes that the operator granted the module.
+//! Access to the client-visible keys under the prefixes that the operator granted to the module.
 //!
-//! Reads see the state before the entry, and what this call itself wrote. Writes become one revision when it is over.
+//! Reads see the state before the log entry, plus this call's own writes. When the call returns,
+//! its writes are committed as one revision.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -14,20 +15,20 @@ use crate::testing::current as host;
 pub struct KeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-    /// This and the two below are 0 for what the call itself wrote.
+    /// This and the next two fields are 0 for a key written by the current call.
     pub create_revision: u64,
     pub mod_revision: u64,
     pub version: u64,
-    /// 0: none.
+    /// The lease ID, or 0 if the key has no lease.
     pub lease: i64,
 }
 
 impl KeyValue {
-    /// The value, read as JSON.
+    /// Parses the value as JSON.
     ///
     /// # Errors
     ///
-    /// It is something else.
+    /// The value is not valid JSON for `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Rejection> {
         serde_json::from_slice(&self.value).map_err(|error| {
             let key = String::from_utf8_lossy(&self.key);
@@ -38,7 +39,7 @@ impl KeyValue {
     }
 }
 
-/// Why the host does not read or write a key.
+/// The reason why the host denied a read or a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     NotGranted,
@@ -66,8 +67,9 @@ pub fn get(key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Refusal> {
     host::get(key.as_ref())
 }
 
-/// Keys from `start` on and before `end`, in order; at most `limit`, and at most 1000. The whole range must be under one
-/// granted prefix. An empty `end` is behind every key; for all that begin alike there is [`prefix`].
+/// Returns the keys in `[start, end)` in order, up to `limit` and never more than 1000. The whole
+/// range must lie under one granted prefix. An empty `end` means no upper bound; to read a prefix,
+/// use [`prefix`].
 pub fn range(
     start: impl AsRef<[u8]>,
     end: impl AsRef<[u8]>,
@@ -76,7 +78,7 @@ pub fn range(
     host::range(start.as_ref(), end.as_ref(), limit)
 }
 
-/// Keys that begin so.
+/// Returns the keys that start with `prefix`, with the same limits as [`range`].
 pub fn prefix(prefix: impl AsRef<[u8]>, limit: u32) -> Result<Vec<KeyValue>, Refusal> {
     host::range(prefix.as_ref(), &behind(prefix.as_ref()), limit)
 }
@@ -85,7 +87,8 @@ pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Refusal
     host::put(key.as_ref(), value.as_ref(), 0)
 }
 
-/// Puts a key that goes with a lease. One that is not there refuses the whole call once it is over.
+/// Puts a key attached to a lease. If the lease does not exist, the whole call is rejected after it
+/// returns.
 pub fn put_with_lease(
     key: impl AsRef<[u8]>,
     value: impl AsRef<[u8]>,
@@ -104,7 +107,7 @@ pub fn delete(key: impl AsRef<[u8]>) -> Result<(), Refusal> {
     host::delete(key.as_ref())
 }
 
-/// The first key behind all that begin so; empty if there is none.
+/// Returns the exclusive range end for `prefix`, or an empty vector if there is no upper bound.
 pub fn behind(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

@@ -1,20 +1,22 @@
-//! For writing modules: programs of your own that run beside the data, on every member, inside its transactions.
+//! SDK for Instar modules: your own code, run on every member inside the store's transactions.
 //!
-//! A module implements [`Module`] for a type, says with [`export!`] which one, and is built as a `cdylib` for
-//! `wasm32-unknown-unknown`. It writes only what it serves:
+//! A module implements [`Module`] for a type, names that type in [`export!`], and is built as a
+//! `cdylib` for `wasm32-unknown-unknown`. It implements only the hooks that it needs:
 //!
-//! - [`Module::call`]: procedures that clients call. What one writes is one revision, or nothing.
-//! - [`Module::admit`]: sees what clients ask for under the module's prefixes, and may refuse it.
-//! - [`Module::react`]: is told what happened there, and adds to it in the same revision.
+//! - [`Module::call`]: procedures that clients call. A call's writes are atomic, in one revision.
+//! - [`Module::admit`]: inspects client writes under the module's prefixes, and may reject them.
+//! - [`Module::react`]: receives the changes under those prefixes, and may add writes to the same
+//!   revision.
 //!
-//! What it does must follow from its arguments and from what it reads through [`kv`] and [`store`] alone: every member
-//! runs it on its own. There is no clock (see [`Moment::time_ms`]), no randomness, and nothing outlives a call but what
-//! was written.
+//! A module must be deterministic, because every member runs it independently: it may depend only
+//! on its arguments and on what it reads through [`kv`] and [`store`]. There is no clock (see
+//! [`Moment::time_ms`]) and no randomness, and only writes outlive a call.
 //!
-//! Off WebAssembly the same functions work on a host in memory ([`testing::Host`]), so a module's tests are `cargo test`;
-//! `instarctl module test` has them run on the real engine as well.
+//! On native targets the same functions run against an in-memory host ([`testing::Host`]), so a
+//! module is tested with `cargo test`. `instarctl module test` also runs each call on the real
+//! engine.
 
-// The generated glue names this crate, wherever it is.
+// The generated glue refers to this crate by name, also from inside it.
 #[cfg(target_arch = "wasm32")]
 extern crate self as instar_sdk;
 

@@ -1,4 +1,4 @@
-//! What a module tells its operators. It is no part of the replicated state, and may be dropped under load.
+//! Log output for operators. It is not replicated, and lines may be dropped under load.
 
 #[cfg(target_arch = "wasm32")]
 use crate::component as host;

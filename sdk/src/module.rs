@@ -1,11 +1,11 @@
-//! What a module is.
+//! The `Module` trait and the types that its hooks take.
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::Rejection;
 use crate::kv::KeyValue;
 
-/// Which functions of a module are to be called; the others never are.
+/// The hooks that a module implements. The host never calls the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Served {
     pub call: bool,
@@ -27,18 +27,18 @@ impl Served {
     }
 }
 
-/// Where a call stands in the history of the cluster, the same on every member.
+/// A call's position in the cluster's history. It is the same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Moment {
-    /// Position in the log: higher than that of every call before.
+    /// The log index, higher than that of every earlier call.
     pub index: u64,
-    /// Replicated time: it never goes back. Its zero means nothing, so only differences do.
+    /// Replicated time, which never decreases. The epoch is arbitrary, so use only differences.
     pub time_ms: u64,
-    /// Of the state that reads see.
+    /// The revision of the state that reads see.
     pub revision: u64,
 }
 
-/// What a client asks for.
+/// A write that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Operation {
     Put {
@@ -46,72 +46,75 @@ pub enum Operation {
         value: Vec<u8>,
         lease: i64,
     },
-    /// `range_end` is the first key that stays: none if only `key` is deleted, empty if all from `key` on.
+    /// `range_end` is exclusive. `None` deletes only `key`; an empty one deletes every key from
+    /// `key` on.
     Delete {
         key: Vec<u8>,
         range_end: Option<Vec<u8>>,
     },
 }
 
-/// What happened to one key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Event {
     pub key: Vec<u8>,
-    /// None: it was deleted.
+    /// The new state, or `None` if the key was deleted.
     pub current: Option<KeyValue>,
-    /// As it was before; none: it was not there.
+    /// The previous state, or `None` if the key did not exist.
     pub previous: Option<KeyValue>,
 }
 
-/// A module. There is never an instance of it: nothing may be kept between calls.
+/// A module. The type is never instantiated, because no state may be kept between calls.
 pub trait Module {
-    /// What it is activated and called by.
+    /// The name under which the module is activated and called.
     const NAME: &'static str;
     const VERSION: &'static str;
     const SERVES: Served;
 
-    /// Runs a procedure for a client. A refusal leaves nothing behind.
+    /// Runs a procedure for a client. A rejection discards all of the call's writes.
     fn call(procedure: &str, argument: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
         let _ = (argument, moment);
         Err(Rejection::no_procedure(procedure))
     }
 
-    /// Looks at what a request is to do under the module's prefixes, before any of it is done; of a transaction, at
-    /// both branches. It only reads.
+    /// Inspects a request's operations under the module's prefixes before any is applied. For a
+    /// transaction it receives both branches. It cannot write.
     fn admit(operations: &[Operation], moment: Moment) -> Result<(), Rejection> {
         let _ = (operations, moment);
         Ok(())
     }
 
-    /// Is told what an entry did under the module's prefixes. What it writes is in the same revision. It may not write
-    /// a key that the entry wrote. Of a lease that ends with too many keys it is told nothing.
+    /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
+    /// and must not touch a key that the entry wrote. It is not called for a lease that ends with
+    /// too many keys.
     fn react(events: &[Event], moment: Moment) {
         let _ = (events, moment);
     }
 }
 
-/// Reads an argument from JSON and writes the answer as JSON; an empty argument is `null`.
+/// Parses the argument as JSON, runs `procedure`, and serialises the result as JSON. An empty
+/// argument is read as `null`.
 ///
 /// # Errors
 ///
-/// The procedure's own refusal, or that the argument is not what it takes.
+/// The procedure's rejection, or `InvalidArgument` if the argument does not parse.
 pub fn json<A: DeserializeOwned, R: Serialize>(
     argument: &[u8],
     procedure: impl FnOnce(A) -> Result<R, Rejection>,
 ) -> Result<Vec<u8>, Rejection> {
     let argument = if argument.is_empty() { b"null" } else { argument };
-    let answer = procedure(serde_json::from_slice(argument)?)?;
-    Ok(serde_json::to_vec(&answer)?)
+    let result = procedure(serde_json::from_slice(argument)?)?;
+    Ok(serde_json::to_vec(&result)?)
 }
 
-/// Makes a type that implements [`Module`] the component's.
+/// Exports a type that implements [`Module`] as the component.
 #[macro_export]
 macro_rules! export {
     ($module:ty) => {
         #[cfg(target_arch = "wasm32")]
         $crate::__export_component!($module);
 
-        // Elsewhere it is a library, whose tests use it.
+        // On native targets the crate is a library that only its tests use.
         #[cfg(not(target_arch = "wasm32"))]
         const _: () = {
             let _ = <$module as $crate::Module>::call;

@@ -1,5 +1,5 @@
-//! A table of the module's own, which no client sees. All members have it, and so have those that join. A backup
-//! (`instarctl snapshot save`) holds it too.
+//! The module's private table, invisible to clients. It is replicated to all members, including new
+//! ones, and is part of backups (`instarctl snapshot save`).
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -9,7 +9,7 @@ use crate::error::{Code, Rejection};
 #[cfg(not(target_arch = "wasm32"))]
 use crate::testing::current as host;
 
-/// Why the host does not write a row.
+/// The reason why the host denied a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     TooMuch,
@@ -31,7 +31,8 @@ pub fn get(key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
     host::stored(key.as_ref())
 }
 
-/// Rows from `start` on and before `end` (empty: to the last), in order; at most `limit`, and at most 1000.
+/// Returns the rows in `[start, end)` in order, up to `limit` and never more than 1000. An empty
+/// `end` means no upper bound.
 pub fn scan(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>, limit: u32) -> Vec<(Vec<u8>, Vec<u8>)> {
     host::stored_rows(start.as_ref(), end.as_ref(), limit)
 }
@@ -44,7 +45,7 @@ pub fn delete(key: impl AsRef<[u8]>) -> Result<(), Refusal> {
     host::store(key.as_ref(), None)
 }
 
-/// Rows of one type, kept as JSON under keys that begin alike.
+/// Rows of one type, stored as JSON under a common key prefix.
 #[derive(Debug, Clone, Copy)]
 pub struct Table<T> {
     name: &'static str,
@@ -58,7 +59,7 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
 
     /// # Errors
     ///
-    /// The row is of another type: of another version of the module, perhaps.
+    /// The row does not parse as `T`, for example because another version of the module wrote it.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<T>, Rejection> {
         let Some(row) = get(self.key(key.as_ref())) else { return Ok(None) };
         serde_json::from_slice(&row).map(Some).map_err(|error| {

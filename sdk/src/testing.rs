@@ -1,11 +1,11 @@
-//! A host in memory, for tests of modules: the same rules as the real one's, on maps.
+//! An in-memory host for module tests, with the same rules as the real host.
 //!
-//! It holds one thread's tests at a time: the functions of `kv` and `store` go to the host that is running a call on
-//! their thread.
+//! The current call is thread-local: the functions in `kv` and `store` use the host that is running
+//! a call on their thread.
 //!
-//! A call runs in the process of the test, where a debugger finds it; but there it finds what calls before it have left in a
-//! `static`, and may take as long as it likes. So under `instarctl module test` the real engine runs each call too, as a
-//! cluster would, and has to come to the same (`engine`).
+//! Calls run in the test process, so a debugger works. But there a `static` keeps its value between
+//! calls, and there is no fuel limit. `instarctl module test` therefore also runs each call on the
+//! real engine, as a cluster would, and requires the same result (see `engine`).
 
 mod engine;
 
@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::error::{Code, Rejection};
 use crate::kv::KeyValue;
 use crate::module::{Event, Module, Moment, Operation};
-use engine::{Done, Export, Request};
+use engine::{CallResult, Export, Request};
 
-/// As in the real host's limits: keys, and rows, that one call may write; and what one read gives.
-const WRITES: usize = 1_000;
-const WRITE_BYTES: usize = 4 << 20;
-const READ_ROWS: usize = 1_000;
+/// The real host's limits: keys, rows and bytes written per call, and rows returned per read.
+const MAX_WRITES: usize = 1_000;
+const MAX_WRITE_BYTES: usize = 4 << 20;
+const MAX_READ_ROWS: usize = 1_000;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Changes<V> = BTreeMap<Vec<u8>, Option<V>>;
 
-/// A cluster of one, as a module sees it.
+/// A single-member cluster, as a module sees it.
 #[derive(Debug, Clone)]
 pub struct Host {
     grants: Vec<Vec<u8>>,
@@ -38,8 +38,8 @@ pub struct Host {
     log: Vec<String>,
 }
 
-/// What a running call sees and has written.
-struct Running {
+/// The state and the pending writes of the current call.
+struct CallState {
     host: Host,
     may_write: bool,
     keys: Changes<(Vec<u8>, i64)>,
@@ -48,11 +48,11 @@ struct Running {
 }
 
 thread_local! {
-    static RUNNING: RefCell<Option<Running>> = const { RefCell::new(None) };
+    static CURRENT_CALL: RefCell<Option<CallState>> = const { RefCell::new(None) };
 }
 
 impl Host {
-    /// A host that grants a module these prefixes.
+    /// Creates a host that grants these prefixes to the module.
     pub fn granting<const N: usize>(prefixes: [&str; N]) -> Self {
         Host {
             grants: prefixes.iter().map(|prefix| prefix.as_bytes().to_vec()).collect(),
@@ -66,25 +66,29 @@ impl Host {
         }
     }
 
-    /// Lets replicated time pass.
+    /// Advances replicated time.
     pub fn pass_ms(&mut self, time_ms: u64) {
         self.time_ms += time_ms;
     }
 
-    /// A client is granted a lease of this id: now keys can be put with it. It ends by [`Self::expire`] alone.
+    /// Grants a lease, so that keys can be attached to it. It expires only through
+    /// [`Self::expire`].
     pub fn grant(&mut self, lease: i64) {
-        assert!(lease != 0 && self.leases.insert(lease), "{lease} is no id for a new lease");
+        assert!(
+            lease != 0 && self.leases.insert(lease),
+            "lease ID {lease} is zero or already granted"
+        );
     }
 
-    /// The time of a lease is over: its keys are deleted in one revision, and what the module's `react` makes of that is
-    /// in the next one, but for puts with the lease that has ended.
+    /// Expires a lease. Its keys are deleted in one revision, and the writes of the module's
+    /// `react` follow in the next, except for puts that use the expired lease.
     pub fn expire<M: Module>(&mut self, lease: i64) {
-        assert!(self.leases.contains(&lease), "there is no lease {lease}: grant it first");
+        assert!(self.leases.contains(&lease), "lease {lease} does not exist: grant it first");
         let moment = self.next();
         let attached = self.keys.values().filter(|kv| kv.lease == lease);
         let changes: Changes<_> = attached.map(|kv| (kv.key.clone(), None)).collect();
         let reaction = self.react::<M>(&changes, moment);
-        // With a lease that never was, nothing comes of the whole reaction.
+        // A put with an unknown lease discards the whole reaction.
         let reaction = reaction.filter(|ran| self.check_leases(&ran.keys).is_ok());
         self.leases.remove(&lease);
         self.write(changes, Changes::new());
@@ -108,40 +112,40 @@ impl Host {
         self.keys.values().map(|kv| (text(&kv.key), text(&kv.value))).collect()
     }
 
-    /// What the module has logged.
+    /// The lines that the module has logged.
     pub fn log(&self) -> &[String] {
         &self.log
     }
 
-    /// A client calls a procedure. Afterwards everything is as before if it is refused.
+    /// Calls a procedure as a client. A rejected call changes nothing.
     ///
     /// # Errors
     ///
-    /// The module's refusal, or that it put a key with a lease that is not there.
+    /// The module rejected the call, or put a key with an unknown lease.
     pub fn call<M: Module>(
         &mut self,
         procedure: &str,
         argument: &str,
     ) -> Result<Vec<u8>, Rejection> {
         let moment = self.next();
-        let (answer, ran) = self.run::<M>(Export::Call(procedure, argument.as_bytes()), moment);
-        let answer = answer?;
+        let (result, ran) = self.run::<M>(Export::Call(procedure, argument.as_bytes()), moment);
+        let result = result?;
         self.check_leases(&ran.keys)?;
         self.write(ran.keys, ran.rows);
-        Ok(answer)
+        Ok(result)
     }
 
-    /// A client puts a key, past the module's `admit` and `react`.
+    /// Puts a key as a client, running the module's `admit` and `react`.
     ///
     /// # Errors
     ///
-    /// The module's refusal, or that somebody put a key with a lease that is not there.
+    /// The module rejected the request, or a put used an unknown lease.
     pub fn put<M: Module>(&mut self, key: &str, value: &str) -> Result<(), Rejection> {
         let (key, value) = (key.as_bytes().to_vec(), value.as_bytes().to_vec());
         self.request::<M>(vec![Operation::Put { key, value, lease: 0 }])
     }
 
-    /// A client deletes a key.
+    /// Deletes a key as a client.
     ///
     /// # Errors
     ///
@@ -150,17 +154,17 @@ impl Host {
         self.request::<M>(vec![Operation::Delete { key: key.as_bytes().to_vec(), range_end: None }])
     }
 
-    /// A client's transaction: all of these in one revision.
+    /// Applies the operations as one client transaction, in one revision.
     ///
     /// # Errors
     ///
     /// As [`Self::put`].
     pub fn request<M: Module>(&mut self, operations: Vec<Operation>) -> Result<(), Rejection> {
         let moment = self.next();
-        let mut shown = operations.clone();
-        shown.retain(|operation| self.is_granted(operation));
-        if M::SERVES.admit && !shown.is_empty() {
-            self.run::<M>(Export::Admit(&shown), moment).0?;
+        let mut visible = operations.clone();
+        visible.retain(|operation| self.is_granted(operation));
+        if M::SERVES.admit && !visible.is_empty() {
+            self.run::<M>(Export::Admit(&visible), moment).0?;
         }
         let mut changes = self.changes(operations);
         let mut rows = Changes::new();
@@ -174,26 +178,26 @@ impl Host {
         Ok(())
     }
 
-    /// Tells the module of changes, if any concern it.
+    /// Calls `react` with the changes under the granted prefixes, if there are any.
     fn react<M: Module>(
         &mut self,
         changes: &Changes<(Vec<u8>, i64)>,
         moment: Moment,
-    ) -> Option<Running> {
+    ) -> Option<CallState> {
         let mut events = self.events(changes, moment.revision + 1);
         events.retain(|event| self.covers(&event.key));
         if !M::SERVES.react || events.is_empty() {
             return None;
         }
         let (_, ran) = self.run::<M>(Export::React(&events), moment);
-        if let Some(taken) = ran.keys.keys().find(|key| changes.contains_key(*key)) {
-            let key = String::from_utf8_lossy(taken);
-            panic!("it wrote a key that the entry itself writes: {key}");
+        if let Some(conflict) = ran.keys.keys().find(|key| changes.contains_key(*key)) {
+            let key = String::from_utf8_lossy(conflict);
+            panic!("`react` wrote a key that the entry also writes: {key}");
         }
         Some(ran)
     }
 
-    /// Refuses what the real host's machine refuses, in its words.
+    /// Rejects puts with an unknown lease, with the same error as the real state machine.
     fn check_leases(&self, changes: &Changes<(Vec<u8>, i64)>) -> Result<(), Rejection> {
         match changes.values().all(|change| self.has_lease_of(change)) {
             true => Ok(()),
@@ -220,8 +224,8 @@ impl Host {
                 self.covers(key)
             }
             Operation::Delete { key, range_end: Some(end) } => self.grants.iter().any(|prefix| {
-                let is_behind = key > prefix && !key.starts_with(prefix);
-                !is_behind && (end.is_empty() || (end > prefix && end > key))
+                let is_after = key > prefix && !key.starts_with(prefix);
+                !is_after && (end.is_empty() || (end > prefix && end > key))
             }),
         }
     }
@@ -234,11 +238,11 @@ impl Host {
                     changes.insert(key, Some((value, lease)));
                 }
                 Operation::Delete { key, range_end } => {
-                    let is_meant = |other: &&Vec<u8>| match &range_end {
+                    let is_deleted = |other: &&Vec<u8>| match &range_end {
                         None => **other == key,
                         Some(end) => **other >= key && (end.is_empty() || *other < end),
                     };
-                    let keys = self.keys.keys().filter(is_meant);
+                    let keys = self.keys.keys().filter(is_deleted);
                     changes.extend(keys.map(|key| (key.clone(), None)));
                 }
             }
@@ -262,19 +266,21 @@ impl Host {
         changes.iter().map(event).collect()
     }
 
-    /// Runs a call twice on the same state, and once more on the engine if there is one: in a cluster each has an instance
-    /// of its own, so a module that does something else the second time has to fail its tests.
+    /// Runs a call twice on the same state, and again on the real engine if one is available. On a
+    /// cluster every call gets a fresh instance, so a module whose second run differs must fail its
+    /// tests.
     fn run<M: Module>(
         &mut self,
         export: Export<'_>,
         moment: Moment,
-    ) -> (Result<Vec<u8>, Rejection>, Running) {
+    ) -> (Result<Vec<u8>, Rejection>, CallState) {
         let mut before = self.clone();
-        let (answer, ran) = self.once::<M>(export, moment);
-        let (other, again) = before.once::<M>(export, moment);
+        let (result, ran) = self.run_once::<M>(export, moment);
+        let (other, again) = before.run_once::<M>(export, moment);
         assert!(
-            answer == other && ran.keys == again.keys && ran.rows == again.rows,
-            "it did something else the second time: a module may remember nothing but what it writes"
+            result == other && ran.keys == again.keys && ran.rows == again.rows,
+            "two runs of the same call differ: a module must not keep state in memory between \
+             calls"
         );
         let request = Request {
             export,
@@ -283,24 +289,24 @@ impl Host {
             keys: self.keys.values().filter(|kv| self.covers(&kv.key)).collect(),
             rows: self.rows.iter().collect(),
         };
-        engine::compare(M::NAME, &request, || Done::new(&answer, &ran.keys, &ran.rows));
-        (answer, ran)
+        engine::compare(M::NAME, &request, || CallResult::new(&result, &ran.keys, &ran.rows));
+        (result, ran)
     }
 
-    fn once<M: Module>(
+    fn run_once<M: Module>(
         &mut self,
         export: Export<'_>,
         moment: Moment,
-    ) -> (Result<Vec<u8>, Rejection>, Running) {
-        let running = Running {
+    ) -> (Result<Vec<u8>, Rejection>, CallState) {
+        let running = CallState {
             host: self.clone(),
             may_write: !matches!(export, Export::Admit(_)),
             keys: Changes::new(),
             rows: Changes::new(),
             bytes: 0,
         };
-        RUNNING.with_borrow_mut(|slot| *slot = Some(running));
-        let answer = match export {
+        CURRENT_CALL.with_borrow_mut(|slot| *slot = Some(running));
+        let result = match export {
             Export::Call(procedure, argument) => M::call(procedure, argument, moment),
             Export::Admit(operations) => M::admit(operations, moment).map(|()| Vec::new()),
             Export::React(events) => {
@@ -308,9 +314,10 @@ impl Host {
                 Ok(Vec::new())
             }
         };
-        let ran = RUNNING.with_borrow_mut(Option::take).expect("nobody else takes it");
+        let ran =
+            CURRENT_CALL.with_borrow_mut(Option::take).expect("the current call is still set");
         self.log = ran.host.log.clone();
-        (answer, ran)
+        (result, ran)
     }
 
     fn write(&mut self, keys: Changes<(Vec<u8>, i64)>, rows: Changes<Vec<u8>>) {
@@ -336,16 +343,16 @@ impl Host {
     }
 }
 
-/// Where the functions of `kv`, `store` and `log` lead.
+/// The native implementation of the functions in `kv`, `store` and `log`.
 pub(crate) mod current {
-    use super::{READ_ROWS, RUNNING, Running, WRITE_BYTES, WRITES};
+    use super::{CURRENT_CALL, CallState, MAX_READ_ROWS, MAX_WRITE_BYTES, MAX_WRITES};
     use crate::kv::{KeyValue, Refusal, behind};
     use crate::log::Level;
     use crate::store;
 
-    fn running<R>(call: impl FnOnce(&mut Running) -> R) -> R {
-        RUNNING.with_borrow_mut(|running| {
-            call(running.as_mut().expect("a module runs in a host: see `testing::Host`"))
+    fn running<R>(call: impl FnOnce(&mut CallState) -> R) -> R {
+        CURRENT_CALL.with_borrow_mut(|running| {
+            call(running.as_mut().expect("no module call is running: use `testing::Host`"))
         })
     }
 
@@ -353,7 +360,9 @@ pub(crate) mod current {
         running(|it| {
             it.check(key)?;
             Ok(match it.keys.get(key) {
-                Some(change) => change.clone().map(|(value, lease)| own(key, value, lease)),
+                Some(change) => {
+                    change.clone().map(|(value, lease)| pending_key_value(key, value, lease))
+                }
                 None => it.host.keys.get(key).cloned(),
             })
         })
@@ -373,14 +382,14 @@ pub(crate) mod current {
             for (key, change) in &it.keys {
                 match change {
                     Some((value, lease)) => {
-                        keys.insert(key.clone(), own(key, value.clone(), *lease))
+                        keys.insert(key.clone(), pending_key_value(key, value.clone(), *lease))
                     }
                     None => keys.remove(key),
                 };
             }
-            let is_asked = |kv: &KeyValue| &*kv.key >= start && (end.is_empty() || &*kv.key < end);
-            let found = keys.into_values().filter(is_asked);
-            Ok(found.take(READ_ROWS.min(limit as usize)).collect())
+            let in_range = |kv: &KeyValue| &*kv.key >= start && (end.is_empty() || &*kv.key < end);
+            let found = keys.into_values().filter(in_range);
+            Ok(found.take(MAX_READ_ROWS.min(limit as usize)).collect())
         })
     }
 
@@ -424,9 +433,9 @@ pub(crate) mod current {
                     None => rows.remove(key),
                 };
             }
-            let is_asked =
+            let in_range =
                 |(key, _): &(Vec<u8>, Vec<u8>)| &**key >= start && (end.is_empty() || &**key < end);
-            rows.into_iter().filter(is_asked).take(READ_ROWS.min(limit as usize)).collect()
+            rows.into_iter().filter(in_range).take(MAX_READ_ROWS.min(limit as usize)).collect()
         })
     }
 
@@ -448,11 +457,11 @@ pub(crate) mod current {
         running(|it| it.host.log.push(format!("{level:?}: {message}")));
     }
 
-    fn own(key: &[u8], value: Vec<u8>, lease: i64) -> KeyValue {
+    fn pending_key_value(key: &[u8], value: Vec<u8>, lease: i64) -> KeyValue {
         KeyValue { key: key.to_vec(), value, lease, ..KeyValue::default() }
     }
 
-    impl Running {
+    impl CallState {
         fn check(&self, key: &[u8]) -> Result<(), Refusal> {
             match (key.is_empty(), self.host.covers(key)) {
                 (true, _) => Err(Refusal::NoKey),
@@ -462,7 +471,7 @@ pub(crate) mod current {
         }
 
         fn has_room(&mut self, count: usize, bytes: usize) -> bool {
-            let fits = count <= WRITES && self.bytes + bytes <= WRITE_BYTES;
+            let fits = count <= MAX_WRITES && self.bytes + bytes <= MAX_WRITE_BYTES;
             if fits {
                 self.bytes += bytes;
             }

@@ -1,19 +1,20 @@
-//! A work queue whose workers are fenced: whoever takes an item gets a token, higher than all before, and only the
-//! latest one can finish it. An item whose worker is silent for too long goes to the next one.
+//! A work queue with fencing tokens. A worker that takes an item gets a token higher than all
+//! earlier ones, and only the latest token can finish the item. If a claim expires, another worker
+//! can take the item.
 //!
-//! Items are keys that any client can list and watch: `/queue/<name>/<number>`. Time is replicated time, so that all
-//! members agree on who was too late, whatever their clocks say.
+//! Items are ordinary keys that any client can list and watch: `/queue/<name>/<number>`. Claims use
+//! replicated time, so all members agree on expiry regardless of their clocks.
 
 use instar_sdk::{Code, Module, Moment, Rejection, Served, export, json, kv, store};
 use serde::{Deserialize, Serialize};
 
 const ROOT: &str = "/queue/";
-/// Items that are looked at for one that is free.
-const LOOKED_AT: u32 = 1_000;
-/// Digits of a number, so that items are in its order.
+/// The maximum number of items that `take` scans for an unclaimed one.
+const SCAN_LIMIT: u32 = 1_000;
+/// Item numbers are zero-padded to this width, so that keys sort in numeric order.
 const DIGITS: usize = 20;
 
-/// The last number of each queue.
+/// The last item number of each queue.
 const LAST: store::Table<u64> = store::Table::new("last");
 const CLAIMS: store::Table<Claim> = store::Table::new("claim");
 
@@ -39,7 +40,7 @@ struct Pushed {
 #[derive(Deserialize)]
 struct Take {
     queue: String,
-    /// How long nobody else gets it.
+    /// How long the claim lasts.
     for_ms: u64,
 }
 
@@ -84,15 +85,15 @@ fn push(push: Push) -> Result<Pushed, Rejection> {
     Ok(Pushed { id })
 }
 
-/// The first item that nobody holds; none if there is none.
+/// Claims the first unclaimed item, if there is one.
 fn take(take: &Take, moment: Moment) -> Result<Option<Taken>, Rejection> {
     let prefix = items(&take.queue)?;
-    for kv in kv::prefix(&prefix, LOOKED_AT)? {
+    for kv in kv::prefix(&prefix, SCAN_LIMIT)? {
         let held = CLAIMS.get(&kv.key)?.is_some_and(|claim| claim.until_ms > moment.time_ms);
         if held {
             continue;
         }
-        // The entry's place in the log: nobody had a higher one.
+        // The log index is higher than every earlier token.
         let token = moment.index;
         let until_ms = moment.time_ms.saturating_add(take.for_ms);
         CLAIMS.put(&kv.key, &Claim { token, until_ms })?;
@@ -115,7 +116,7 @@ fn finish(held: &Held, moment: Moment) -> Result<(), Rejection> {
     Ok(kv::delete(key)?)
 }
 
-/// The item's key, if the token is the latest and its time is not over.
+/// Returns the item's key if the token is the latest and its claim has not expired.
 fn check(held: &Held, moment: Moment) -> Result<String, Rejection> {
     let key = format!("{}{}", items(&held.queue)?, held.id);
     let claim = CLAIMS.get(&key)?;
@@ -144,8 +145,8 @@ mod tests {
 
     fn take(host: &mut Host) -> Option<Taken> {
         let argument = r#"{"queue":"jobs","for_ms":1000}"#;
-        let answer = host.call::<FencedQueue>("take", argument).unwrap();
-        serde_json::from_slice(&answer).unwrap()
+        let result = host.call::<FencedQueue>("take", argument).unwrap();
+        serde_json::from_slice(&result).unwrap()
     }
 
     fn finish(host: &mut Host, taken: &Taken) -> Result<Vec<u8>, Rejection> {
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_late_is_fenced() {
+    fn expired_claim_cannot_finish_the_item() {
         let mut host = Host::granting([ROOT]);
         for item in ["a", "b"] {
             let argument = format!(r#"{{"queue":"jobs","item":"{item}"}}"#);

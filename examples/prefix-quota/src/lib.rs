@@ -1,18 +1,19 @@
-//! A quota: at most so many keys under a prefix. Clients know nothing of it; a put too many is refused.
+//! Limits the number of keys under a prefix. Clients need no changes: a put that exceeds the quota
+//! is rejected.
 //!
-//! The operator grants the module the prefix, and sets the quota with a key under it that is not counted itself:
-//! `<prefix>.quota`, with a number. A prefix is what leads up to the first `/` behind the grant: with the grant
-//! `/tenants/`, each of `/tenants/a/` and `/tenants/b/` has a quota of its own. Without that key there is none.
+//! The operator grants the module `/tenants/`. Each directory directly below it, such as
+//! `/tenants/a/`, is a tenant with its own quota. The quota is the number stored in
+//! `<tenant>.quota`, a key that is not counted. A tenant without that key has no limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use instar_sdk::{Code, Event, Module, Moment, Operation, Rejection, Served, export, kv, store};
 
-/// Where tenants begin.
+/// The common prefix of all tenants.
 const ROOT: &[u8] = b"/tenants/";
-const SETTING: &[u8] = b".quota";
+const QUOTA_KEY: &[u8] = b".quota";
 
-/// How many keys each tenant has.
+/// The number of keys per tenant.
 const COUNTS: store::Table<i64> = store::Table::new("count");
 
 pub struct PrefixQuota;
@@ -25,7 +26,8 @@ impl Module for PrefixQuota {
     fn admit(operations: &[Operation], _moment: Moment) -> Result<(), Rejection> {
         let mut added: BTreeMap<&[u8], BTreeSet<&[u8]>> = BTreeMap::new();
         for operation in operations {
-            // A deletion in the same transaction makes no room: it may be in the other branch.
+            // A delete in the same transaction frees no quota, because it may be in the other
+            // branch.
             let Operation::Put { key, .. } = operation else { continue };
             let Some(tenant) = tenant_of(key) else { continue };
             if kv::get(key)?.is_none() {
@@ -60,16 +62,16 @@ impl Module for PrefixQuota {
     }
 }
 
-/// The tenant whose quota a key counts for.
+/// Returns the tenant whose quota the key counts against.
 fn tenant_of(key: &[u8]) -> Option<&[u8]> {
     let inside = key.strip_prefix(ROOT)?;
     let slash = inside.iter().position(|byte| *byte == b'/')?;
     let tenant = &key[..ROOT.len() + slash + 1];
-    (&key[tenant.len()..] != SETTING).then_some(tenant)
+    (&key[tenant.len()..] != QUOTA_KEY).then_some(tenant)
 }
 
 fn quota(tenant: &[u8]) -> Result<Option<i64>, Rejection> {
-    let setting = kv::get([tenant, SETTING].concat())?;
+    let setting = kv::get([tenant, QUOTA_KEY].concat())?;
     setting.map(|setting| setting.json()).transpose()
 }
 
@@ -82,15 +84,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_up_to_the_quota_and_no_more() {
+    fn put_over_the_quota_is_rejected() {
         let mut host = Host::granting(["/tenants/"]);
         host.put::<PrefixQuota>("/tenants/a/one", "").unwrap();
         host.put::<PrefixQuota>("/tenants/a/.quota", "2").unwrap();
         host.put::<PrefixQuota>("/tenants/a/two", "").unwrap();
-        let refused = host.put::<PrefixQuota>("/tenants/a/three", "").unwrap_err();
-        assert_eq!(refused.code, Code::FailedPrecondition);
-        assert_eq!(refused.message, "/tenants/a/ has 2 keys, of 2 that it may have");
-        // A key that is there already may be written again; others are none of its business.
+        let rejection = host.put::<PrefixQuota>("/tenants/a/three", "").unwrap_err();
+        assert_eq!(rejection.code, Code::FailedPrecondition);
+        assert_eq!(rejection.message, "/tenants/a/ has 2 keys, of 2 that it may have");
+        // Overwriting an existing key is allowed, and other tenants are unaffected.
         host.put::<PrefixQuota>("/tenants/a/two", "again").unwrap();
         host.put::<PrefixQuota>("/tenants/b/one", "").unwrap();
         host.delete::<PrefixQuota>("/tenants/a/one").unwrap();
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_counted_as_a_whole() {
+    fn transaction_is_counted_as_a_whole() {
         let mut host = Host::granting(["/tenants/"]);
         host.put::<PrefixQuota>("/tenants/a/.quota", "1").unwrap();
         let put = |key: &str| Operation::Put { key: key.into(), value: Vec::new(), lease: 0 };

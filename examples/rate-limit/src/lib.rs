@@ -1,16 +1,16 @@
-//! A rate limiter: a bucket of tokens a key, filled with replicated time.
+//! A token-bucket rate limiter with one bucket per key, refilled by replicated time.
 //!
-//! How a bucket is filled is a value that any etcd client writes under the module's prefix, `<prefix><bucket>`:
-//! `{"capacity": 10, "per_second": 5}`. What is left in it is the module's own, so that watchers of the configuration
-//! are not woken by every request.
+//! Any etcd client configures a bucket by writing `{"capacity": 10, "per_second": 5}` to
+//! `<prefix><bucket>`. The fill level is in the module's private table, so that requests do not
+//! wake watchers of the configuration.
 
 use instar_sdk::{Code, Module, Moment, Rejection, Served, export, json, kv, store};
 use serde::{Deserialize, Serialize};
 
-/// Where the buckets' configuration is.
+/// The prefix of the bucket configurations.
 const PREFIX: &str = "/limits/";
-/// Tokens are counted in thousandths, so that time of a millisecond counts for something.
-const PARTS: u64 = 1_000;
+/// Tokens are counted in thousandths, so that a single millisecond adds to a bucket.
+const PARTS_PER_TOKEN: u64 = 1_000;
 
 const LEVELS: store::Table<Level> = store::Table::new("level");
 
@@ -22,7 +22,7 @@ struct Bucket {
     per_second: u64,
 }
 
-/// What was left of a bucket at a moment.
+/// A bucket's fill level at a point in time.
 #[derive(Serialize, Deserialize)]
 struct Level {
     parts: u64,
@@ -39,7 +39,7 @@ struct Take {
 struct Taken {
     allowed: bool,
     left: u64,
-    /// How long to wait until so many tokens are there; none if that will never be.
+    /// The time until enough tokens are available, or `None` if they never will be.
     retry_after_ms: Option<u64>,
 }
 
@@ -63,16 +63,16 @@ fn take(take: Take, moment: Moment) -> Result<Taken, Rejection> {
         return Err(Rejection::new(Code::NotFound, message));
     };
     let bucket: Bucket = configured.json()?;
-    let full = bucket.capacity.saturating_mul(PARTS);
+    let full = bucket.capacity.saturating_mul(PARTS_PER_TOKEN);
     let parts = match LEVELS.get(&take.key)? {
         None => full,
         Some(level) => {
-            let passed_ms = moment.time_ms.saturating_sub(level.time_ms);
-            // A token a second is a part a millisecond.
-            level.parts.saturating_add(passed_ms.saturating_mul(bucket.per_second)).min(full)
+            let elapsed_ms = moment.time_ms.saturating_sub(level.time_ms);
+            // One token per second is one part per millisecond.
+            level.parts.saturating_add(elapsed_ms.saturating_mul(bucket.per_second)).min(full)
         }
     };
-    let wanted = take.n.saturating_mul(PARTS);
+    let wanted = take.n.saturating_mul(PARTS_PER_TOKEN);
     let allowed = wanted <= parts;
     let left = if allowed { parts - wanted } else { parts };
     LEVELS.put(&take.key, &Level { parts: left, time_ms: moment.time_ms })?;
@@ -81,7 +81,7 @@ fn take(take: Take, moment: Moment) -> Result<Taken, Rejection> {
         false if wanted > full || bucket.per_second == 0 => None,
         false => Some((wanted - parts).div_ceil(bucket.per_second)),
     };
-    Ok(Taken { allowed, left: left / PARTS, retry_after_ms })
+    Ok(Taken { allowed, left: left / PARTS_PER_TOKEN, retry_after_ms })
 }
 
 #[derive(Deserialize)]
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_empties_and_fills_with_time() {
+    fn bucket_drains_and_refills() {
         let mut host = host();
         assert_eq!(host.value("/limits/api"), Some(&br#"{"capacity":2,"per_second":4}"#[..]));
         assert_eq!(take(&mut host, 2), r#"{"allowed":true,"left":0,"retry_after_ms":0}"#);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn taking_makes_no_revision() {
+    fn take_creates_no_revision() {
         let mut host = host();
         let revision = host.revision();
         take(&mut host, 1);
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_refused() {
+    fn invalid_calls_are_rejected() {
         let mut host = host();
-        let refused = |host: &mut Host, procedure: &str, argument: &str| {
+        let error_code = |host: &mut Host, procedure: &str, argument: &str| {
             host.call::<RateLimit>(procedure, argument).unwrap_err().code
         };
-        assert_eq!(refused(&mut host, "take", r#"{"key":"none","n":1}"#), Code::NotFound);
-        assert_eq!(refused(&mut host, "take", "[]"), Code::InvalidArgument);
-        assert_eq!(refused(&mut host, "give", "{}"), Code::Unimplemented);
+        assert_eq!(error_code(&mut host, "take", r#"{"key":"none","n":1}"#), Code::NotFound);
+        assert_eq!(error_code(&mut host, "take", "[]"), Code::InvalidArgument);
+        assert_eq!(error_code(&mut host, "give", "{}"), Code::Unimplemented);
     }
 }

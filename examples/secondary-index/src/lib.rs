@@ -1,5 +1,6 @@
-//! A secondary index: for every `/users/<id>` with a JSON value that has an `email`, the key
-//! `/users-by-email/<email>/<id>` is there, in the same revision. Clients read and watch it like any other key.
+//! A secondary index. For every `/users/<id>` whose JSON value has an `email`, the module maintains
+//! `/users-by-email/<email>/<id>` in the same revision. Clients read and watch it like any other
+//! key.
 
 use instar_sdk::{Event, Module, Moment, Served, export, kv, log};
 use serde::Deserialize;
@@ -37,7 +38,7 @@ impl Module for SecondaryIndex {
     }
 }
 
-/// Where a user is in the index; none if the value says nothing of it.
+/// Returns a user's index key, or `None` if the value has no email.
 fn index_key(id: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let email = serde_json::from_slice::<User>(value).ok()?.email?;
     Some([INDEX, email.as_bytes(), b"/", id].concat())
@@ -57,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_follows_in_the_same_revision() {
+    fn index_is_updated_in_the_same_revision() {
         let mut host = Host::granting(["/users/", "/users-by-email/"]);
         host.put::<SecondaryIndex>("/users/7", r#"{"email":"a@b"}"#).unwrap();
         assert_eq!(indexed(&host), ["/users-by-email/a@b/7"]);

@@ -1,4 +1,4 @@
-// What of C's library a module can have: it has no system below it. See ../library.c.
+// The subset of <stdlib.h> for modules, which have no operating system. See ../library.c.
 #ifndef INSTAR_STDLIB_H
 #define INSTAR_STDLIB_H
 

@@ -1,9 +1,10 @@
-//! The real engine, beside the process of the tests: what it makes of a call, on the same state, has to be what came of it
-//! here.
+//! Cross-checks each test call against the real engine, which runs in a child process. Given the
+//! same state, both must produce the same result.
 //!
-//! `instarctl module test` names the module's component and the program `instar`. That is started with the first call, once
-//! for all threads, and ends with this process: then nobody asks it any more. They speak JSON, a line each
-//! (`host/src/server/module_trial/wire.rs` is the other end). Under a mere `cargo test` there is no engine.
+//! `instarctl module test` passes the paths of the component and of the `instar` binary in
+//! environment variables. The first call starts one child for all threads, which exits when this
+//! process does. The protocol is one JSON message per line; the other end is
+//! `host/src/server/module_test/wire.rs`. Plain `cargo test` runs without the engine.
 
 use std::env;
 use std::ffi::OsStr;
@@ -18,10 +19,10 @@ use crate::error::Rejection;
 use crate::kv::KeyValue;
 use crate::module::{Event, Moment, Operation};
 
-/// The program `instar`, and the component.
+/// The environment variables with the paths of the `instar` binary and of the component.
 const VARIABLES: [&str; 2] = ["INSTAR_SERVER", "INSTAR_MODULE"];
 
-/// An export of a module, and what it is called with.
+/// A module export and its arguments.
 #[derive(Clone, Copy, Serialize)]
 pub enum Export<'a> {
     Call(&'a str, &'a [u8]),
@@ -29,7 +30,7 @@ pub enum Export<'a> {
     React(&'a [Event]),
 }
 
-/// A call, and all that it is to see.
+/// A call, with all the state that it can see.
 #[derive(Serialize)]
 pub struct Request<'a> {
     pub export: Export<'a>,
@@ -39,42 +40,42 @@ pub struct Request<'a> {
     pub rows: Vec<(&'a Vec<u8>, &'a Vec<u8>)>,
 }
 
-/// Keys or rows in their order; those that were deleted without a value.
+/// Written keys or rows, in key order. A deletion has no value.
 type Written<V> = Vec<(Vec<u8>, Option<V>)>;
 
-/// What a call answered and wrote.
+/// The result and the writes of a call.
 #[derive(PartialEq, Eq, Deserialize)]
-pub struct Done {
-    /// A refusal is its code and its message.
+pub struct CallResult {
+    /// The error is a rejection's code and message.
     answer: Result<Vec<u8>, (u32, String)>,
-    /// With their leases.
+    /// Each value comes with its lease ID.
     keys: Written<(Vec<u8>, i64)>,
     rows: Written<Vec<u8>>,
 }
 
-impl Done {
+impl CallResult {
     pub fn new(
         answer: &Result<Vec<u8>, Rejection>,
         keys: &Changes<(Vec<u8>, i64)>,
         rows: &Changes<Vec<u8>>,
     ) -> Self {
         let answer = answer.clone().map_err(|refusal| (refusal.code as u32, refusal.message));
-        Done { answer, keys: written(keys), rows: written(rows) }
+        CallResult { answer, keys: written(keys), rows: written(rows) }
     }
 
-    /// What the engine did otherwise.
-    fn difference(&self, there: &Done) -> String {
-        if self.answer != there.answer {
-            let [here, there] = [self, there].map(|done| match &done.answer {
+    /// Describes how the engine's result differs from this one.
+    fn difference(&self, remote: &CallResult) -> String {
+        if self.answer != remote.answer {
+            let [local, remote] = [self, remote].map(|done| match &done.answer {
                 Ok(answer) => format!("{:?}", String::from_utf8_lossy(answer)),
-                Err((_, message)) => format!("the refusal {message:?}"),
+                Err((_, message)) => format!("the rejection {message:?}"),
             });
-            return format!("its answer is {there}, and not {here}");
+            return format!("it returned {remote} instead of {local}");
         }
-        let key = first_difference(&self.keys, &there.keys).map(|key| ("key", key));
-        let row = || first_difference(&self.rows, &there.rows).map(|key| ("row", key));
+        let key = first_difference(&self.keys, &remote.keys).map(|key| ("key", key));
+        let row = || first_difference(&self.rows, &remote.rows).map(|key| ("row", key));
         let (what, key) = key.or_else(row).unwrap_or_default();
-        format!("it writes the {what} {:?} otherwise", String::from_utf8_lossy(key))
+        format!("the write to {what} {:?} differs", String::from_utf8_lossy(key))
     }
 }
 
@@ -83,23 +84,23 @@ fn written<V: Clone>(changes: &Changes<V>) -> Written<V> {
 }
 
 fn first_difference<'a, V: PartialEq>(
-    here: &'a [(Vec<u8>, Option<V>)],
-    there: &'a [(Vec<u8>, Option<V>)],
+    local: &'a [(Vec<u8>, Option<V>)],
+    remote: &'a [(Vec<u8>, Option<V>)],
 ) -> Option<&'a [u8]> {
-    let mut changes = here.iter().chain(there);
-    let other = changes.find(|change| !here.contains(change) || !there.contains(change));
+    let mut changes = local.iter().chain(remote);
+    let other = changes.find(|change| !local.contains(change) || !remote.contains(change));
     other.map(|(key, _)| key.as_slice())
 }
 
 #[derive(Deserialize)]
-struct Answer {
-    /// Or why the engine ended the call.
-    ended: Result<Done, String>,
+struct Response {
+    /// The error is the fault that aborted the call.
+    ended: Result<CallResult, String>,
     log: Vec<String>,
     fuel: u64,
 }
 
-/// A process that runs one module.
+/// A child process that runs one module.
 struct Engine {
     /// The module's name.
     name: String,
@@ -108,75 +109,78 @@ struct Engine {
 
 struct Process {
     requests: PipeWriter,
-    answers: BufReader<PipeReader>,
+    responses: BufReader<PipeReader>,
     _child: Child,
 }
 
-/// Has the engine make the same call, if there is one that has the module, and fails the test if other things come of it.
-pub fn compare(module: &str, request: &Request<'_>, here: impl FnOnce() -> Done) {
+/// Repeats the call on the engine, if one is running this module, and fails the test if the results
+/// differ.
+pub fn compare(module: &str, request: &Request<'_>, local: impl FnOnce() -> CallResult) {
     static ENGINE: OnceLock<Option<Result<Engine, String>>> = OnceLock::new();
-    let engine = match ENGINE.get_or_init(Engine::of_environment) {
+    let engine = match ENGINE.get_or_init(Engine::from_env) {
         None => return,
         Some(Ok(engine)) => engine,
         Some(Err(error)) => panic!("the engine cannot run the module: {error}"),
     };
-    // A test may have a module of its own.
+    // A test may define another module, which the engine has not loaded.
     if engine.name != module {
         return;
     }
-    let Answer { ended, log, fuel } = match engine.ask(request) {
+    let Response { ended, log, fuel } = match engine.send(request) {
         Ok(answer) => answer,
-        Err(error) => panic!("the engine does not answer ({error}): see what it says itself"),
+        Err(error) => panic!("the engine did not respond ({error}): see its error output"),
     };
-    let (here, log) = (here(), log.join("\n"));
+    let (local, log) = (local(), log.join("\n"));
     match ended {
-        Ok(there) if there == here => {}
-        Ok(there) => panic!(
-            "on a cluster it does something else: {}. A module may remember nothing but what it writes: there, each \
-             call has an instance of its own, with every `static` as it was at first",
-            here.difference(&there)
+        Ok(remote) if remote == local => {}
+        Ok(remote) => panic!(
+            "the call behaves differently on a cluster: {}. A module must not keep state in \
+             memory between calls: each call runs in a fresh instance, with every `static` reset",
+            local.difference(&remote)
         ),
         Err(fault) => panic!(
-            "on a cluster this call fails: {fault}. It had used {fuel} units of computing, and logged: {log:?}"
+            "the call fails on a cluster: {fault}. It used {fuel} units of fuel and logged: \
+             {log:?}"
         ),
     }
 }
 
 impl Engine {
-    fn of_environment() -> Option<Result<Self, String>> {
+    fn from_env() -> Option<Result<Self, String>> {
         let [server, component] = VARIABLES.map(env::var_os);
         let (server, component) = (server?, component?);
         let started = Self::start(&server, &component);
         Some(started.unwrap_or_else(|error| Err(format!("{}: {error}", server.display()))))
     }
 
-    /// The error within is what the program says of the component.
+    /// The inner error is the server's reason for rejecting the component.
     fn start(server: &OsStr, component: &OsStr) -> io::Result<Result<Self, String>> {
-        let ((input, requests), (answers, output)) = (io::pipe()?, io::pipe()?);
+        let ((input, requests), (responses, output)) = (io::pipe()?, io::pipe()?);
         let mut command = Command::new(server);
         command.arg("--test-module").arg(component).stdin(input).stdout(output);
         let child = command.spawn()?;
-        // It has ends of the pipes, too: an answer that never comes would be waited for.
+        // `command` still holds the child's pipe ends. Close them, or a read would block forever if
+        // the child exits.
         drop(command);
-        let mut process = Process { requests, answers: BufReader::new(answers), _child: child };
-        let name: Result<String, String> = process.answer()?;
+        let mut process = Process { requests, responses: BufReader::new(responses), _child: child };
+        let name: Result<String, String> = process.read_response()?;
         Ok(name.map(|name| Engine { name, process: Mutex::new(process) }))
     }
 
-    fn ask(&self, request: &Request<'_>) -> io::Result<Answer> {
+    fn send(&self, request: &Request<'_>) -> io::Result<Response> {
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
         process.requests.write_all(&line)?;
-        process.answer()
+        process.read_response()
     }
 }
 
 impl Process {
-    fn answer<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    fn read_response<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let mut line = String::new();
-        match self.answers.read_line(&mut line)? {
-            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has ended")),
+        match self.responses.read_line(&mut line)? {
+            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the process exited")),
             _ => Ok(serde_json::from_str(&line)?),
         }
     }

@@ -1,4 +1,5 @@
-//! A module that remembers how often it was called works on nobody's cluster, so it must not pass its tests either.
+//! A module that keeps state in memory between calls cannot work on a cluster, so it must fail its
+//! tests too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,16 +27,19 @@ impl Module for Counter {
 }
 
 #[test]
-fn what_is_written_is_kept() {
+fn written_state_persists_between_calls() {
     let mut host = Host::granting(["/count"]);
     for expected in ["1", "11", "111"] {
-        assert_eq!(host.call::<Counter>("written", "").expect("an answer"), expected.as_bytes());
+        assert_eq!(
+            host.call::<Counter>("written", "").expect("the call succeeds"),
+            expected.as_bytes()
+        );
     }
 }
 
 #[test]
-#[should_panic(expected = "may remember nothing")]
-fn what_is_remembered_is_not() {
-    let answer = Host::granting(["/count"]).call::<Counter>("remembered", "");
-    panic!("it was taken: {answer:?}");
+#[should_panic(expected = "must not keep state")]
+fn state_in_a_static_fails_the_test() {
+    let result = Host::granting(["/count"]).call::<Counter>("remembered", "");
+    panic!("the call was accepted: {result:?}");
 }
