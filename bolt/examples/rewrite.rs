@@ -1,4 +1,4 @@
-//! Reads a database file, checks it, and writes its rows into a new one: `rewrite FROM TO`.
+//! Verifies a database file and copies its rows into a new one: `rewrite FROM TO`.
 
 use std::error::Error;
 use std::fs::File;

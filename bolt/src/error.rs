@@ -1,38 +1,36 @@
-//! What can go wrong: with writing, and with what is read.
+//! Errors of the writer and the reader.
 
 use std::io;
 
-/// Why a file was not written.
+/// An error while writing a database file.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    #[error("write a database file: {0}")]
+    #[error("failed to write database file: {0}")]
     Io(#[from] io::Error),
-    /// A row was given before any bucket.
-    #[error("a row has no bucket")]
+    /// A row was added before any bucket.
+    #[error("row added before any bucket")]
     NoBucket,
-    /// Keys must ascend, or a search would not find them.
-    #[error("a key in bucket {bucket:?} does not come after the one before it")]
+    /// Keys must be in ascending order, or lookups would miss them.
+    #[error("keys in bucket {bucket:?} are not in ascending order")]
     Order { bucket: String },
-    #[error("bucket {bucket:?} is given twice")]
+    #[error("duplicate bucket {bucket:?}")]
     BucketTwice { bucket: String },
-    #[error("a {what} of {bytes} bytes, {least} to {most} can be stored")]
+    #[error("{what} has {bytes} bytes; it must have {least} to {most}")]
     Length { what: &'static str, bytes: usize, least: usize, most: usize },
     #[error("more than {} buckets", crate::BUCKETS_MAX)]
     Buckets,
-    /// The second pass was given other rows than the first.
-    #[error(
-        "the rows are not those that were measured: {measured} pages planned, {written} written"
-    )]
+    /// The rows of the second pass differ from those of the first.
+    #[error("rows changed since they were measured: {measured} pages planned, {written} written")]
     Changed { measured: u64, written: u64 },
-    /// Only for examples and tests that read what they wrote.
+    /// Only for examples and tests that read back their output.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
 
-/// Why a file is not read, and where that was found.
+/// An error while reading a database file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("read a database file: {0}")]
+    #[error("failed to read database file: {0}")]
     Io(#[from] io::Error),
     #[error("not a usable etcd database file: page {page}: {damage}")]
     Damaged { page: u64, damage: Damage },
@@ -44,48 +42,48 @@ impl ReadError {
     }
 }
 
-/// What is wrong with a page.
+/// The kind of corruption found in a page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     #[error("neither meta page is valid ({first}; {second})")]
     NoMeta { first: &'static str, second: &'static str },
-    #[error("the file ends before it: {bytes} bytes, {needed} needed")]
+    #[error("the file is truncated: {bytes} bytes, expected {needed}")]
     Truncated { bytes: u64, needed: u64 },
-    #[error("it lies outside of the file's {pages} pages")]
+    #[error("out of bounds: the file has {pages} pages")]
     Outside { pages: u64 },
-    #[error("it calls itself page {own}")]
+    #[error("its header has page ID {own}")]
     Id { own: u64 },
-    #[error("its type is {flags:#x}, {wanted} is expected")]
+    #[error("its type is {flags:#x}, expected {wanted}")]
     Type { flags: u16, wanted: &'static str },
-    #[error("it is used twice")]
+    #[error("referenced twice")]
     UsedTwice,
-    #[error("it is neither used nor free")]
+    #[error("neither reachable nor on the free list")]
     Lost,
-    #[error("it is used and free at once")]
+    #[error("both in use and on the free list")]
     UsedAndFree,
-    #[error("it has {bytes} bytes with its overflow, {most} at most")]
+    #[error("too large: {bytes} bytes including overflow pages, the limit is {most}")]
     Overflow { bytes: u64, most: u64 },
-    #[error("it has {count} elements, which do not fit")]
+    #[error("its {count} elements do not fit in the page")]
     Count { count: u64 },
-    #[error("a branch page without elements")]
+    #[error("empty branch page")]
     EmptyBranch,
-    #[error("a leaf page without elements, below a branch")]
+    #[error("empty leaf page below a branch")]
     EmptyLeaf,
-    #[error("element {at} reaches outside of it")]
+    #[error("element {at} extends beyond the page")]
     Element { at: usize },
-    #[error("the content of element {at} does not follow what stands before it")]
+    #[error("the data of element {at} is not contiguous with the preceding data")]
     Gap { at: usize },
     #[error("element {at} has a key of {bytes} bytes")]
     KeyLength { at: usize, bytes: usize },
-    #[error("the key of element {at} is not in order")]
+    #[error("the key of element {at} is out of order")]
     Order { at: usize },
     #[error("the tree is deeper than {} pages", crate::DEPTH_MAX)]
     Depth,
-    #[error("element {at} is a bucket where a row is expected")]
+    #[error("element {at} is a bucket, expected a row")]
     Nested { at: usize },
-    #[error("element {at} is a row where a bucket is expected")]
+    #[error("element {at} is a row, expected a bucket")]
     NoBucket { at: usize },
-    #[error("element {at} is no bucket's header")]
+    #[error("element {at} has an invalid bucket header")]
     BucketHeader { at: usize },
     #[error("more than {} buckets", crate::BUCKETS_MAX)]
     Buckets,

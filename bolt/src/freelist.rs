@@ -1,4 +1,5 @@
-//! The free list: the pages that hold nothing. What is written has none; what is read is checked.
+//! The free list of unused pages. The writer emits an empty list; the reader validates the stored
+//! one.
 
 use std::io::Write;
 
@@ -6,7 +7,7 @@ use crate::error::{Damage, WriteError};
 use crate::page::{HEADER_BYTES, Header, Kind, u64_at};
 use crate::tree::Pages;
 
-/// In place of a count that does not fit: then the count is the list's first entry.
+/// Header count meaning that the real count is too large for it, and is the list's first entry.
 const COUNT_FOLLOWS: u16 = u16::MAX;
 const ENTRY_BYTES: usize = 8;
 
@@ -14,7 +15,7 @@ pub fn write_empty<W: Write>(pages: &mut Pages<W>) -> Result<u64, WriteError> {
     pages.write(Kind::Freelist, 0, &[])
 }
 
-/// The entries of a page that was read with its overflow.
+/// Returns the page IDs in a free list page, which must include its overflow pages.
 pub fn entries<'a>(
     header: &Header,
     page: &'a [u8],

@@ -1,20 +1,22 @@
-//! etcd's database files: the format of bbolt, as far as etcd uses it.
+//! Reads and writes etcd's database files: the subset of the bbolt format that etcd uses.
 //!
-//! A file is a row of pages. Pages 0 and 1 are *meta pages* (the one with the higher transaction wins),
-//! one is the *free list*, the others are the *branch* and *leaf* pages of B+ trees: one tree of buckets,
-//! and one tree of rows for each bucket. A page too small for what it holds *overflows* into those that
-//! follow it. Buckets do not nest: etcd has top-level ones only.
+//! A file is a sequence of pages. Pages 0 and 1 are *meta pages* (the one with the higher
+//! transaction ID wins), one page is the *free list*, and the rest are the *branch* and *leaf*
+//! pages of B+ trees: one tree of buckets, and one tree of rows per bucket. Content that does not
+//! fit in a page *overflows* into the following pages. Nested buckets are not supported, because
+//! etcd does not use them.
 //!
 //! # Writing
 //!
-//! [`Writer`] takes rows bucket by bucket, in ascending order of their keys, and writes pages in one pass.
-//! It holds one page for each level of the tree, and never looks back, but for the meta pages: they stand
-//! first and name what comes last. There are two ways to have them right:
+//! [`Writer`] takes rows bucket by bucket, in ascending key order, and writes pages in one pass. It
+//! buffers one page per tree level. Only the meta pages need special handling, because they come
+//! first in the file but point to the pages written last:
 //!
-//! - into a file: [`Writer::seeking`], then [`Writer::finish_seeking`] goes back and writes them;
-//! - into a stream: [`Writer::measuring`] takes the same rows once and tells the [`Layout`] (and with it
-//!   the size of the file, which a stream's `remaining_bytes` wants), [`Writer::streaming`] takes it.
-//!   Rows that differ in between are an error at the end, never a wrong file.
+//! - For a file, use [`Writer::seeking`]; [`Writer::finish_seeking`] seeks back and writes them.
+//! - For a stream, first pass the rows to [`Writer::measuring`] to get the [`Layout`] (and the file
+//!   size, which a snapshot stream needs for `remaining_bytes`), then pass them again to
+//!   [`Writer::streaming`]. If the rows change between the passes, `finish` returns an error; it
+//!   never produces a corrupt file silently.
 //!
 //! ```
 //! # fn main() -> Result<(), bolt::WriteError> {
@@ -39,12 +41,12 @@
 //!
 //! # Reading
 //!
-//! [`Database::open`] takes anything that can be read at an offset ([`Source`]: a file, or bytes).
-//! [`Database::rows`] walks a bucket in order, [`Database::verify`] a whole file with its free list, and
-//! [`Database::audit`] does both at once, so that each page is read once. Nothing
-//! in a file is believed before it has been checked: a damaged one is a [`ReadError`] that names the page
-//! and the reason, never a panic, an endless walk or an allocation out of proportion. What follows the last
-//! page (the SHA-256 that `snapshot save` appends) is not looked at.
+//! [`Database::open`] takes any random-access [`Source`], such as a file or a byte vector.
+//! [`Database::rows`] iterates over a bucket in order, [`Database::verify`] checks the whole file
+//! and its free list, and [`Database::audit`] does both while reading each page once. All input is
+//! validated: a corrupt file yields a [`ReadError`] with the page and the reason, never a panic, an
+//! infinite loop or an oversized allocation. Data after the last page (the SHA-256 that `snapshot
+//! save` appends) is ignored.
 
 mod error;
 mod freelist;
@@ -64,17 +66,18 @@ pub use rows::Rows;
 pub use source::Source;
 pub use writer::{Layout, Writer};
 
-/// The size of pages that are written, in bytes: what etcd uses on almost every machine. Other sizes are
-/// read as well.
+/// The page size that the writer uses, in bytes. etcd uses it on almost every platform. The reader
+/// accepts other sizes too.
 pub const PAGE_BYTES: usize = 4096;
-/// The longest key, in bytes; bbolt's own limit.
+/// The maximum key length in bytes, as in bbolt.
 pub const KEY_BYTES_MAX: usize = 32_768;
-/// The longest value, in bytes; far above what etcd accepts in a request.
+/// The maximum value length in bytes, far above etcd's request size limit.
 pub const VALUE_BYTES_MAX: usize = 512 << 20;
-/// How many buckets a file may have, and how long their names may be: etcd has a dozen, all short.
+/// Limits on the number of buckets and the length of their names. etcd has a dozen, with short
+/// names.
 pub const BUCKETS_MAX: usize = 1024;
 pub const BUCKET_NAME_BYTES_MAX: usize = 256;
-/// The most memory that one page and its overflow are read into, in bytes.
+/// The maximum size of a page including its overflow pages, in bytes.
 const PAGE_RUN_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64 + (1 << 20);
-/// How deep a tree may be: 2^64 rows in pages of two fit.
+/// The maximum tree depth: enough for 2^64 rows at two elements per page.
 const DEPTH_MAX: usize = 64;

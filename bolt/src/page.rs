@@ -1,15 +1,16 @@
-//! The bytes of a page: its header, and the elements of branch and leaf pages. No pointer is followed here.
+//! Encodes and decodes a single page: its header, and branch and leaf elements. References to other
+//! pages are not followed here.
 
 use crate::KEY_BYTES_MAX;
 use crate::error::Damage;
 
 pub const HEADER_BYTES: usize = 16;
-/// An element of a branch or of a leaf page, without its key and value. Both happen to be equally long.
+/// The size of an element header, which is the same for branch and leaf pages.
 pub const ELEMENT_BYTES: usize = 16;
-/// A bucket's header, the value of its row in the tree of buckets: root page and sequence. A small bucket
-/// is *inline*: its root is 0 and its only page follows.
+/// The size of a bucket header (root page and sequence), which is the bucket's value in the bucket
+/// tree. A small bucket is *inline*: its root is 0 and its only page follows the header.
 pub const BUCKET_HEADER_BYTES: usize = 16;
-/// The flag of a leaf element that is a bucket.
+/// Marks a leaf element as a bucket.
 pub const BUCKET_FLAG: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +42,7 @@ pub struct Header {
     pub id: u64,
     pub kind: Kind,
     pub count: u16,
-    /// How many pages after this one belong to it.
+    /// The number of overflow pages that follow this page.
     pub overflow: u32,
 }
 
@@ -81,7 +82,7 @@ pub struct LeafElement<'a> {
     pub value: &'a [u8],
 }
 
-/// Writes a leaf element's head; `position` is where its key begins, from the head's own first byte.
+/// Encodes a leaf element header. `position` is the key's offset from the start of this header.
 pub fn encode_leaf(flags: u32, position: u32, key_bytes: u32, value_bytes: u32) -> [u8; 16] {
     let mut bytes = [0; ELEMENT_BYTES];
     bytes[0..4].copy_from_slice(&flags.to_le_bytes());
@@ -91,7 +92,7 @@ pub fn encode_leaf(flags: u32, position: u32, key_bytes: u32, value_bytes: u32) 
     bytes
 }
 
-/// Writes a branch element's head.
+/// Encodes a branch element header.
 pub fn encode_branch(position: u32, key_bytes: u32, child: u64) -> [u8; 16] {
     let mut bytes = [0; ELEMENT_BYTES];
     bytes[0..4].copy_from_slice(&position.to_le_bytes());
@@ -100,7 +101,7 @@ pub fn encode_branch(position: u32, key_bytes: u32, child: u64) -> [u8; 16] {
     bytes
 }
 
-/// Element `at` of a leaf page, whose heads are known to fit.
+/// Returns element `at` of a leaf page. The caller has checked that the element headers fit.
 pub fn leaf_element(page: &[u8], at: usize) -> Result<LeafElement<'_>, Damage> {
     let head = HEADER_BYTES + at * ELEMENT_BYTES;
     let (position, key_bytes) = (u32_at(page, head + 4), u32_at(page, head + 8));
@@ -112,7 +113,8 @@ pub fn leaf_element(page: &[u8], at: usize) -> Result<LeafElement<'_>, Damage> {
     Ok(LeafElement { is_bucket: u32_at(page, head) & BUCKET_FLAG != 0, key, value })
 }
 
-/// Element `at` of a branch page, whose heads are known to fit: the least key of a page, and the page.
+/// Returns element `at` of a branch page: the child's smallest key and its page ID. The caller has
+/// checked that the element headers fit.
 pub fn branch_element(page: &[u8], at: usize) -> Result<(&[u8], u64), Damage> {
     let head = HEADER_BYTES + at * ELEMENT_BYTES;
     let (position, key_bytes) = (u32_at(page, head), u32_at(page, head + 4));
@@ -121,8 +123,8 @@ pub fn branch_element(page: &[u8], at: usize) -> Result<(&[u8], u64), Damage> {
     Ok((key, u64_at(page, head + 8)))
 }
 
-/// Keys and values stand one behind the other, from the end of the heads on: so a length, a place or a number of
-/// elements that was changed is found, for pages have no checksum.
+/// Checks that keys and values are packed without gaps after the element headers. Pages have no
+/// checksum, so this is what detects a corrupt length, offset or element count.
 pub fn check_contiguous(page: &[u8], kind: Kind, count: usize) -> Result<(), Damage> {
     let mut end = HEADER_BYTES + count * ELEMENT_BYTES;
     for at in 0..count {
@@ -150,7 +152,7 @@ fn check_key(key: &[u8], at: usize) -> Result<(), Damage> {
 }
 
 fn content(page: &[u8], head: usize, position: u32, skip: u32, bytes: u32) -> Option<&[u8]> {
-    // Inside of the heads there is no content.
+    // The data cannot overlap its own element header.
     if (position as usize) < ELEMENT_BYTES {
         return None;
     }

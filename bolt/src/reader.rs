@@ -1,17 +1,17 @@
-//! Opens a database file, finds its buckets, and checks it as a whole.
+//! Opens a database file, lists its buckets and verifies it.
 
 use crate::error::{Damage, ReadError};
 use crate::freelist;
-use crate::meta::{META_BYTES, Meta, NO_FREELIST, PAGE_BYTES_LEAST, PAGE_BYTES_MOST};
+use crate::meta::{MAX_PAGE_BYTES, META_BYTES, MIN_PAGE_BYTES, Meta, NO_FREELIST};
 use crate::page::{BUCKET_HEADER_BYTES, HEADER_BYTES, Header, Kind, u64_at};
 use crate::rows::{Root, Rows, Step};
 use crate::source::Source;
 use crate::{BUCKETS_MAX, PAGE_RUN_BYTES_MAX};
 
-/// Why a place has no meta page.
+/// The error for a meta page offset beyond the end of the file.
 const TOO_SHORT: &str = "the file is too short";
 
-/// A database file that can be read. Only the meta pages have been checked so far.
+/// An open database file. Row pages are not validated until they are read.
 #[derive(Debug)]
 pub struct Database<S> {
     source: S,
@@ -20,52 +20,53 @@ pub struct Database<S> {
 }
 
 impl<S: Source> Database<S> {
-    /// Reads the meta pages and the tree of buckets.
+    /// Reads the meta pages and the bucket tree.
     pub fn open(source: S) -> Result<Self, ReadError> {
         let meta = find_meta(&source)?;
         let mut database = Self { source, meta, buckets: Vec::new() };
         database.check_length()?;
-        database.buckets = database.read_buckets(&mut Used::default())?;
+        database.buckets = database.read_buckets(&mut VisitedPages::default())?;
         Ok(database)
     }
 
-    /// The size of the pages, in bytes.
+    /// The page size in bytes.
     pub fn page_bytes(&self) -> u64 {
         u64::from(self.meta.page_bytes)
     }
 
-    /// The size of the database, without what may follow it, in bytes.
+    /// The database size in bytes, excluding any trailing data.
     pub fn bytes(&self) -> u64 {
         self.meta.pages * self.page_bytes()
     }
 
-    /// The names of the buckets, ascending.
+    /// The bucket names in ascending order.
     pub fn buckets(&self) -> impl Iterator<Item = &[u8]> {
         self.buckets.iter().map(|(name, _)| name.as_slice())
     }
 
-    /// The rows of a bucket; `None` if there is no such bucket.
+    /// Iterates over the rows of a bucket, or returns `None` if the bucket does not exist.
     pub fn rows(&self, bucket: &[u8]) -> Result<Option<Rows<'_, S>>, ReadError> {
         let found = self.buckets.iter().find(|(name, _)| name == bucket);
-        found.map(|(_, root)| Rows::new(self, root.clone(), Used::default())).transpose()
+        found.map(|(_, root)| Rows::new(self, root.clone(), VisitedPages::default())).transpose()
     }
 
-    /// The greatest key of a bucket, without reading its other rows; `None` if it is empty or not there.
+    /// Returns a bucket's greatest key without scanning it, or `None` if it is empty or missing.
     pub fn last_key(&self, bucket: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         self.rows(bucket)?.map_or(Ok(None), Rows::last_key)
     }
 
-    /// Reads every page: all trees and the free list are sound, and each page is either used or free.
+    /// Reads every page, and checks that all trees and the free list are valid and that each page
+    /// is either in use or free.
     pub fn verify(&self) -> Result<(), ReadError> {
         self.audit()?.finish()
     }
 
-    /// Begins to verify, for whoever looks at the rows on the way.
+    /// Starts a verification during which the caller can visit the rows.
     pub fn audit(&self) -> Result<Audit<'_, S>, ReadError> {
-        let mut used = Used::default();
-        used.take(0, 2)?;
-        self.read_buckets(&mut used)?;
-        Ok(Audit { database: self, used, left: self.buckets.iter().collect() })
+        let mut visited = VisitedPages::default();
+        visited.take(0, 2)?;
+        self.read_buckets(&mut visited)?;
+        Ok(Audit { database: self, visited, remaining: self.buckets.iter().collect() })
     }
 
     fn check_length(&self) -> Result<(), ReadError> {
@@ -79,8 +80,8 @@ impl<S: Source> Database<S> {
         }
     }
 
-    fn read_buckets(&self, used: &mut Used) -> Result<Vec<(Vec<u8>, Root)>, ReadError> {
-        let mut rows = Rows::new(self, Root::Page(self.meta.root), std::mem::take(used))?;
+    fn read_buckets(&self, visited: &mut VisitedPages) -> Result<Vec<(Vec<u8>, Root)>, ReadError> {
+        let mut rows = Rows::new(self, Root::Page(self.meta.root), std::mem::take(visited))?;
         let mut buckets = Vec::new();
         while let Some(Step { page, at, element }) = rows.step()? {
             if !element.is_bucket {
@@ -100,13 +101,13 @@ impl<S: Source> Database<S> {
             };
             buckets.push((element.key.to_vec(), root));
         }
-        *used = rows.into_used();
+        *visited = rows.into_visited();
         Ok(buckets)
     }
 
-    fn check_free(&self, used: &mut Used) -> Result<(), ReadError> {
+    fn check_free(&self, visited: &mut VisitedPages) -> Result<(), ReadError> {
         let list = self.meta.freelist;
-        // Without a stored list, what is not used is free.
+        // Without a stored list, every unreachable page counts as free.
         if list == NO_FREELIST {
             return Ok(());
         }
@@ -116,22 +117,22 @@ impl<S: Source> Database<S> {
             let flags = crate::page::u16_at(&page, 8);
             return Err(ReadError::at(list, Damage::Type { flags, wanted: "a free list" }));
         }
-        used.take(list, u64::from(header.overflow) + 1)?;
+        visited.take(list, u64::from(header.overflow) + 1)?;
         let free =
             freelist::entries(&header, &page).map_err(|damage| ReadError::at(list, damage))?;
         for id in free {
             if id < 2 || id >= self.meta.pages {
                 return Err(ReadError::at(id, Damage::Outside { pages: self.meta.pages }));
             }
-            used.take(id, 1).map_err(|_| ReadError::at(id, Damage::UsedAndFree))?;
+            visited.take(id, 1).map_err(|_| ReadError::at(id, Damage::UsedAndFree))?;
         }
-        match (0..self.meta.pages).find(|&id| !used.has(id)) {
+        match (0..self.meta.pages).find(|&id| !visited.has(id)) {
             Some(id) => Err(ReadError::at(id, Damage::Lost)),
             None => Ok(()),
         }
     }
 
-    /// Reads a page and its overflow. `wanted` is what an error calls it.
+    /// Reads a page and its overflow pages. `wanted` names the expected page type in errors.
     pub(crate) fn read_page(
         &self,
         id: u64,
@@ -142,7 +143,7 @@ impl<S: Source> Database<S> {
         if id < 2 || id >= pages {
             return Err(ReadError::at(id, Damage::Outside { pages }));
         }
-        // Most pages are one, and the memory that is handed in has had one already.
+        // Most pages have no overflow, and a reused buffer is already large enough.
         page.resize(size as usize, 0);
         self.source.read_at(page, id * size)?;
         let damaged = |damage| ReadError::at(id, damage);
@@ -158,56 +159,58 @@ impl<S: Source> Database<S> {
         if bytes > PAGE_RUN_BYTES_MAX {
             return Err(damaged(Damage::Overflow { bytes, most: PAGE_RUN_BYTES_MAX }));
         }
-        // At most what the bound allows, and no more than the file has.
+        // The checks above bound this allocation by the limit and by the file size.
         page.resize(bytes as usize, 0);
         self.source.read_at(&mut page[size as usize..], (id + 1) * size)?;
         Ok(header)
     }
 }
 
-/// A verification under way, which reads each page once. Rows that it shows are those of a sound file only when it has
-/// ended well.
+/// A verification in progress, which reads each page once. The visited rows can be trusted only
+/// after `finish` succeeds.
 pub struct Audit<'a, S> {
     database: &'a Database<S>,
-    used: Used,
-    /// The buckets that have not been walked yet.
-    left: Vec<&'a (Vec<u8>, Root)>,
+    visited: VisitedPages,
+    /// The buckets not yet visited.
+    remaining: Vec<&'a (Vec<u8>, Root)>,
 }
 
 impl<S: Source> Audit<'_, S> {
-    /// Shows the rows of a bucket, with the number of each one's page; none if there is no such bucket, or if it was shown
-    /// before.
+    /// Calls `visit` with the page ID, key and value of each row in a bucket. Does nothing if the
+    /// bucket is missing or was already visited.
     pub fn visit<E: From<ReadError>>(
         &mut self,
         bucket: &[u8],
         mut visit: impl FnMut(u64, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Some(at) = self.left.iter().position(|(name, _)| name == bucket) else { return Ok(()) };
-        let (_, root) = self.left.remove(at);
-        let mut rows = Rows::new(self.database, root.clone(), std::mem::take(&mut self.used))?;
+        let Some(at) = self.remaining.iter().position(|(name, _)| name == bucket) else {
+            return Ok(());
+        };
+        let (_, root) = self.remaining.remove(at);
+        let mut rows = Rows::new(self.database, root.clone(), std::mem::take(&mut self.visited))?;
         while let Some((page, key, value)) = rows.next_on_page()? {
             visit(page, key, value)?;
         }
-        self.used = rows.into_used();
+        self.visited = rows.into_visited();
         Ok(())
     }
 
-    /// Walks the buckets that nobody wanted to see, and the free list.
+    /// Verifies the remaining buckets and the free list.
     pub fn finish(mut self) -> Result<(), ReadError> {
-        while let Some((name, _)) = self.left.first().copied() {
+        while let Some((name, _)) = self.remaining.first().copied() {
             self.visit(name, |_, _, _| Ok::<_, ReadError>(()))?;
         }
-        self.database.check_free(&mut self.used)
+        self.database.check_free(&mut self.visited)
     }
 }
 
-/// The valid meta page with the higher transaction. The second one's place depends on the page size, which
-/// only a meta page tells: where the first is damaged, every size is tried.
+/// Returns the valid meta page with the higher transaction ID. The second page's offset depends on
+/// the page size, so if the first page is corrupt, every size is tried.
 fn find_meta(source: &impl Source) -> Result<Meta, ReadError> {
     let first = meta_at(source, 0)?;
     let sizes = match &first {
         Ok(meta) => meta.page_bytes..=meta.page_bytes,
-        Err(_) => PAGE_BYTES_LEAST..=PAGE_BYTES_MOST,
+        Err(_) => MIN_PAGE_BYTES..=MAX_PAGE_BYTES,
     };
     let mut second = Err(TOO_SHORT);
     let mut size = *sizes.start();
@@ -215,7 +218,7 @@ fn find_meta(source: &impl Source) -> Result<Meta, ReadError> {
         let found = meta_at(source, u64::from(size))?;
         second = found.and_then(|meta| match meta.page_bytes == size {
             true => Ok(meta),
-            false => Err("another page size"),
+            false => Err("page size mismatch"),
         });
         size *= 2;
     }
@@ -238,19 +241,20 @@ fn meta_at(source: &impl Source, offset: u64) -> Result<Result<Meta, &'static st
     Ok(Meta::decode(&page[HEADER_BYTES..]))
 }
 
-/// Pages that a walk has come by: none is there twice, so no walk is longer than the file.
+/// The set of visited pages. A page may be visited only once, so the file size bounds every
+/// traversal.
 #[derive(Debug, Default)]
-pub(crate) struct Used {
+pub(crate) struct VisitedPages {
     bits: Vec<u64>,
 }
 
-impl Used {
+impl VisitedPages {
     pub fn has(&self, id: u64) -> bool {
         let word = self.bits.get((id / 64) as usize).copied().unwrap_or_default();
         word >> (id % 64) & 1 == 1
     }
 
-    /// Marks `pages` pages from `id` on, which are known to be inside of the file.
+    /// Marks `pages` pages starting at `id`. The caller has checked that they are within the file.
     pub fn take(&mut self, id: u64, pages: u64) -> Result<(), ReadError> {
         for id in id..id + pages {
             if self.has(id) {

@@ -1,7 +1,7 @@
-//! Walks a tree in the order of its keys, one page of each level in memory.
+//! Iterates over a tree in key order, holding one page per level in memory.
 //!
-//! Every page is checked as it is entered: its number and type, that no walk came by before, that its
-//! elements fit, and that its keys ascend and stay between those that the branch above promised.
+//! Each page is validated on entry: its ID and type, that it was not visited before, that its
+//! elements fit, and that its keys ascend within the bounds set by the parent branch.
 
 use crate::DEPTH_MAX;
 use crate::error::{Damage, ReadError};
@@ -9,42 +9,42 @@ use crate::page::{
     ELEMENT_BYTES, HEADER_BYTES, Header, Kind, LeafElement, branch_element, check_contiguous,
     leaf_element, u16_at,
 };
-use crate::reader::{Database, Used};
+use crate::reader::{Database, VisitedPages};
 use crate::source::Source;
 
-const WANTED: &str = "a branch or a leaf";
+const EXPECTED_TYPE: &str = "a branch or a leaf";
 
-/// Where a tree begins: at a page, or inside of the leaf that names the bucket.
+/// The root of a tree: its own page, or inline in the leaf that holds the bucket.
 #[derive(Clone, Debug)]
 pub(crate) enum Root {
     Page(u64),
     Inline { page: u64, bytes: Vec<u8> },
 }
 
-/// The rows of one bucket.
+/// An iterator over the rows of one bucket.
 pub struct Rows<'a, S> {
     database: &'a Database<S>,
-    used: Used,
+    visited: VisitedPages,
     /// The branch pages above the leaf, from the root down.
-    branches: Vec<Place>,
-    leaf: Place,
+    branches: Vec<PageCursor>,
+    leaf: PageCursor,
     /// The last key of the leaf.
     last: Vec<u8>,
 }
 
-/// A page, and the element that comes next in it.
+/// A page and the index of its next element.
 #[derive(Default)]
-struct Place {
-    /// The page's number; an inline page's is that of the page around it.
+struct PageCursor {
+    /// The page ID. An inline page uses the ID of the page that contains it.
     id: u64,
     bytes: Vec<u8>,
     count: usize,
     next: usize,
-    /// What all keys are below, if anything.
-    below: Option<Vec<u8>>,
+    /// The exclusive upper bound for this page's keys, if any.
+    upper_bound: Option<Vec<u8>>,
 }
 
-/// An element of a leaf, and where it stands.
+/// A leaf element and its location.
 pub(crate) struct Step<'a> {
     pub page: u64,
     pub at: usize,
@@ -55,10 +55,10 @@ impl<'a, S: Source> Rows<'a, S> {
     pub(crate) fn new(
         database: &'a Database<S>,
         root: Root,
-        used: Used,
+        visited: VisitedPages,
     ) -> Result<Self, ReadError> {
-        let leaf = Place::default();
-        let mut rows = Self { database, used, branches: Vec::new(), leaf, last: Vec::new() };
+        let leaf = PageCursor::default();
+        let mut rows = Self { database, visited, branches: Vec::new(), leaf, last: Vec::new() };
         match root {
             Root::Page(id) => rows.enter(id, None, None)?,
             Root::Inline { page, bytes } => rows.enter_inline(page, bytes)?,
@@ -66,7 +66,7 @@ impl<'a, S: Source> Rows<'a, S> {
         Ok(rows)
     }
 
-    /// The next row, key and value.
+    /// Returns the next key and value.
     #[allow(
         clippy::should_implement_trait,
         reason = "a row is borrowed from its page, which an Iterator's item cannot be"
@@ -75,7 +75,8 @@ impl<'a, S: Source> Rows<'a, S> {
         Ok(self.next_on_page()?.map(|(_, key, value)| (key, value)))
     }
 
-    /// The next row behind the number of its page: for whoever has to say where a row is that makes no sense.
+    /// Like `next`, but also returns the page ID, so that the caller can report where an invalid
+    /// row is.
     pub fn next_on_page(&mut self) -> Result<Option<(u64, &[u8], &[u8])>, ReadError> {
         match self.step()? {
             None => Ok(None),
@@ -86,7 +87,7 @@ impl<'a, S: Source> Rows<'a, S> {
         }
     }
 
-    /// The last key of a tree that has not been walked yet. Reads one page of each level.
+    /// Returns the last key, reading one page per level. Iteration must not have started.
     pub(crate) fn last_key(mut self) -> Result<Option<Vec<u8>>, ReadError> {
         while self.leaf.count == 0
             && let Some(branch) = self.branches.last_mut()
@@ -97,8 +98,8 @@ impl<'a, S: Source> Rows<'a, S> {
         Ok((!self.last.is_empty()).then_some(self.last))
     }
 
-    pub(crate) fn into_used(self) -> Used {
-        self.used
+    pub(crate) fn into_visited(self) -> VisitedPages {
+        self.visited
     }
 
     pub(crate) fn step(&mut self) -> Result<Option<Step<'_>>, ReadError> {
@@ -114,7 +115,7 @@ impl<'a, S: Source> Rows<'a, S> {
         Ok(Some(Step { page, at, element: element.map_err(|damage| ReadError::at(page, damage))? }))
     }
 
-    /// Goes up to the first branch that has more, and into its next page.
+    /// Enters the next child of the nearest branch that has one.
     fn next_page(&mut self) -> Result<bool, ReadError> {
         while let Some(branch) = self.branches.last_mut() {
             if branch.next == branch.count {
@@ -125,57 +126,63 @@ impl<'a, S: Source> Rows<'a, S> {
             branch.next += 1;
             let id = branch.id;
             let damaged = |damage| ReadError::at(id, damage);
-            let (least, child) = branch_element(&branch.bytes, at).map_err(damaged)?;
-            let below = match branch.next < branch.count {
+            let (lower_bound, child) = branch_element(&branch.bytes, at).map_err(damaged)?;
+            let upper_bound = match branch.next < branch.count {
                 true => Some(branch_element(&branch.bytes, at + 1).map_err(damaged)?.0.to_vec()),
-                false => branch.below.clone(),
+                false => branch.upper_bound.clone(),
             };
-            let ascends = below.as_ref().is_none_or(|below| least < below.as_slice());
-            if least <= self.last.as_slice() || !ascends {
+            let ascends =
+                upper_bound.as_ref().is_none_or(|upper_bound| lower_bound < upper_bound.as_slice());
+            if lower_bound <= self.last.as_slice() || !ascends {
                 return Err(damaged(Damage::Order { at }));
             }
-            let least = least.to_vec();
-            self.enter(child, Some(&least), below)?;
+            let lower_bound = lower_bound.to_vec();
+            self.enter(child, Some(&lower_bound), upper_bound)?;
             return Ok(true);
         }
         Ok(false)
     }
 
-    /// Reads a page, whose keys are promised to be `least` or more and less than `below`.
+    /// Reads a page whose keys must be in `[lower_bound, upper_bound)`.
     fn enter(
         &mut self,
         id: u64,
-        least: Option<&[u8]>,
-        below: Option<Vec<u8>>,
+        lower_bound: Option<&[u8]>,
+        upper_bound: Option<Vec<u8>>,
     ) -> Result<(), ReadError> {
-        // A leaf's memory serves the next one.
+        // Reuse the previous leaf's buffer.
         let mut bytes = std::mem::take(&mut self.leaf.bytes);
-        let header = self.database.read_page(id, WANTED, &mut bytes)?;
-        self.used.take(id, u64::from(header.overflow) + 1)?;
+        let header = self.database.read_page(id, EXPECTED_TYPE, &mut bytes)?;
+        self.visited.take(id, u64::from(header.overflow) + 1)?;
         let damaged = |damage| ReadError::at(id, damage);
-        let place =
-            Place { id, count: count(&header, &bytes).map_err(damaged)?, bytes, next: 0, below };
-        let first = match (header.kind, place.count) {
-            (Kind::Branch, 0) => return Err(damaged(Damage::EmptyBranch)),
-            (Kind::Branch, _) => Some(branch_element(&place.bytes, 0).map_err(damaged)?.0),
-            // Only the root of a tree without rows is empty.
-            (Kind::Leaf, 0) if least.is_some() => return Err(damaged(Damage::EmptyLeaf)),
-            (Kind::Leaf, 0) => None,
-            (Kind::Leaf, _) => Some(leaf_element(&place.bytes, 0).map_err(damaged)?.key),
-            _ => return Err(damaged(wrong_type(&place.bytes))),
+        let cursor = PageCursor {
+            id,
+            count: count(&header, &bytes).map_err(damaged)?,
+            bytes,
+            next: 0,
+            upper_bound,
         };
-        if first.is_some_and(|first| least.is_some_and(|least| first < least)) {
+        let first = match (header.kind, cursor.count) {
+            (Kind::Branch, 0) => return Err(damaged(Damage::EmptyBranch)),
+            (Kind::Branch, _) => Some(branch_element(&cursor.bytes, 0).map_err(damaged)?.0),
+            // Only the root of an empty tree may be an empty leaf.
+            (Kind::Leaf, 0) if lower_bound.is_some() => return Err(damaged(Damage::EmptyLeaf)),
+            (Kind::Leaf, 0) => None,
+            (Kind::Leaf, _) => Some(leaf_element(&cursor.bytes, 0).map_err(damaged)?.key),
+            _ => return Err(damaged(wrong_type(&cursor.bytes))),
+        };
+        if first.is_some_and(|first| lower_bound.is_some_and(|lower_bound| first < lower_bound)) {
             return Err(damaged(Damage::Order { at: 0 }));
         }
-        check_contiguous(&place.bytes, header.kind, place.count).map_err(damaged)?;
+        check_contiguous(&cursor.bytes, header.kind, cursor.count).map_err(damaged)?;
         if header.kind == Kind::Leaf {
-            return self.take_leaf(place);
+            return self.take_leaf(cursor);
         }
         if self.branches.len() == DEPTH_MAX {
             return Err(damaged(Damage::Depth));
         }
-        self.branches.push(place);
-        self.leaf = Place::default();
+        self.branches.push(cursor);
+        self.leaf = PageCursor::default();
         Ok(())
     }
 
@@ -187,16 +194,18 @@ impl<'a, S: Source> Rows<'a, S> {
         }
         let count = count(&header, &bytes).map_err(damaged)?;
         check_contiguous(&bytes, Kind::Leaf, count).map_err(damaged)?;
-        self.take_leaf(Place { id, bytes, count, next: 0, below: None })
+        self.take_leaf(PageCursor { id, bytes, count, next: 0, upper_bound: None })
     }
 
-    /// Goes on with a leaf whose keys ascend, behind those of the leaf before and below what its branch promised.
-    fn take_leaf(&mut self, leaf: Place) -> Result<(), ReadError> {
+    /// Makes `leaf` current, after checking that its keys ascend, follow the previous leaf's, and
+    /// are below its upper bound.
+    fn take_leaf(&mut self, leaf: PageCursor) -> Result<(), ReadError> {
         let damaged = |damage| ReadError::at(leaf.id, damage);
         let mut last = self.last.as_slice();
         for at in 0..leaf.count {
             let key = leaf_element(&leaf.bytes, at).map_err(damaged)?.key;
-            let is_within = leaf.below.as_ref().is_none_or(|below| key < below.as_slice());
+            let is_within =
+                leaf.upper_bound.as_ref().is_none_or(|upper_bound| key < upper_bound.as_slice());
             if key <= last || !is_within {
                 return Err(damaged(Damage::Order { at }));
             }
@@ -209,10 +218,10 @@ impl<'a, S: Source> Rows<'a, S> {
 }
 
 fn wrong_type(page: &[u8]) -> Damage {
-    Damage::Type { flags: u16_at(page, 8), wanted: WANTED }
+    Damage::Type { flags: u16_at(page, 8), wanted: EXPECTED_TYPE }
 }
 
-/// How many elements a page has, if their heads fit.
+/// Returns a page's element count, after checking that the element headers fit.
 fn count(header: &Header, page: &[u8]) -> Result<usize, Damage> {
     let count = usize::from(header.count);
     match HEADER_BYTES + count * ELEMENT_BYTES <= page.len() {

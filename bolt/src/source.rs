@@ -1,4 +1,4 @@
-//! What a database is read from.
+//! Random-access input for the reader.
 
 use std::fs::File;
 use std::io;
@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 
 /// Bytes that can be read at an offset.
 pub trait Source {
-    /// How many bytes there are.
+    /// The total length in bytes.
     fn bytes(&self) -> io::Result<u64>;
-    /// Fills `buffer` from `offset` on, or fails.
+    /// Fills all of `buffer` from `offset`, or fails.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 

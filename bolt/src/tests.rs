@@ -1,4 +1,4 @@
-//! What is written is read; what is damaged is refused.
+//! Round-trip tests, and tests that corrupt files are rejected.
 
 use std::io::Cursor;
 
@@ -25,7 +25,7 @@ fn write<W: std::io::Write>(writer: &mut Writer<W>, buckets: &Buckets) -> Result
     Ok(())
 }
 
-/// Writes in both ways, which must make the same bytes.
+/// Writes with both the streaming and the seeking writer, and checks that the output is identical.
 fn written(buckets: &Buckets) -> Vec<u8> {
     let mut measuring = Writer::measuring();
     write(&mut measuring, buckets).expect("measured");
@@ -40,7 +40,7 @@ fn written(buckets: &Buckets) -> Vec<u8> {
     let mut seeking = Writer::seeking(Cursor::new(Vec::new())).expect("begun");
     write(&mut seeking, buckets).expect("written");
     let (_, sought) = seeking.finish_seeking().expect("finished");
-    assert!(sought.into_inner() == streamed, "both ways make the same file");
+    assert!(sought.into_inner() == streamed, "the seeking and streaming writers differ");
     streamed
 }
 
@@ -62,7 +62,7 @@ fn named(name: &str, rows: Rows) -> (Vec<u8>, Rows) {
 }
 
 #[test]
-fn the_last_key_is_found_at_every_depth() {
+fn last_key_works_at_every_tree_depth() {
     for count in [0, 1, 300, 50_000] {
         let rows = numbered(count, 30);
         let last = rows.last().map(|(key, _)| key.clone());
@@ -73,7 +73,7 @@ fn the_last_key_is_found_at_every_depth() {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn rows_round_trip() {
     let long_keys: Rows =
         (0..40u8).map(|n| ([&[n + 1], &[7; 9000][..]].concat(), vec![n])).collect();
     for buckets in [
@@ -86,23 +86,23 @@ fn what_is_written_is_read() {
     ] {
         let file = written(&buckets);
         let database = Database::open(file).expect("a database");
-        database.verify().expect("sound");
+        database.verify().expect("valid");
         assert!(read(&database).expect("rows") == buckets);
     }
 }
 
 #[test]
-fn sizes_around_a_page_fit() {
+fn values_near_the_page_size_round_trip() {
     for value_bytes in PAGE_BYTES - 60..PAGE_BYTES + 4 {
         let buckets = vec![named("key", numbered(3, value_bytes))];
         let database = Database::open(written(&buckets)).expect("a database");
-        database.verify().expect("sound");
+        database.verify().expect("valid");
         assert!(read(&database).expect("rows") == buckets, "{value_bytes}");
     }
 }
 
 #[test]
-fn wrong_rows_are_refused() {
+fn writer_rejects_invalid_rows() {
     let mut writer = Writer::measuring();
     assert!(matches!(writer.row(b"a", b""), Err(WriteError::NoBucket)));
     writer.bucket(b"key").expect("a bucket");
@@ -115,7 +115,7 @@ fn wrong_rows_are_refused() {
 }
 
 #[test]
-fn a_second_pass_with_other_rows_is_an_error() {
+fn streaming_fails_if_rows_changed_since_measuring() {
     let mut measuring = Writer::measuring();
     write(&mut measuring, &vec![named("key", numbered(1000, 10))]).expect("measured");
     let layout = measuring.finish().expect("a layout");
@@ -128,26 +128,26 @@ fn damage(file: Vec<u8>) -> (u64, Damage) {
     let found = Database::open(file).and_then(|database| database.verify());
     match found {
         Err(ReadError::Damaged { page, damage }) => (page, damage),
-        other => panic!("no damage was found: {other:?}"),
+        other => panic!("expected a corruption error, got {other:?}"),
     }
 }
 
-/// Pages of the file below: metas 0 and 1, free list 2, leaves from 3 on, a branch, the root.
+/// Page layout: meta pages 0 and 1, free list 2, leaves from 3, then a branch and the root.
 fn sample() -> Vec<u8> {
     written(&vec![named("key", numbered(1000, 20)), named("meta", numbered(2, 20))])
 }
 
 #[test]
-fn damage_is_named_with_its_page() {
-    let whole = sample();
-    let pages = whole.len() / PAGE_BYTES;
+fn corruption_errors_name_the_page() {
+    let intact = sample();
+    let pages = intact.len() / PAGE_BYTES;
     let edit = |page: usize, at: usize, bytes: &[u8]| {
-        let mut file = whole.clone();
+        let mut file = intact.clone();
         let begin = page * PAGE_BYTES + at;
         file[begin..begin + bytes.len()].copy_from_slice(bytes);
         file
     };
-    let cut = whole[..whole.len() - 1].to_vec();
+    let cut = intact[..intact.len() - 1].to_vec();
     assert!(matches!(damage(cut), (_, Damage::Truncated { .. })));
     assert!(matches!(damage(vec![0; 9000]), (0, Damage::NoMeta { .. })));
     assert!(matches!(damage(Vec::new()), (0, Damage::NoMeta { .. })));
@@ -158,8 +158,8 @@ fn damage_is_named_with_its_page() {
     assert_eq!(damage(edit(3, 16 + 4, &[255; 4])), (3, Damage::Element { at: 0 }));
     assert_eq!(damage(edit(3, 16 + 8, &[0; 4])), (3, Damage::KeyLength { at: 0, bytes: 0 }));
     assert_eq!(damage(edit(3, 32 + 4, &[255; 4])), (3, Damage::Element { at: 1 }));
-    // One element less, and one whose value is a byte shorter.
-    assert_eq!(damage(edit(3, 10, &[whole[3 * PAGE_BYTES + 10] - 1])), (3, Damage::Gap { at: 0 }));
+    // A lower element count, an empty leaf, and a value that is one byte shorter.
+    assert_eq!(damage(edit(3, 10, &[intact[3 * PAGE_BYTES + 10] - 1])), (3, Damage::Gap { at: 0 }));
     assert_eq!(damage(edit(3, 10, &[0, 0])), (3, Damage::EmptyLeaf));
     assert_eq!(damage(edit(3, 16 + 12, &[19])), (3, Damage::Gap { at: 1 }));
     assert_eq!(damage(edit(2, 8, &[2])).1, Damage::Type { flags: 2, wanted: "a free list" });
@@ -168,15 +168,15 @@ fn damage_is_named_with_its_page() {
     assert_eq!(damage(edit(2, 10, &free)), (3, Damage::UsedAndFree));
 }
 
-/// A branch that names a page above it, and one that names a page twice.
+/// A branch that points to itself, and one that points to the same page twice.
 #[test]
-fn cycles_end() {
-    let whole = sample();
-    let branch = (3..whole.len() / PAGE_BYTES)
-        .find(|page| whole[page * PAGE_BYTES + 8] == 1)
+fn page_cycles_are_detected() {
+    let intact = sample();
+    let branch = (3..intact.len() / PAGE_BYTES)
+        .find(|page| intact[page * PAGE_BYTES + 8] == 1)
         .expect("a branch page");
     for child in [branch, 3] {
-        let mut file = whole.clone();
+        let mut file = intact.clone();
         let second = branch * PAGE_BYTES + 32 + 8;
         file[second..second + 8].copy_from_slice(&(child as u64).to_le_bytes());
         let (page, found) = damage(file);
@@ -184,19 +184,19 @@ fn cycles_end() {
     }
 }
 
-/// bbolt writes one meta page, then the other: a crash leaves the one before.
+/// bbolt alternates between the meta pages, so the older one survives a crash.
 #[test]
-fn one_meta_page_is_enough() {
+fn one_valid_meta_page_is_enough() {
     for (damaged, size) in [(0, 20), (PAGE_BYTES, 20), (0, PAGE_BYTES)] {
         let mut file = sample();
         file[damaged..damaged + size].fill(0xff);
-        Database::open(file).expect("a database").verify().expect("sound");
+        Database::open(file).expect("a database").verify().expect("valid");
     }
 }
 
 #[test]
-fn other_page_sizes_are_read() {
-    // An empty database of pages of 16 KiB: a free list, and a root leaf without buckets.
+fn reads_other_page_sizes() {
+    // An empty database with 16 KiB pages: a free list, and a root leaf without buckets.
     let size = 16_384;
     let mut file = Vec::new();
     for transaction in [0, 1] {
@@ -211,11 +211,11 @@ fn other_page_sizes_are_read() {
     file[0] = 9;
     file[20] = 9;
     let database = Database::open(file).expect("the second meta page is found");
-    database.verify().expect("sound");
+    database.verify().expect("valid");
     assert_eq!(database.page_bytes(), 16_384);
 }
 
-/// Files that the real etcd wrote, and ours.
+/// Files written by etcd and by this crate.
 fn corpus() -> Vec<Vec<u8>> {
     let etcd = include_bytes!("../corpus/etcd-3.7.1.db").to_vec();
     let inline = include_bytes!("../corpus/etcd-3.7.1-auth.db").to_vec();
@@ -225,29 +225,30 @@ fn corpus() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn etcds_files_are_read() {
+fn reads_files_written_by_etcd() {
     let mut files = corpus();
     for file in files.drain(..4) {
         let database = Database::open(file).expect("a database");
-        database.verify().expect("sound");
+        database.verify().expect("valid");
         let buckets = read(&database).expect("rows");
         let names: Vec<&[u8]> = database.buckets().collect();
         for name in ["alarm", "auth", "cluster", "key", "lease", "members", "meta"] {
             assert!(names.contains(&name.as_bytes()), "{name}");
         }
-        // Written again, the rows are the same.
+        // Rewriting the file preserves the rows.
         let again = Database::open(written(&buckets)).expect("a database");
         assert!(read(&again).expect("rows") == buckets);
     }
 }
 
-/// Whatever happens to a file, it is read or refused; it never panics, and never yields more than it has.
+/// A mutated file is either read or rejected. It never causes a panic or yields more rows than fit
+/// in it.
 #[test]
-fn mutated_files_are_refused_cleanly() {
+fn mutated_files_never_panic() {
     let corpus = corpus();
     let seed = std::env::var("BOLT_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let mut random = StdRng::seed_from_u64(seed);
-    let mut refused = 0;
+    let mut rejected = 0;
     for round in 0..2000 {
         let mut file = corpus[round % corpus.len()].clone();
         for _ in 0..random.random_range(1..4) {
@@ -255,19 +256,19 @@ fn mutated_files_are_refused_cleanly() {
         }
         let bytes = file.len();
         let Ok(database) = Database::open(file) else {
-            refused += 1;
+            rejected += 1;
             continue;
         };
-        refused += usize::from(database.verify().is_err());
+        rejected += usize::from(database.verify().is_err());
         if let Ok(buckets) = read(&database) {
             let rows = buckets.iter().map(|(_, rows)| rows.len()).sum::<usize>();
             assert!(rows * 16 <= bytes * 2, "seed {seed}, round {round}: {rows} rows");
         }
     }
-    assert!(refused > 500, "only {refused} were refused");
+    assert!(rejected > 500, "only {rejected} files were rejected");
 }
 
-/// Damage where it hurts: mostly in heads of pages and of elements.
+/// Corrupts the file, mostly in page and element headers.
 fn mutate(file: &mut Vec<u8>, random: &mut StdRng) {
     if file.is_empty() {
         return;
@@ -285,13 +286,13 @@ fn mutate(file: &mut Vec<u8>, random: &mut StdRng) {
             file[at..end].fill(if random.random() { 0xff } else { 0 });
         }
         4 => {
-            // One page over another.
+            // Copy one page over another.
             let from = random.random_range(0..file.len().div_ceil(PAGE_BYTES)) * PAGE_BYTES;
             let bytes = PAGE_BYTES.min(file.len() - from).min(file.len() - page);
             file.copy_within(from..from + bytes, page);
         }
         _ => {
-            // The number of another page, where numbers of pages stand.
+            // Write another page's ID at an offset that holds page IDs.
             let id = random.random_range(0..file.len().div_ceil(PAGE_BYTES)) as u64;
             let at = page + [0, 12, 24, 40, 56][random.random_range(0..5)];
             let end = (at + 8).min(file.len());

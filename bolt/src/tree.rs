@@ -1,7 +1,7 @@
-//! Builds one B+ tree from rows in ascending order, bottom up.
+//! Builds a B+ tree bottom-up from rows in ascending key order.
 //!
-//! A leaf page is full when the next row does not fit; then it is written, and its first key goes into the
-//! branch above it, and so on. One page of each level is held.
+//! When the next row does not fit in the current leaf, the leaf is written and its first key is
+//! added to the parent branch, which may fill up in turn. One page per level is buffered.
 
 use std::io::Write;
 
@@ -9,10 +9,10 @@ use crate::PAGE_BYTES;
 use crate::error::WriteError;
 use crate::page::{ELEMENT_BYTES, HEADER_BYTES, Header, Kind, encode_branch, encode_leaf};
 
-/// Fewer elements make no branch worth having; those with long keys overflow instead.
-const BRANCH_ELEMENTS_LEAST: usize = 2;
+/// The minimum number of elements in a full branch page. With long keys the page overflows instead.
+const MIN_BRANCH_ELEMENTS: usize = 2;
 
-/// Where finished pages go: they are numbered as they come.
+/// Writes finished pages to a sink and assigns consecutive IDs.
 pub struct Pages<W> {
     sink: W,
     next: u64,
@@ -23,7 +23,7 @@ impl<W: Write> Pages<W> {
         Self { sink, next }
     }
 
-    /// The number of the page that comes next.
+    /// The ID of the next page.
     pub fn next(&self) -> u64 {
         self.next
     }
@@ -36,12 +36,13 @@ impl<W: Write> Pages<W> {
         self.sink
     }
 
-    /// Writes a page, and as many after it as its content needs; returns its number.
+    /// Writes a page with as many overflow pages as it needs, and returns its ID.
     pub fn write(&mut self, kind: Kind, count: u16, parts: &[&[u8]]) -> Result<u64, WriteError> {
         let content: usize = parts.iter().map(|part| part.len()).sum();
         let pages = (HEADER_BYTES + content).div_ceil(PAGE_BYTES);
         let id = self.next;
-        // A row is shorter than 2^30 bytes, and a page that is longer than one holds at most two.
+        // The cast is safe: a row is shorter than 2^30 bytes, and a page with overflow holds at
+        // most two.
         let header = Header { id, kind, count, overflow: pages as u32 - 1 };
         self.sink.write_all(&header.encode())?;
         for part in parts {
@@ -54,7 +55,7 @@ impl<W: Write> Pages<W> {
     }
 }
 
-/// What a page is filled with: lengths and flags of its elements, their keys and values.
+/// The buffered content of a page: element metadata, and the keys and values.
 #[derive(Default)]
 struct Content {
     elements: Vec<Element>,
@@ -64,20 +65,20 @@ struct Content {
 struct Element {
     key_bytes: u32,
     value_bytes: u32,
-    /// Of a leaf.
+    /// Leaf pages only.
     flags: u32,
-    /// Of a branch.
+    /// Branch pages only.
     child: u64,
 }
 
 impl Content {
-    fn holds(&self, more: usize) -> bool {
+    fn has_room(&self, more: usize) -> bool {
         let elements = (self.elements.len() + 1) * ELEMENT_BYTES;
         HEADER_BYTES + elements + self.bytes.len() + more <= PAGE_BYTES
     }
 
     fn push(&mut self, key: &[u8], value: &[u8], flags: u32, child: u64) {
-        // Lengths were checked against their bounds, which fit.
+        // The writer has checked the lengths, so they fit in a `u32`.
         let (key_bytes, value_bytes) = (key.len() as u32, value.len() as u32);
         self.elements.push(Element { key_bytes, value_bytes, flags, child });
         self.bytes.extend_from_slice(key);
@@ -89,28 +90,29 @@ impl Content {
         self.bytes[..bytes].to_vec()
     }
 
-    /// Writes the page and forgets what was in it.
+    /// Writes the page and clears the buffer.
     fn write<W: Write>(&mut self, kind: Kind, pages: &mut Pages<W>) -> Result<u64, WriteError> {
         let count = self.elements.len();
-        let mut heads = Vec::with_capacity(count * ELEMENT_BYTES);
+        let mut headers = Vec::with_capacity(count * ELEMENT_BYTES);
         let mut position = (count * ELEMENT_BYTES) as u32;
         for element in &self.elements {
-            heads.extend(match kind {
+            headers.extend(match kind {
                 Kind::Branch => encode_branch(position, element.key_bytes, element.child),
                 _ => encode_leaf(element.flags, position, element.key_bytes, element.value_bytes),
             });
-            // The next head is nearer to its content by its own length.
+            // Positions are relative to each element header, and the next header is one header
+            // further on.
             position += element.key_bytes + element.value_bytes;
             position -= ELEMENT_BYTES as u32;
         }
-        let id = pages.write(kind, count as u16, &[&heads, &self.bytes])?;
+        let id = pages.write(kind, count as u16, &[&headers, &self.bytes])?;
         self.elements.clear();
         self.bytes.clear();
         Ok(id)
     }
 }
 
-/// A tree that grows.
+/// A tree under construction.
 #[derive(Default)]
 pub struct Tree {
     leaf: Content,
@@ -125,7 +127,7 @@ impl Tree {
         flags: u32,
         pages: &mut Pages<W>,
     ) -> Result<(), WriteError> {
-        if !self.leaf.elements.is_empty() && !self.leaf.holds(key.len() + value.len()) {
+        if !self.leaf.elements.is_empty() && !self.leaf.has_room(key.len() + value.len()) {
             let first = self.leaf.first_key();
             let id = self.leaf.write(Kind::Leaf, pages)?;
             self.push_branch(0, &first, id, pages)?;
@@ -147,7 +149,7 @@ impl Tree {
                 self.branches.push(Content::default());
             }
             let branch = &mut self.branches[level];
-            if branch.elements.len() < BRANCH_ELEMENTS_LEAST || branch.holds(key.len()) {
+            if branch.elements.len() < MIN_BRANCH_ELEMENTS || branch.has_room(key.len()) {
                 branch.push(&key, &[], 0, child);
                 return Ok(());
             }
@@ -158,7 +160,7 @@ impl Tree {
         }
     }
 
-    /// Writes what is left and returns the root page. A tree without rows is one empty leaf.
+    /// Writes the buffered pages and returns the root's ID. An empty tree is one empty leaf.
     pub fn finish<W: Write>(mut self, pages: &mut Pages<W>) -> Result<u64, WriteError> {
         let mut first = self.leaf.first_key();
         let mut id = self.leaf.write(Kind::Leaf, pages)?;

@@ -10,12 +10,12 @@ use crate::page::{BUCKET_FLAG, BUCKET_HEADER_BYTES};
 use crate::tree::{Pages, Tree};
 use crate::{BUCKET_NAME_BYTES_MAX, BUCKETS_MAX, KEY_BYTES_MAX, PAGE_BYTES, VALUE_BYTES_MAX, meta};
 
-/// The first page after the meta pages; the free list's.
+/// The first page after the meta pages. It holds the free list.
 const FIRST_PAGE: u64 = 2;
-/// The transactions of the two meta pages. Both describe the same file.
+/// The transaction IDs of the two meta pages. Both describe the same state.
 const TRANSACTIONS: [u64; 2] = [0, 1];
 
-/// Where things are in a file, known when all of it has been written or measured.
+/// The root page and page count of a file, known once it has been written or measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     root: u64,
@@ -23,7 +23,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The size of the file.
+    /// The file size in bytes.
     pub fn bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
@@ -40,35 +40,35 @@ impl Layout {
     }
 }
 
-/// Takes rows and writes pages; see the crate's documentation.
+/// Writes rows as pages. See the crate documentation.
 pub struct Writer<W> {
     pages: Pages<W>,
-    /// What the first pass found, where there was one.
+    /// The layout from the measuring pass, if there was one.
     planned: Option<Layout>,
-    /// The bucket that rows go to, its tree so far and its last key.
-    open: Option<Open>,
-    /// The root pages of those that are complete, by their names.
+    /// The bucket being written.
+    open: Option<OpenBucket>,
+    /// The root pages of the finished buckets, by name.
     roots: BTreeMap<Vec<u8>, u64>,
 }
 
-struct Open {
+struct OpenBucket {
     name: Vec<u8>,
     tree: Tree,
     last: Vec<u8>,
 }
 
 impl Writer<io::Sink> {
-    /// A writer that writes nothing: its `finish` tells the layout.
+    /// Creates a writer that discards its output; `finish` returns the layout.
     pub fn measuring() -> Self {
         let mut pages = Pages::new(io::sink(), FIRST_PAGE);
-        // Nothing fails that is thrown away.
+        // Writing to `io::sink` cannot fail.
         drop(freelist::write_empty(&mut pages));
         Self { pages, planned: None, open: None, roots: BTreeMap::new() }
     }
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes rows that have been measured to a sink that only goes forward.
+    /// Creates a writer for a non-seekable sink. `layout` comes from measuring the same rows.
     pub fn streaming(mut sink: W, layout: &Layout) -> Result<Self, WriteError> {
         for meta in layout.metas() {
             sink.write_all(&meta)?;
@@ -82,21 +82,22 @@ impl<W: Write> Writer<W> {
         Ok(Self { pages, planned, open: None, roots: BTreeMap::new() })
     }
 
-    /// Begins a bucket: the rows that follow are its own. Buckets may come in any order.
+    /// Starts a bucket, which receives the rows that follow. Buckets may come in any order.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         self.close_bucket()?;
-        check_length("bucket's name", name.len(), 1, BUCKET_NAME_BYTES_MAX)?;
+        check_length("bucket name", name.len(), 1, BUCKET_NAME_BYTES_MAX)?;
         if self.roots.contains_key(name) {
             return Err(WriteError::BucketTwice { bucket: text(name) });
         }
         if self.roots.len() == BUCKETS_MAX {
             return Err(WriteError::Buckets);
         }
-        self.open = Some(Open { name: name.to_vec(), tree: Tree::default(), last: Vec::new() });
+        self.open =
+            Some(OpenBucket { name: name.to_vec(), tree: Tree::default(), last: Vec::new() });
         Ok(())
     }
 
-    /// Adds a row to the bucket; its key comes after those before it.
+    /// Adds a row to the current bucket. Keys must be strictly ascending.
     pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         let open = self.open.as_mut().ok_or(WriteError::NoBucket)?;
         check_length("key", key.len(), 1, KEY_BYTES_MAX)?;
@@ -117,7 +118,8 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Writes what is left. A streaming writer checks that it has written what was measured.
+    /// Writes the remaining pages. A streaming writer also checks that the layout matches the
+    /// measured one.
     pub fn finish(mut self) -> Result<Layout, WriteError> {
         self.write_roots()
     }
@@ -143,14 +145,14 @@ impl<W: Write> Writer<W> {
 }
 
 impl<W: Write + Seek> Writer<W> {
-    /// Writes to a sink that can go back; its first byte is the file's.
+    /// Creates a writer for a seekable sink. The file starts at offset 0.
     pub fn seeking(mut sink: W) -> Result<Self, WriteError> {
-        // What is not finished is no database: no magic number.
+        // The meta pages stay zeroed until the end, so an unfinished file is not a valid database.
         sink.write_all(&[0; 2 * PAGE_BYTES])?;
         Self::after_metas(sink, None)
     }
 
-    /// Writes what is left, and the meta pages; the sink stands at its end again.
+    /// Writes the remaining pages and the meta pages, and leaves the sink positioned at the end.
     pub fn finish_seeking(mut self) -> Result<(Layout, W), WriteError> {
         let layout = self.write_roots()?;
         let mut sink = self.pages.into_sink();

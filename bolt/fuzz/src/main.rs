@@ -1,15 +1,17 @@
-//! Any bytes are a database that is read, or refused; they never panic, and never yield more than they hold.
+//! Fuzzes the reader. Any input must be read or rejected without a panic, and must not yield more
+//! rows than fit in it.
 
 #![no_main]
 
 use bolt::{Database, ReadError};
 use libfuzzer_sys::fuzz_target;
 
-/// The fewest bytes that a page has for a row; a page may be in a file twice, as what is left of an older state.
-const ROW_BYTES: usize = 8;
+/// A lower bound on the file bytes per row. A page may occur twice in a file, left over from an
+/// older state.
+const MIN_ROW_BYTES: usize = 8;
 
 fuzz_target!(|file: &[u8]| {
-    // A refusal is as good as an answer.
+    // An error is an acceptable result.
     drop(Database::open(file.to_vec()).and_then(|database| read(&database, file.len())));
 });
 
@@ -19,7 +21,7 @@ fn read(database: &Database<Vec<u8>>, bytes: usize) -> Result<(), ReadError> {
         let Some(mut rows) = database.rows(name)? else { continue };
         while rows.next()?.is_some() {
             count += 1;
-            assert!(count * ROW_BYTES <= bytes, "{count} rows in {bytes} bytes");
+            assert!(count * MIN_ROW_BYTES <= bytes, "{count} rows in {bytes} bytes");
         }
     }
     database.verify()
