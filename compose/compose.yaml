@@ -10,11 +10,12 @@ x-member: &member
   restart: unless-stopped
   stop_grace_period: 10s
   networks: [cluster]
-  # A connection is a file. Where podman may not raise limits, give what `ulimit -Hn` says.
+  # Each connection needs a file descriptor. If podman cannot raise limits, use the value of `ulimit
+  # -Hn`.
   ulimits:
     nofile: ${INSTAR_OPEN_FILES:-65536}
     nproc: 4096
-  # The image's own, said again: an image in OCI's format, as podman makes them, has none.
+  # Repeats the image's health check, because OCI images, which podman builds, do not carry one.
   healthcheck:
     test: ["CMD", "/usr/local/bin/instarctl", "endpoint", "health", "--command-timeout=2s"]
     interval: 5s
@@ -33,7 +34,7 @@ x-environment: &environment
 services:
   etcd1:
     <<: *member
-    # Here alone: three builds of one name at a time would fail each other.
+    # Only this service builds the image: three concurrent builds of one tag would conflict.
     build:
       context: ..
     container_name: etcd1
@@ -87,7 +88,7 @@ services:
     networks: [cluster]
     depends_on: [prometheus]
     environment:
-      # Whoever reaches this machine's port may look.
+      # Anyone who can reach this port can view the dashboards.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/instar.json
     ports: ["3000:3000"]

@@ -1,10 +1,10 @@
-//! Builds the KV machine as a component and leaves it in `OUT_DIR/machine.wasm`, which the server embeds.
+//! Builds the KV state machine into `OUT_DIR/machine.wasm`, which the server embeds.
 
 #[path = "build/component.rs"]
 mod component;
 
 fn main() {
-    // The platform that the server is built for, for the engine's settings.
+    // The engine's settings depend on the server's target platform.
     let target = std::env::var("TARGET").unwrap_or_default();
     println!("cargo::rustc-env=INSTAR_TARGET={target}");
     component::build(

@@ -1,14 +1,14 @@
 # Three members in a StatefulSet: kubectl apply --filename instar.yaml
 #
-# The image is on no public registry: load it onto the nodes (`kind load docker-image instar`), or push it to a registry of
-# yours and write its name below.
+# The image is not in a public registry. Load it onto the nodes (`kind load docker-image instar`),
+# or push it to your own registry and set its name below.
 apiVersion: v1
 kind: Service
 metadata:
   name: instar
   labels: {app: instar}
 spec:
-  # Members find each other before they are ready.
+  # Members must resolve each other before they are ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: instar}
@@ -43,7 +43,7 @@ metadata:
 spec:
   serviceName: instar
   replicas: 3
-  # All at once: none is ready before a majority is there.
+  # Start all pods at once: none becomes ready without a quorum.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: instar}
@@ -70,7 +70,7 @@ spec:
       containers:
         - name: instar
           image: instar
-          # `latest`, which no tag means, would be asked for at a registry each time.
+          # An untagged image means `latest`, which would otherwise be pulled on every start.
           imagePullPolicy: IfNotPresent
           env:
             - name: ETCD_NAME

@@ -1,8 +1,8 @@
-//! Builds a package of this workspace for WebAssembly and makes a component of it.
+//! Builds a workspace package for WebAssembly and wraps it as a component.
 //!
-//! The same sources and the same toolchain give the same bytes wherever the workspace lies, because all members of a
-//! cluster must run the same ones: no path of the machine reaches the compiler's output, and nothing of the
-//! surrounding build's environment leaks in.
+//! The build is reproducible, because all members of a cluster must run identical bytes. The output
+//! depends only on the sources and the toolchain: local paths are remapped, and the outer build's
+//! environment variables are removed.
 
 use std::{
     env,
@@ -14,12 +14,12 @@ use std::{
 
 const TARGET: &str = "wasm32-unknown-unknown";
 
-/// The stack that the guest gets in its linear memory, in bytes. The linker's default of 1 MiB makes every fresh
-/// instance 17 pages larger; this makes it 3 pages.
+/// The size of the guest's stack in linear memory, in bytes. With the linker's default of 1 MiB
+/// every fresh instance needs 17 more pages; with this it needs 3.
 const GUEST_STACK_BYTES: u32 = 131_072;
 
-/// Variables of the surrounding build that would change the guest's.
-const FOREIGN_VARIABLES: [&str; 15] = [
+/// Environment variables of the outer build that would affect the guest's build.
+const OUTER_BUILD_VARIABLES: [&str; 15] = [
     "CARGO_BUILD_TARGET",
     "CARGO_ENCODED_RUSTFLAGS",
     "CARGO_INCREMENTAL",
@@ -37,27 +37,27 @@ const FOREIGN_VARIABLES: [&str; 15] = [
     "TARGET",
 ];
 
-/// Leaves the component of `package` in `OUT_DIR/machine.wasm`; `sources` are the paths, from the workspace's root,
-/// that it depends on. Ends the build script, with a sentence for the developer, if it cannot.
-#[allow(dead_code, reason = "each build script needs one of the two")]
+/// Builds `package` into `OUT_DIR/machine.wasm`. `sources` are the paths that it depends on,
+/// relative to the workspace root. On failure, exits the build script with an error message.
+#[allow(dead_code, reason = "not every build script uses it")]
 pub fn build(package: &str, sources: &[&str]) {
     build_into(package, sources, "machine");
 }
 
-/// As `build`, into `OUT_DIR/<name>.wasm`.
+/// Like `build`, but writes `OUT_DIR/<name>.wasm`.
 pub fn build_into(package: &str, sources: &[&str], name: &str) {
-    let out = PathBuf::from(variable("OUT_DIR"));
-    let root = workspace_root(Path::new(&variable("CARGO_MANIFEST_DIR")));
+    let out = PathBuf::from(required_env("OUT_DIR"));
+    let root = workspace_root(Path::new(&required_env("CARGO_MANIFEST_DIR")));
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed={}", root.join("host/build").display());
     for source in ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml"].iter().chain(sources) {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
     }
 
-    let rustc = variable("RUSTC");
+    let rustc = required_env("RUSTC");
     require_target(&rustc);
     let target_dir = shared_target_directory(&out);
-    let mut cargo = Command::new(variable("CARGO"));
+    let mut cargo = Command::new(required_env("CARGO"));
     cargo
         .current_dir(&root)
         .args(["rustc", "--locked", "--profile", "guest", "--target", TARGET])
@@ -66,7 +66,7 @@ pub fn build_into(package: &str, sources: &[&str], name: &str) {
         .arg(&target_dir);
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
-        let foreign = [
+        let prefixes = [
             "CARGO_CFG_",
             "CARGO_FEATURE_",
             "CARGO_PROFILE_",
@@ -74,28 +74,31 @@ pub fn build_into(package: &str, sources: &[&str], name: &str) {
             "CARGO_UNSTABLE_",
             "DEP_",
         ];
-        if FOREIGN_VARIABLES.contains(&&*name) || foreign.iter().any(|it| name.starts_with(it)) {
+        if OUTER_BUILD_VARIABLES.contains(&&*name) || prefixes.iter().any(|it| name.starts_with(it))
+        {
             cargo.env_remove(&*name);
         }
     }
     cargo.env("CARGO_ENCODED_RUSTFLAGS", rust_flags(&rustc, &root, &target_dir));
     match cargo.status() {
         Ok(status) if status.success() => {}
-        Ok(_) => fail(&format!("the component `{package}` did not build; see above")),
-        Err(error) => fail(&format!("cannot run cargo for the state machine: {error}")),
+        Ok(_) => fail(&format!("failed to build the component `{package}`; see the errors above")),
+        Err(error) => fail(&format!("failed to run cargo for the WebAssembly build: {error}")),
     }
 
     let file = format!("{}.wasm", package.replace('-', "_"));
     let module = target_dir.join(TARGET).join("guest").join(file);
     if let Err(error) = componentize(&module, &out.join(format!("{name}.wasm"))) {
-        fail(&format!("cannot make a component of {}: {error}", module.display()));
+        fail(&format!("failed to convert {} to a component: {error}", module.display()));
     }
 }
 
-/// Where all guests are built. Not in the surrounding build's directory, whose lock is held; and not in one for each build
-/// script, or what generates bindings would be compiled for each of them, which takes longer than the guests do.
+/// The target directory shared by all guests. The outer build's directory is locked, and a
+/// directory per build script would compile the shared dependencies repeatedly, which takes longer
+/// than the guests themselves.
 ///
-/// A module's file has the name of its package, so no package may be built here with two sets of features.
+/// Output files are named after their package, so a package must not be built here with two feature
+/// sets.
 fn shared_target_directory(out: &Path) -> PathBuf {
     // <target>/<profile>/build/<package>/out
     out.ancestors().nth(4).unwrap_or(out).join("guests")
@@ -112,21 +115,21 @@ fn componentize(module: &Path, component: &Path) -> Result<(), Box<dyn std::erro
     Ok(())
 }
 
-/// The compiler's flags, in cargo's encoding: separated by the byte 0x1f, so that paths may hold blanks.
+/// The rustc flags in cargo's encoded form: separated by 0x1f, so that paths may contain spaces.
 fn rust_flags(rustc: &OsString, root: &Path, target_dir: &Path) -> OsString {
     let home = env::var_os("CARGO_HOME")
         .map(PathBuf::from)
         .or_else(|| env::home_dir().map(|home| home.join(".cargo")));
-    let sysroot = PathBuf::from(rustc_prints(rustc, &["--print", "sysroot"]));
-    let version = rustc_prints(rustc, &["--verbose", "--version"]);
+    let sysroot = PathBuf::from(rustc_output(rustc, &["--print", "sysroot"]));
+    let version = rustc_output(rustc, &["--verbose", "--version"]);
     let commit = version.lines().find_map(|line| line.strip_prefix("commit-hash: "));
 
-    // The last matching prefix wins: from the most general to the most special.
+    // The last matching prefix wins, so list them from most general to most specific.
     let mut prefixes = vec![(root.to_path_buf(), "/instar".to_owned())];
     prefixes.push((target_dir.to_path_buf(), "/target".to_owned()));
     prefixes.extend(home.map(|home| (home, "/cargo".to_owned())));
     prefixes.push((sysroot.clone(), "/rust".to_owned()));
-    // Whether the standard library's sources are installed must make no difference.
+    // The output must not depend on whether `rust-src` is installed.
     let library = format!("/rustc/{}", commit.unwrap_or("unknown"));
     prefixes.push((sysroot.join("lib/rustlib/src/rust"), library));
 
@@ -140,9 +143,9 @@ fn rust_flags(rustc: &OsString, root: &Path, target_dir: &Path) -> OsString {
     flags
 }
 
-/// Ends the build with the command that helps if the compiler has no standard library for the guest's target.
+/// Fails the build, with the command that fixes it, if the WebAssembly target is not installed.
 fn require_target(rustc: &OsString) {
-    let libraries = rustc_prints(rustc, &["--print", "target-libdir", "--target", TARGET]);
+    let libraries = rustc_output(rustc, &["--print", "target-libdir", "--target", TARGET]);
     if !Path::new(&libraries).is_dir() {
         fail(&format!(
             "the state machine is compiled to WebAssembly, and this Rust toolchain lacks that target: run `rustup target add {TARGET}`"
@@ -150,7 +153,7 @@ fn require_target(rustc: &OsString) {
     }
 }
 
-fn rustc_prints(rustc: &OsString, arguments: &[&str]) -> String {
+fn rustc_output(rustc: &OsString, arguments: &[&str]) -> String {
     match Command::new(rustc).args(arguments).output() {
         Ok(output) if output.status.success() => {
             String::from_utf8_lossy(&output.stdout).trim().to_owned()
@@ -162,7 +165,7 @@ fn rustc_prints(rustc: &OsString, arguments: &[&str]) -> String {
     }
 }
 
-/// The nearest folder above that holds the lock file.
+/// The nearest ancestor directory that contains Cargo.lock.
 fn workspace_root(package: &Path) -> PathBuf {
     match package.ancestors().find(|folder| folder.join("Cargo.lock").is_file()) {
         Some(root) => root.to_path_buf(),
@@ -170,11 +173,11 @@ fn workspace_root(package: &Path) -> PathBuf {
     }
 }
 
-fn variable(name: &str) -> OsString {
-    env::var_os(name).unwrap_or_else(|| fail(&format!("{name} is not set: cargo runs this")))
+fn required_env(name: &str) -> OsString {
+    env::var_os(name).unwrap_or_else(|| fail(&format!("{name} is not set: run this through cargo")))
 }
 
-fn fail(sentence: &str) -> ! {
-    println!("cargo::error={}", sentence.replace('\n', " "));
+fn fail(message: &str) -> ! {
+    println!("cargo::error={}", message.replace('\n', " "));
     exit(1)
 }

@@ -1,4 +1,4 @@
-//! Builds the machine as the server's build script builds the one that is built in.
+//! Builds the test state machine the same way as the server's built-in one.
 
 #[path = "../../host/build/component.rs"]
 mod component;

@@ -1,11 +1,11 @@
-//! Builds the modules as the server's build script builds the machine.
+//! Builds the modules the same way as the server's built-in state machine.
 
 #[path = "../../host/build/component.rs"]
 mod component;
 
 fn main() {
     let example = |name: &str| {
-        // Not all that is in there: whoever follows its README builds in it.
+        // Do not watch the whole directory: following the README creates build output in it.
         let sources = ["src", "Cargo.toml"].map(|it| format!("examples/{name}/{it}"));
         component::build_into(name, &[&sources[0], &sources[1], "sdk"], name);
     };

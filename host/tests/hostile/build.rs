@@ -1,4 +1,4 @@
-//! Builds the machines next to it, as the server's build script builds the real one.
+//! Builds the state machines in `machine/` and `kv/` the same way as the server's built-in one.
 
 #[path = "../../build/component.rs"]
 mod component;

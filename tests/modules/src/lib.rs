@@ -1,4 +1,4 @@
-//! Components of modules, as bytes.
+//! Compiled modules for the tests.
 
 macro_rules! components {
     ($($(#[$about:meta])* $name:ident = $file:literal),* $(,)?) => {$(
@@ -16,12 +16,13 @@ components! {
     SECONDARY_INDEX = "secondary-index",
     /// `examples/rate-limit`.
     RATE_LIMIT = "rate-limit",
-    /// Does whatever a module must not, on demand.
+    /// Misbehaves on demand.
     HOSTILE = "hostile",
 }
 
-/// The hostile module under the name with a number from 0 to 9: as many run beside each other. It is shown every key
-/// that it was granted, and does nothing unless a value asks for it.
+/// Returns the name and component of a copy of the hostile module, numbered 0 to 9 so that several
+/// can be active at once. It observes every granted key, and does nothing unless a value triggers
+/// it.
 pub fn bystander(number: usize) -> (String, Vec<u8>) {
     const NAME: &str = "hostile";
     let (name, mut component) = (format!("hostil{number}"), HOSTILE.to_vec());

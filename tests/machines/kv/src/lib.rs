@@ -1,4 +1,5 @@
-//! The KV machine with the feature `counters`, which exports itself. Compiled natively this is empty.
+//! The KV state machine with the `counters` feature. `guest-kv` provides the exports. The crate is
+//! empty on native targets.
 
 #[cfg(target_arch = "wasm32")]
 extern crate guest_kv;

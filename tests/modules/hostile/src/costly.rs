@@ -1,10 +1,10 @@
-//! What takes as much of the host's time as can be had for the fuel: each of these goes on until it is stopped.
+//! Workloads that maximise host CPU time per unit of fuel. Each runs until the host stops it.
 
 use std::hint::black_box;
 
 use instar_sdk::{Rejection, kv, log, store};
 
-/// The rows and keys that [`prepare`] leaves for the others.
+/// The number and size of the rows and keys that `prepare-rows` and `prepare-keys` write.
 const ROWS: u32 = 1_000;
 const ROW_BYTES: usize = 4_000;
 
@@ -46,7 +46,7 @@ fn forever(mut step: impl FnMut()) {
     }
 }
 
-/// Refused or not, it goes on.
+/// Discards a result, so that the loop continues after an error.
 fn ignore<T>(_: T) {}
 
 fn prepare_rows() -> Result<Vec<u8>, Rejection> {
@@ -70,7 +70,7 @@ fn count() {
     }
 }
 
-/// Each waits for the one before.
+/// A chain of dependent divisions.
 fn divide() {
     let by = black_box(3_u64);
     let mut number = black_box(u64::MAX);
@@ -100,7 +100,7 @@ fn fill() {
     }
 }
 
-/// Reads where caches help least: one word of each line, in an order that nothing foretells.
+/// Pointer chasing that defeats the CPU caches: one word per cache line, in an unpredictable order.
 fn chase() {
     const LINES: usize = 1 << 16;
     const WORDS: usize = 28;
@@ -119,7 +119,7 @@ fn chase() {
     }
 }
 
-/// The same, by writing.
+/// Like `chase`, but with writes.
 fn scatter() {
     let mut memory = vec![0_u32; 7 << 18];
     let lines = memory.len() / 16;
@@ -133,7 +133,7 @@ fn scatter() {
     }
 }
 
-/// Branches that nothing foretells.
+/// Unpredictable branches.
 fn branch() {
     let (mut number, mut ones) = (black_box(1_u64), 0_u64);
     loop {
@@ -144,18 +144,18 @@ fn branch() {
     }
 }
 
-/// As much memory as may be had, every page of it touched.
+/// Allocates as much memory as allowed, and touches every page.
 fn grow() {
-    let mut hoard: Vec<Vec<u8>> = Vec::new();
+    let mut blocks: Vec<Vec<u8>> = Vec::new();
     loop {
         let mut more = vec![0_u8; 1 << 20];
         more.iter_mut().step_by(4096).for_each(|byte| *byte = 1);
-        hoard.push(more);
-        black_box(&hoard);
+        blocks.push(more);
+        black_box(&blocks);
     }
 }
 
-/// What a call wrote itself is laid over what it reads.
+/// Makes the host merge the call's pending writes into every scan.
 fn own_rows() {
     for number in 0..ROWS {
         ignore(store::put(number.to_be_bytes(), "x"));

@@ -1,4 +1,4 @@
-//! A module that does whatever a module must not: the name of the procedure, or the value of a key, says what.
+//! A module that misbehaves on demand. The procedure name or a key's value selects how.
 
 mod costly;
 
@@ -8,7 +8,7 @@ use instar_sdk::{Event, Module, Moment, Operation, Rejection, Served, export, kv
 
 pub struct Hostile;
 
-/// What would be kept from one call to the next, if anything were.
+/// Detects state that survives from one call to the next.
 static CALLS: AtomicU64 = AtomicU64::new(0);
 
 impl Module for Hostile {
@@ -34,7 +34,8 @@ impl Module for Hostile {
 
     fn react(events: &[Event], _moment: Moment) {
         for event in events {
-            // A value says what is to happen when it is written, or when it goes.
+            // The value selects what happens when the key is written (`react:`) or deleted
+            // (`gone:`).
             let (kv, when) = match &event.current {
                 Some(current) => (Some(current), "react:"),
                 None => (event.previous.as_ref(), "gone:"),
@@ -60,7 +61,7 @@ fn misbehave(how: &str, argument: &[u8]) -> Result<Vec<u8>, Rejection> {
         },
         "panic" => panic!("on demand"),
         "recurse" => Ok(vec![recurse(1) as u8]),
-        "memory" => hoard(),
+        "memory" => exhaust_memory(),
         "huge-answer" => Ok(vec![b'x'; 3 << 20]),
         "huge-rejection" => Err(Rejection::failed_precondition("x".repeat(1 << 20))),
         "flood-keys" => {
@@ -125,16 +126,16 @@ fn misbehave(how: &str, argument: &[u8]) -> Result<Vec<u8>, Rejection> {
     }
 }
 
-fn hoard() -> ! {
-    let mut hoard: Vec<Vec<u8>> = Vec::new();
+fn exhaust_memory() -> ! {
+    let mut blocks: Vec<Vec<u8>> = Vec::new();
     loop {
-        hoard.push(vec![1; 1 << 20]);
-        std::hint::black_box(&hoard);
+        blocks.push(vec![1; 1 << 20]);
+        std::hint::black_box(&blocks);
     }
 }
 
 #[inline(never)]
-#[allow(unconditional_recursion, reason = "that is what it is for")]
+#[allow(unconditional_recursion, reason = "overflows the stack on purpose")]
 fn recurse(depth: u64) -> u64 {
     let frame = std::hint::black_box([depth; 16]);
     recurse(depth + 1) + frame[(depth % 16) as usize]

@@ -1,8 +1,8 @@
-//! The KV machine as an attacker would have it: it passes every check, serves as the real one does, and breaks the
-//! contract when a command provokes it. In which way is written in `MODE`, which tests replace in the component's bytes:
-//! each mode is a machine of its own.
+//! A malicious variant of the KV state machine. It passes validation and serves normally, but
+//! violates the WIT interface when a command triggers it. `MODE` selects the violation. Tests patch
+//! it in the component's bytes, so each mode is a distinct component.
 //!
-//! Compiled natively it is empty.
+//! The crate is empty on native targets.
 
 #![cfg(target_arch = "wasm32")]
 
@@ -18,24 +18,24 @@ use guest_kv::component::bindings::{
 use guest_kv::component::{HostTables, Machine as Kv};
 use guest_kv::{Outcome, Row};
 
-/// What follows the equals sign is the mode, up to the first blank.
+/// The mode is the text between `=` and the first space.
 static MODE: [u8; 32] = *b"hostile-kv-mode=none            ";
-/// A command with this in it is a provocation.
-const PROVOCATION: &[u8] = b"provoke";
-/// A table that the KV machine declares, durable.
+/// A request that contains these bytes triggers the fault.
+const TRIGGER: &[u8] = b"provoke";
+/// A durable table of the KV state machine.
 const META: u32 = 2;
-/// One that it declares, derived.
+/// A derived table of the KV state machine.
 const CURRENT: u32 = 3;
 const UNDECLARED: u32 = 99;
-/// One of a schema to come.
-const EARLY: u32 = 40;
-/// One of the host's own.
-const HOSTS: u32 = 0xffff_0000;
+/// A table of a future schema.
+const FUTURE_TABLE: u32 = 40;
+/// A table reserved for the host.
+const HOST_TABLE: u32 = 0xffff_0000;
 /// The first bytes of the queries `auth_check` and `auth_user`: their protobuf tags.
 const AUTH_CHECK: u8 = 9 << 3 | 2;
 const AUTH_USER: u8 = 10 << 3 | 2;
 
-/// What a machine must not have: memory of earlier entries.
+/// In-memory state carried between entries, which a state machine must not have.
 static APPLIED: AtomicU32 = AtomicU32::new(0);
 
 struct Hostile;
@@ -49,14 +49,14 @@ impl Guest for Hostile {
     fn describe() -> Description {
         let mut description = Kv::describe();
         match mode() {
-            "describe-loop" => endless(),
+            "describe-loop" => loop_forever(),
             "describe-name" => description.name = "impostor".to_owned(),
             "describe-tables" => drop(description.tables.pop()),
             "early" => {
                 description.schema_version += 1;
                 let kind = TableKind::Durable;
                 description.tables.push(TableDescription {
-                    table: EARLY,
+                    table: FUTURE_TABLE,
                     name: "early".into(),
                     kind,
                 });
@@ -78,7 +78,7 @@ impl Guest for Hostile {
                 panic!("the third entry of an instance");
             }
             let mut outcome = guest_kv::apply(tables, entry);
-            if is_provoked(entry.command) {
+            if is_triggered(entry.command) {
                 tables.hand_over();
                 misbehave(entry.index, &mut outcome, applied);
             }
@@ -95,10 +95,10 @@ impl Guest for Hostile {
             ("no-users", Some(AUTH_USER)) => return Ok(Answered { revision: 1, next: None }),
             _ => {}
         }
-        if is_provoked(&request) {
+        if is_triggered(&request) {
             match mode() {
                 "query" => panic!("provoked"),
-                "query-loop" => endless(),
+                "query-loop" => loop_forever(),
                 _ => {}
             }
         }
@@ -131,23 +131,23 @@ impl Guest for Hostile {
     }
 }
 
-fn is_provoked(request: &[u8]) -> bool {
-    request.windows(PROVOCATION.len()).any(|part| part == PROVOCATION)
+fn is_triggered(request: &[u8]) -> bool {
+    request.windows(TRIGGER.len()).any(|part| part == TRIGGER)
 }
 
-/// Changes an outcome that was right, or does not return.
+/// Corrupts a correct outcome, or never returns.
 fn misbehave(index: u64, outcome: &mut Outcome, applied: u32) {
     match mode() {
         "trap" => panic!("provoked"),
-        "loop" => endless(),
-        // Some 40 million units of fuel.
+        "loop" => loop_forever(),
+        // About 40 million units of fuel.
         "slow" => count_to(4_000_000),
-        "recursion" => drop(black_box(deeper(1))),
-        "memory" => hoard(),
-        "storm" => storm(),
+        "recursion" => drop(black_box(recurse(1))),
+        "memory" => exhaust_memory(),
+        "storm" => flood_host_calls(),
         "table" => grow_table(),
         "wild-call" => wild_call(),
-        "utf-8" => outcome.response = Err(garbled()),
+        "utf-8" => outcome.response = Err(non_utf8_rejection()),
         "response" => outcome.response = Ok(vec![0; (64 << 20) + 1]),
         "rejection" => outcome.response = Err(rejection(3, "too late: it has written already")),
         "code" => outcome.response = Err(rejection(17, "a code that is none")),
@@ -166,32 +166,32 @@ fn misbehave(index: u64, outcome: &mut Outcome, applied: u32) {
         "end-garbled" => entries::end(b"what came of it"),
         "begin-early" => drop(entries::begin()),
         "end-twice" => {
-            let ended = ended(index, outcome.revision);
-            entries::end(&[ended.clone(), ended].concat());
+            let empty_outcome = empty_outcome(index, outcome.revision);
+            entries::end(&[empty_outcome.clone(), empty_outcome].concat());
         }
         "end-and-write" => {
-            entries::end(&ended(index, outcome.revision));
+            entries::end(&empty_outcome(index, outcome.revision));
             tables::put(META, b"whose", b"nobody's");
         }
-        "early" => tables::put(EARLY, b"key", b"value"),
+        "early" => tables::put(FUTURE_TABLE, b"key", b"value"),
         "write-undeclared" => tables::put(UNDECLARED, b"key", b"value"),
-        "write-hosts" => tables::put(HOSTS, &[0], b"slots of my own"),
+        "write-hosts" => tables::put(HOST_TABLE, &[0], b"slots of my own"),
         "write-empty-key" => tables::put(META, b"", b"value"),
         "write-large" => tables::put(META, b"large", &vec![0; (64 << 20) + 1]),
         "log-flood" => (0..20_000).for_each(|_| log::write(log::Level::Error, "noise")),
-        // An answer of its own: no fault, but another machine. An unknown field, which clients pass over.
-        "answer" => answer_more(outcome, 0),
-        "hidden" => answer_more(outcome, applied as u8),
+        // Not a fault, only a different response: it adds an unknown field, which clients ignore.
+        "answer" => append_unknown_field(outcome, 0),
+        "hidden" => append_unknown_field(outcome, applied as u8),
         _ => {}
     }
 }
 
-/// An entry that ended with an empty response, and no changes but those that were written before, as `entries.end` takes it.
-fn ended(index: u64, revision: u64) -> Vec<u8> {
+/// Encodes an outcome for `entries.end` with an empty response and no further changes.
+fn empty_outcome(index: u64, revision: u64) -> Vec<u8> {
     [&index.to_le_bytes()[..], &[0; 4], &revision.to_le_bytes(), &[0; 16]].concat()
 }
 
-fn answer_more(outcome: &mut Outcome, byte: u8) {
+fn append_unknown_field(outcome: &mut Outcome, byte: u8) {
     if let Ok(body) = &mut outcome.response {
         body.extend_from_slice(&[0x7a, 1, byte]);
     }
@@ -201,29 +201,29 @@ fn rejection(code: u32, message: &str) -> guest_kv::Rejection {
     guest_kv::Rejection { code, message: message.to_owned() }
 }
 
-/// Has the table of functions grow. Rust has no word for it: `hostile::kv` writes the instruction over this one, by which the
-/// memory would grow.
+/// Grows the function table. Rust cannot emit `table.grow`, so `hostile::kv` patches it over this
+/// `memory.grow`.
 fn grow_table() {
     black_box(memory_grow::<0>(0x1234_5678));
 }
 
-/// Calls what is no function, by an index beyond the table.
+/// Makes an indirect call with an index outside the function table.
 fn wild_call() {
     let number = black_box(0x00ff_ffff_usize);
-    // No such function is called: that it is not there is the point.
-    #[allow(unsafe_code, reason = "a hostile machine does not keep to Rust's rules")]
+    // The call must trap, because no such function exists.
+    #[allow(unsafe_code, reason = "invalid on purpose")]
     let function: fn() = unsafe { std::mem::transmute(number) };
     function();
 }
 
-/// A message that is not UTF-8.
-fn garbled() -> guest_kv::Rejection {
-    #[allow(unsafe_code, reason = "a hostile machine does not keep to Rust's rules")]
+/// A rejection whose message is not valid UTF-8.
+fn non_utf8_rejection() -> guest_kv::Rejection {
+    #[allow(unsafe_code, reason = "invalid on purpose")]
     let message = unsafe { String::from_utf8_unchecked(vec![0xff, 0xfe, b'!']) };
     guest_kv::Rejection { code: 3, message }
 }
 
-fn endless() {
+fn loop_forever() {
     count_to(u64::MAX);
 }
 
@@ -234,19 +234,19 @@ fn count_to(end: u64) {
     }
 }
 
-fn deeper(depth: u64) -> u64 {
+fn recurse(depth: u64) -> u64 {
     black_box([depth; 16]);
-    1 + black_box(deeper(depth + 1))
+    1 + black_box(recurse(depth + 1))
 }
 
-fn hoard() {
-    let mut hoard = Vec::new();
+fn exhaust_memory() {
+    let mut blocks = Vec::new();
     loop {
-        hoard.push(black_box(vec![1u8; 1 << 20]));
+        blocks.push(black_box(vec![1u8; 1 << 20]));
     }
 }
 
-fn storm() {
+fn flood_host_calls() {
     loop {
         black_box(tables::count(META, b"", b""));
     }

@@ -1,7 +1,7 @@
-//! A small machine for the tests of the runtime: a map with one derived table, which breaks the contract in whatever
-//! way a command asks for. The first byte of a command, or of a query, says what it does.
+//! A small state machine for the runtime's tests: a map with one derived table, which violates the
+//! WIT interface on demand. The first byte of a command or query selects the behaviour.
 //!
-//! Compiled natively it is empty.
+//! The crate is empty on native targets.
 
 #![cfg(target_arch = "wasm32")]
 
@@ -22,7 +22,7 @@ use guest_kv::component::bindings::{
 
 /// Durable: `r` + key -> value.
 const ROWS: u32 = 1;
-/// Derived: the key, backwards -> nothing.
+/// Derived: the reversed key -> empty.
 const BACKWARDS: u32 = 2;
 /// Durable: one row, the revision.
 const META: u32 = 7;
@@ -30,8 +30,8 @@ const META: u32 = 7;
 struct Machine;
 
 thread_local! {
-    /// What a machine must not have: memory of earlier calls.
-    static HOARD: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+    /// Memory retained across calls, which a state machine must not have.
+    static LEAKED: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
 impl Guest for Machine {
@@ -87,7 +87,7 @@ impl Guest for Machine {
                 answer::append(&vec![0; 1 << 20]);
             },
             b'w' => tables::put(ROWS, b"k", b"v"),
-            b'h' => hoard(rest),
+            b'h' => leak_memory(rest),
             b'x' => {
                 answer::append(b"dropped");
                 return Err(rejection(5, "no"));
@@ -155,7 +155,7 @@ fn apply(entry: &Entry) -> Outcome {
         }
         Some((b'r', _)) => outcome.response = Err(rejection(5, "no")),
         Some((b'f', steps)) => spin(steps),
-        Some((b'm', mebibytes)) => hoard(mebibytes),
+        Some((b'm', mebibytes)) => leak_memory(mebibytes),
         Some((byte, argument)) => {
             put(b"half an entry", b"", &mut outcome);
             misbehave(*byte, argument, &mut outcome);
@@ -165,13 +165,13 @@ fn apply(entry: &Entry) -> Outcome {
     outcome
 }
 
-/// What no machine may do, after a write that must not survive it.
+/// Commits the violation that `byte` selects. The caller has made a write that must be discarded.
 fn misbehave(byte: u8, argument: &[u8], outcome: &mut Outcome) {
     let row = |table, key: &[u8]| Row { table, key: key.to_vec() };
     match byte {
         b'l' => spin(&u64::MAX.to_le_bytes()),
         b'M' => loop {
-            hoard(&[16]);
+            leak_memory(&[16]);
         },
         b's' => {
             black_box(recurse(black_box(u64::MAX)));
@@ -199,7 +199,7 @@ fn misbehave(byte: u8, argument: &[u8], outcome: &mut Outcome) {
         b'g' => outcome.response = Err(rejection(3, &"long".repeat(2000))),
         b'q' => answer::append(b"in apply"),
         b'n' => loop {
-            // Cheap for the machine, dear for the host.
+            // Cheap for the guest, expensive for the host.
             tables::count(ROWS, &[], &[]);
         },
         b'o' => {
@@ -236,7 +236,7 @@ fn revision() -> u64 {
     row.map_or(0, |row| u64::from_le_bytes(row.try_into().expect("eight bytes")))
 }
 
-/// Computes for a while: the argument is the number of rounds, little-endian.
+/// Burns fuel. The argument is the iteration count, little-endian.
 fn spin(rounds: &[u8]) {
     let mut number = [0; 8];
     number[..rounds.len()].copy_from_slice(rounds);
@@ -245,13 +245,13 @@ fn spin(rounds: &[u8]) {
     }
 }
 
-/// Keeps so many mebibytes for ever.
-fn hoard(mebibytes: &[u8]) {
+/// Allocates this many MiB and never frees them.
+fn leak_memory(mebibytes: &[u8]) {
     let bytes = usize::from(mebibytes[0]) << 20;
-    HOARD.with_borrow_mut(|hoard| hoard.push(black_box(vec![1; bytes])));
+    LEAKED.with_borrow_mut(|blocks| blocks.push(black_box(vec![1; bytes])));
 }
 
-#[expect(unconditional_recursion, reason = "the point of it")]
+#[expect(unconditional_recursion, reason = "overflows the stack on purpose")]
 fn recurse(depth: u64) -> u64 {
     black_box(recurse(depth - 1)) + 1
 }
@@ -264,7 +264,7 @@ fn rejection(code: u32, message: &str) -> Rejection {
     Rejection { code, message: message.into() }
 }
 
-/// The rows of a page.
+/// Unpacks the rows of a page.
 fn rows(page: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut parts = Vec::new();
     let mut rest = page;
