@@ -1,4 +1,5 @@
-//! Writes the machines of this tree to a directory, as `cargo xtask machines` asks for: a file a version.
+//! Writes this tree's state machines to a directory, one file per version. Used by `cargo xtask
+//! machines`.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -6,7 +7,7 @@ use std::{env, fs};
 use anyhow::{Context, Result};
 
 fn main() -> Result<()> {
-    let directory: PathBuf = env::args_os().nth(1).context("say into which directory")?.into();
+    let directory: PathBuf = env::args_os().nth(1).context("usage: machines DIRECTORY")?.into();
     fs::create_dir_all(&directory)?;
     for (name, component) in [("kv-1.0.0", host::runtime::BUILT_IN), ("kv-1.1.0", machines::KV_1_1)]
     {

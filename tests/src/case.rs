@@ -1,7 +1,8 @@
-//! End-to-end cases: what they are given, and how they end.
+//! End-to-end test cases: their context, scheduling and results.
 //!
-//! A case passes, fails, or is skipped with a reason; the reasons are listed at the end, and where the
-//! environment variable `CI` is set a skip is a failure. `run` has them run, several at a time.
+//! A case passes, fails, or is skipped with a reason. Skip reasons are listed in the summary. If
+//! the environment variable `CI` is set, a skip counts as a failure. `run` executes cases
+//! concurrently.
 
 mod logs;
 mod run;
@@ -17,37 +18,38 @@ use crate::cluster::Program;
 
 pub use run::run;
 
-/// How a case that did not fail ended.
+/// The result of a case that did not fail.
 #[derive(Debug)]
 pub enum Verdict {
     Passed,
-    /// It cannot run here; why.
+    /// The case cannot run in this environment, for the given reason.
     Skipped(String),
 }
 
-/// What a case is given.
+/// The context that the runner passes to a case.
 #[derive(Clone, Debug)]
 pub struct Scene {
     /// The case's name.
     pub case: &'static str,
-    /// The program under test: `INSTAR_TEST_SUBJECT` (`instar` or `etcd`), Instar by default. etcd is
-    /// for testing the tests.
+    /// The server under test, from `INSTAR_TEST_SUBJECT` (`instar` or `etcd`). Defaults to Instar;
+    /// running against etcd validates the tests themselves.
     pub subject: Program,
-    /// An empty directory that is removed when the case has passed.
+    /// An empty scratch directory. It is removed unless the case fails.
     pub directory: PathBuf,
-    /// How many times longer than in CI to go on where longer means more: `INSTAR_CAMPAIGN`.
+    /// Multiplier for the length of randomised tests, from `INSTAR_CAMPAIGN`. CI uses 1.
     pub campaign: u64,
     /// `INSTAR_SEED`, or random; printed on failure.
     pub seed: u64,
 }
 
 impl Scene {
-    /// Prints a line with the case's name: other cases print theirs in between.
+    /// Prints a line prefixed with the case's name, because concurrent cases interleave their
+    /// output.
     pub fn note(&self, line: impl AsRef<str>) {
-        say(&format!("    {}: {}", self.case, line.as_ref()));
+        print_line(&format!("    {}: {}", self.case, line.as_ref()));
     }
 
-    /// Whether the program under test is Instar, for what is promised of Instar only.
+    /// Whether the server under test is Instar. Guards checks of Instar-only guarantees.
     pub fn is_instar(&self) -> bool {
         self.subject == Program::Instar
     }
@@ -55,43 +57,45 @@ impl Scene {
 
 pub type CaseFuture = Pin<Box<dyn Future<Output = Result<Verdict>>>>;
 
-/// When a case has its turn.
+/// When a case is scheduled.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Turn {
-    /// Before the others, as it takes long: nobody is to wait for it at the end.
+pub enum Schedule {
+    /// Starts first, so that a long case does not delay the end of the run.
     Early,
-    /// Beside others.
+    /// Runs in parallel with other cases.
     Any,
-    /// When no other runs: it measures time, or leaves nothing of the machine to others.
+    /// Runs exclusively, because it measures time or saturates the host.
     Alone,
 }
 
-/// One case.
+/// A test case.
 #[derive(Clone, Copy)]
 pub struct Case {
     pub name: &'static str,
-    pub turn: Turn,
+    pub schedule: Schedule,
     pub run: fn(Scene) -> CaseFuture,
 }
 
-/// A table of cases from paths of async functions `fn(Scene) -> Result<Verdict>`. They run beside each other, but for
-/// those with `: alone`; those with `: early` begin.
+/// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
+/// Cases run in parallel. Those marked `: early` start first, and those marked `: alone` run
+/// exclusively.
 #[macro_export]
 macro_rules! cases {
-    (@turn) => { $crate::case::Turn::Any };
-    (@turn early) => { $crate::case::Turn::Early };
-    (@turn alone) => { $crate::case::Turn::Alone };
-    ($($module:ident :: $case:ident $(: $turn:ident)?),* $(,)?) => {
+    (@schedule) => { $crate::case::Schedule::Any };
+    (@schedule early) => { $crate::case::Schedule::Early };
+    (@schedule alone) => { $crate::case::Schedule::Alone };
+    ($($module:ident :: $case:ident $(: $schedule:ident)?),* $(,)?) => {
         [$($crate::case::Case {
             name: concat!(stringify!($module), "::", stringify!($case)),
-            turn: $crate::cases!(@turn $($turn)?),
+            schedule: $crate::cases!(@schedule $($schedule)?),
             run: |scene| Box::pin($module::$case(scene)),
         }),*]
     };
 }
 
-/// Prints at once: a case that hangs must be seen by its name. A closed terminal is no failure.
-fn say(text: &str) {
+/// Prints and flushes a line, so that the name of a hanging case is visible. Write errors, such as
+/// a closed terminal, are ignored.
+fn print_line(text: &str) {
     let mut out = std::io::stderr().lock();
     drop(writeln!(out, "{text}").and_then(|()| out.flush()));
 }

@@ -1,10 +1,12 @@
-//! Judges histories of concurrent clients of a key-value store.
+//! Consistency checkers for the histories of concurrent key-value clients.
 //!
-//! `watches` judges what watchers were told. `history` is what clients recorded and what the store says its keys were at each revision. `witness`
-//! takes the revisions as the order in which everything happened and verifies that this order explains
-//! every answer: fast, and complete for as long as revisions are told. `search` looks for any order at
-//! all, in small histories, without believing revisions; it is there to check the witness check. `leases` judges what
-//! was seen of leases.
+//! - `history`: the recorded operations, and the store's keys at each revision.
+//! - `witness`: takes revisions as the linearization order and verifies that this order explains
+//!   every response. It is fast, and complete as long as responses carry revisions.
+//! - `search`: searches small histories for any valid order, without trusting revisions. It
+//!   cross-checks `witness`.
+//! - `watches`: checks the events that watchers received.
+//! - `leases`: checks the observed lifetime of leases.
 
 mod history;
 pub mod leases;
@@ -21,5 +23,5 @@ pub use history::{
     Action, Condition, Effect, History, Operation, Outcome, Row, Rows, Timeline, Write,
 };
 pub use search::is_linearizable;
-pub use watches::{Broken, Session, Sight, Truth, check_watch};
+pub use watches::{Session, Sight, Truth, WatchViolation, check_watch};
 pub use witness::{Violation, check, check_among_other_writes};

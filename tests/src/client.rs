@@ -1,4 +1,4 @@
-//! A thin client of etcd's API for the tests: one connection to one member, no retries.
+//! A thin etcd API client for tests: one connection to one member, no retries.
 
 use std::time::Duration;
 
@@ -16,10 +16,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// How long a connection may take to be made.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What goes with every request: the token of whoever asks, if they have shown who they are.
+/// An interceptor that adds the auth token, if there is one, to every request.
 #[derive(Clone, Debug, Default)]
 pub struct Token(Option<MetadataValue<Ascii>>);
 
@@ -34,8 +33,8 @@ impl Interceptor for Token {
 
 pub type Service = InterceptedService<Channel, Token>;
 
-/// A connection to one member. It is made by the first request, and again by the first one after it
-/// broke. Cheap to clone.
+/// A connection to one member. Connects on the first request, and reconnects on the first request
+/// after a failure. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub kv: KvClient<Service>,
@@ -49,13 +48,17 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the member at `address` (`host:port`). Panics if that is no address.
+    /// Creates a client for the member at `address` (`host:port`). Panics if the address is
+    /// invalid.
     pub fn new(address: &str) -> Self {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
-        Self::over(endpoint.connect_timeout(CONNECT_WITHIN).connect_lazy(), Token::default())
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
+        Self::from_channel(
+            endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy(),
+            Token::default(),
+        )
     }
 
-    fn over(channel: Channel, token: Token) -> Self {
+    fn from_channel(channel: Channel, token: Token) -> Self {
         let service = InterceptedService::new(channel.clone(), token);
         Self {
             kv: KvClient::new(service.clone())
@@ -71,25 +74,26 @@ impl Client {
         }
     }
 
-    /// The same connection for whoever has this token. Panics if no header can have it.
+    /// The same connection, authenticated with `token`. Panics if the token is not a valid header
+    /// value.
     pub fn with_token(&self, token: &str) -> Self {
-        let token = token.parse().expect("a token is text that a header can have");
-        Self::over(self.channel.clone(), Token(Some(token)))
+        let token = token.parse().expect("token is not a valid header value");
+        Self::from_channel(self.channel.clone(), Token(Some(token)))
     }
 
-    /// The same connection for somebody who does not say who they are.
+    /// The same connection, unauthenticated.
     pub fn without_token(&self) -> Self {
-        Self::over(self.channel.clone(), Token::default())
+        Self::from_channel(self.channel.clone(), Token::default())
     }
 
-    /// Asks for a token.
+    /// Authenticates and returns the token.
     pub async fn authenticate(&self, user: &str, password: &str) -> Result<String, Status> {
         let (name, password) = (user.to_owned(), password.to_owned());
         let request = pb::AuthenticateRequest { name, password };
         Ok(self.auth.clone().authenticate(request).await?.into_inner().token)
     }
 
-    /// The same connection for a user.
+    /// The same connection, authenticated as `user`.
     pub async fn as_user(&self, user: &str, password: &str) -> Result<Self, Status> {
         Ok(self.with_token(&self.authenticate(user, password).await?))
     }
@@ -101,7 +105,7 @@ impl Client {
         Ok(self.kv.clone().put(request).await?.into_inner())
     }
 
-    /// Reads a range; `serializable` and the rest are in the request.
+    /// Sends a Range request.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         Ok(self.kv.clone().range(request).await?.into_inner())
     }
@@ -111,20 +115,20 @@ impl Client {
         self.range(pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }).await
     }
 
-    /// Reads one key from this member alone.
+    /// Reads one key from this member's local state.
     pub async fn get_serializable(&self, key: &str) -> Result<pb::RangeResponse, Status> {
         let key = key.to_owned().into();
         self.range(pb::RangeRequest { key, serializable: true, ..Default::default() }).await
     }
 
-    /// Puts a key that is gone when its lease is.
+    /// Puts a key that is attached to a lease.
     pub async fn put_leased(&self, key: &str, lease: i64) -> Result<pb::PutResponse, Status> {
         let key = key.to_owned().into();
         let request = pb::PutRequest { key, lease, ..Default::default() };
         Ok(self.kv.clone().put(request).await?.into_inner())
     }
 
-    /// Grants a lease; its id is drawn if it is 0.
+    /// Grants a lease. The server chooses the ID if `id` is 0.
     pub async fn grant(&self, id: i64, ttl: i64) -> Result<pb::LeaseGrantResponse, Status> {
         let request = pb::LeaseGrantRequest { ttl, id };
         Ok(self.lease.clone().lease_grant(request).await?.into_inner())
@@ -135,23 +139,26 @@ impl Client {
         Ok(self.lease.clone().lease_revoke(request).await?.into_inner())
     }
 
-    /// Renews a lease once, in a stream of its own.
+    /// Renews a lease once, on a new stream.
     pub async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let requests = tonic::codegen::tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
-        let mut answers = self.lease.clone().lease_keep_alive(requests).await?.into_inner();
-        answers.message().await?.ok_or_else(|| Status::unknown("the stream ended"))
+        let mut responses = self.lease.clone().lease_keep_alive(requests).await?.into_inner();
+        responses
+            .message()
+            .await?
+            .ok_or_else(|| Status::unknown("stream closed before the first response"))
     }
 
-    /// What is left of a lease, and its keys.
+    /// Returns a lease's remaining TTL and attached keys.
     pub async fn time_to_live(&self, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         Ok(self.lease.clone().lease_time_to_live(request).await?.into_inner())
     }
 
-    /// The ids of all leases that this member knows, in their order.
+    /// Returns the sorted IDs of all leases that this member knows.
     pub async fn leases(&self) -> Result<Vec<i64>, Status> {
-        let answer = self.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await?;
-        let mut ids: Vec<i64> = answer.into_inner().leases.iter().map(|it| it.id).collect();
+        let response = self.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await?;
+        let mut ids: Vec<i64> = response.into_inner().leases.iter().map(|it| it.id).collect();
         ids.sort_unstable();
         Ok(ids)
     }
@@ -166,7 +173,7 @@ impl Client {
         Ok(self.maintenance.clone().status(pb::StatusRequest {}).await?.into_inner())
     }
 
-    /// The members, as this one knows them after a quorum has been asked.
+    /// Lists the members with a linearizable read.
     pub async fn members(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
         Ok(self.cluster.clone().member_list(request).await?.into_inner().members)
@@ -188,13 +195,13 @@ impl Client {
         Ok(self.cluster.clone().member_remove(request).await?.into_inner().members)
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     pub async fn member_promote(&self, id: u64) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberPromoteRequest { id };
         Ok(self.cluster.clone().member_promote(request).await?.into_inner().members)
     }
 
-    /// Gives a member other peer URLs.
+    /// Replaces a member's peer URLs.
     pub async fn member_update(
         &self,
         id: u64,
@@ -204,7 +211,7 @@ impl Client {
         Ok(self.cluster.clone().member_update(request).await?.into_inner().members)
     }
 
-    /// Makes another member the leader, if this one is.
+    /// Transfers leadership. This member must be the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Status> {
         let request = pb::MoveLeaderRequest { target_id };
         self.maintenance.clone().move_leader(request).await.map(|_| ())
@@ -232,13 +239,13 @@ pub fn everything() -> pb::RangeRequest {
     pb::RangeRequest { key: zero.clone(), range_end: zero, ..Default::default() }
 }
 
-/// What a request that got no answer in time looks like to a client with a deadline.
+/// Applies a client-side deadline to a request. A timeout becomes `DeadlineExceeded`.
 pub async fn within<T>(
     time: Duration,
-    answer: impl Future<Output = Result<T, Status>>,
+    response: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(time, answer).await {
-        Ok(answer) => answer,
-        Err(_) => Err(Status::new(Code::DeadlineExceeded, "the client's own deadline")),
+    match tokio::time::timeout(time, response).await {
+        Ok(response) => response,
+        Err(_) => Err(Status::new(Code::DeadlineExceeded, "client-side deadline exceeded")),
     }
 }

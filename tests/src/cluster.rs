@@ -1,14 +1,14 @@
-//! Real members as processes: started, killed, paused, ended and started again.
+//! Test clusters of real server processes that can be started, paused, killed and restarted.
 //!
-//! Every member gets two ports of its own, its data directory and a log file below one directory.
-//! Processes never outlive the value that stands for them.
+//! Every member gets its own client port, peer port, data directory and log file. Dropping a
+//! `Member` kills its process.
 
 mod diallers;
 mod disk;
 mod faults;
-mod growth;
 mod links;
 mod member;
+mod membership;
 mod ports;
 mod program;
 mod proxy;
@@ -30,32 +30,32 @@ pub use wire::Shape;
 use crate::client::{Client, within};
 use links::{Links, PeerPort};
 
-/// How long members may take to serve, on a busy machine.
+/// How long members may take to become ready on a busy host.
 pub const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at a condition that is waited for.
+/// The interval for polling a condition.
 pub const POLL_EVERY: Duration = Duration::from_millis(10);
-/// How often ports are chosen anew when another process took one in between.
+/// How many times to try with new ports if another process binds one of them first.
 const START_ATTEMPTS: usize = 5;
-/// What Instar and etcd say of such a port.
+/// The messages that Instar and etcd log when a port is taken.
 const PORT_TAKEN: [&str; 2] = ["the port is in use", "address already in use"];
 
-/// What a cluster is started with.
+/// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub program: Program,
     pub members: usize,
-    /// Where data and logs go; created.
+    /// The directory for data and logs. Created if missing.
     pub directory: PathBuf,
-    /// Flags in addition to those every member gets.
+    /// Extra flags for every member.
     pub flags: Vec<String>,
     has_links: bool,
     has_disks: bool,
-    /// Instead of the program's own.
+    /// Overrides the default binary of `program`.
     binary: Option<PathBuf>,
 }
 
 impl Plan {
-    /// `members` members of `program` below `directory`, with default flags.
+    /// A cluster of `members` members of `program` under `directory`, with default flags.
     pub fn new(program: Program, members: usize, directory: &Path) -> Self {
         let directory = directory.to_owned();
         Self {
@@ -69,44 +69,45 @@ impl Plan {
         }
     }
 
-    /// The same with a network between the members that can be cut, delayed and throttled.
+    /// Routes peer traffic through relays that can be cut, delayed and throttled.
     #[must_use]
     pub fn with_links(mut self) -> Self {
         self.has_links = true;
         self
     }
 
-    /// The same with members whose fsync can be slowed: `Member::set_fsync`.
+    /// Enables fsync delays: see `Member::set_fsync`.
     #[must_use]
     pub fn with_disks(mut self) -> Self {
         self.has_disks = true;
         self
     }
 
-    /// The same with another build of the program, such as an earlier release.
+    /// Uses another build of the server, such as an earlier release.
     #[must_use]
     pub fn with_binary(mut self, binary: &Path) -> Self {
         self.binary = Some(binary.to_owned());
         self
     }
 
-    /// The same with compiled machines in each member's own data directory, as they are by default.
+    /// Makes each member cache compiled state machines in its own data directory, which is the
+    /// server's default.
     #[must_use]
     pub fn without_shared_cache(self) -> Self {
         self.flag("machine-cache-dir", "")
     }
 
-    /// The same with one more flag and its value.
+    /// Adds a flag and its value.
     #[must_use]
     pub fn flag(mut self, name: &str, value: impl ToString) -> Self {
         self.flags.push(format!("--{name}={}", value.to_string()));
         self
     }
 
-    /// Starts the members and waits until all of them serve.
+    /// Starts the members and waits until all are ready.
     pub async fn start(self) -> Result<Cluster> {
         for attempt in 1.. {
-            let mut cluster = self.lay_out(attempt)?;
+            let mut cluster = self.create_members(attempt)?;
             match cluster.start_all().await {
                 Err(_) if attempt < START_ATTEMPTS && cluster.port_was_taken() => {}
                 started => return started.map(|()| cluster),
@@ -115,12 +116,13 @@ impl Plan {
         unreachable!("the last attempt returns")
     }
 
-    /// The members, not started: for whoever wants to change something before `Cluster::start_all`.
+    /// Creates the members without starting them, so that the caller can adjust them before
+    /// `Cluster::start_all`.
     pub fn prepare(&self) -> Result<Cluster> {
-        self.lay_out(1)
+        self.create_members(1)
     }
 
-    fn lay_out(&self, attempt: usize) -> Result<Cluster> {
+    fn create_members(&self, attempt: usize) -> Result<Cluster> {
         let binary = self.binary.clone().map_or_else(|| self.program.binary(), Ok)?;
         let names: Vec<String> = (0..self.members).map(|at| format!("m{at}")).collect();
         let mut links = self.has_links.then(Links::default);
@@ -129,7 +131,7 @@ impl Plan {
         let urls = names.iter().zip(&ports).map(|(name, port)| format!("{name}={}", port.url()));
         let initial_cluster = urls.collect::<Vec<_>>().join(",");
         let directory = self.directory.join(format!("cluster{attempt}"));
-        std::fs::create_dir_all(&directory).context("make the cluster's directory")?;
+        std::fs::create_dir_all(&directory).context("create the cluster directory")?;
         let members = names.iter().zip(ports).map(|(name, port)| {
             let mut flags = vec![format!("--initial-cluster={initial_cluster}")];
             flags.extend(program::timing_flags());
@@ -143,7 +145,7 @@ impl Plan {
     }
 }
 
-/// Members that were started together.
+/// A test cluster.
 #[derive(Debug)]
 pub struct Cluster {
     pub members: Vec<Member>,
@@ -151,7 +153,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts every member and waits until all of them serve.
+    /// Starts every member and waits until all are ready.
     pub async fn start_all(&mut self) -> Result<()> {
         for member in &mut self.members {
             member.spawn()?;
@@ -159,7 +161,7 @@ impl Cluster {
         self.wait_ready().await
     }
 
-    /// Waits until every running member serves.
+    /// Waits until every started member is ready.
     pub async fn wait_ready(&mut self) -> Result<()> {
         for member in self.members.iter_mut().filter(|member| member.is_started()) {
             member.wait_ready().await?;
@@ -168,8 +170,8 @@ impl Cluster {
     }
 
     fn port_was_taken(&self) -> bool {
-        let is_told = |log: String| PORT_TAKEN.iter().any(|told| log.contains(told));
-        self.members.iter().any(|member| is_told(member.log()))
+        let reports_conflict = |log: String| PORT_TAKEN.iter().any(|message| log.contains(message));
+        self.members.iter().any(|member| reports_conflict(member.log()))
     }
 
     /// A client of one member.
@@ -177,11 +179,11 @@ impl Cluster {
         self.members[at].client()
     }
 
-    /// The position of the member that leads, once there is one that the running members agree on.
+    /// Waits until the running members agree on a leader, and returns its index.
     pub async fn leader(&self) -> Result<usize> {
         let mut last = String::new();
         for _ in 0..READY_WITHIN.as_millis() / POLL_EVERY.as_millis() {
-            match self.leader_now().await {
+            match self.current_leader().await {
                 Ok(Some(leader)) => return Ok(leader),
                 Ok(None) => {}
                 Err(status) => last = status.to_string(),
@@ -191,7 +193,7 @@ impl Cluster {
         bail!("no leader within {} s {last}", READY_WITHIN.as_secs())
     }
 
-    async fn leader_now(&self) -> Result<Option<usize>, tonic::Status> {
+    async fn current_leader(&self) -> Result<Option<usize>, tonic::Status> {
         let mut leaders = Vec::new();
         let mut ids = Vec::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.is_serving()) {
@@ -204,8 +206,8 @@ impl Cluster {
         Ok(ids.into_iter().find(|&(_, id)| agreed && id == first).map(|(at, _)| at))
     }
 
-    /// Waits until every member has applied what is committed now, and checks that their keys are equal:
-    /// the same revision and the same HashKV. Returns the revision.
+    /// Waits until every member has applied all entries committed so far, and checks that all
+    /// report the same revision and HashKV. Returns the revision.
     pub async fn wait_equal(&self) -> Result<i64> {
         let mut hashes = Vec::new();
         for member in &self.members {

@@ -1,22 +1,26 @@
-//! One stream of requests to two servers, whose answers must be equal field by field.
+//! Differential testing: sends the same requests to etcd and to the server under test, and compares
+//! the responses field by field.
 //!
-//! `generator` draws requests from a seed, `users` has users make them and changes what they may do, `call`
-//! sends them and makes answers comparable, `run` finds the first difference, `shrink` the fewest requests
-//! that still show one. Requests name revisions relative to the latest or the compacted one (`position`), so
-//! that they keep their meaning when requests before them are left out.
+//! - `generator`: generates requests from a seed.
+//! - `users`: sends them as different users, and changes those users' permissions.
+//! - `call`: sends a request and normalises the response.
+//! - `run`: finds the first difference.
+//! - `shrink`: minimises the requests that reproduce it.
+//! - `revisions`: expresses revisions relative to the latest or compacted one, so that a request
+//!   keeps its meaning when shrinking removes earlier ones.
 
 mod auth;
 mod call;
 mod generator;
-mod position;
+mod revisions;
 mod run;
 mod shrink;
 mod ties;
 mod users;
 
-pub use auth::{AuthCall, AuthMessage, Duty};
+pub use auth::{AdminCall, AuthCall, AuthMessage};
 pub use call::{Call, Message, Reply};
 pub use generator::Generator;
-pub use run::{Difference, EtcdEnded, Pair, Planted};
+pub use run::{Difference, EtcdEnded, InjectedBug, Pair};
 pub use shrink::shrink;
 pub use users::Users;

@@ -1,9 +1,9 @@
-//! The real etcd programs: built from the module in `tests/etcd`, which pins their version.
+//! Builds the real etcd binaries from the Go module in `tests/etcd`, which pins their version.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The programs' packages, and what their binaries are called here.
+/// Each Go package and the name of its binary.
 const PACKAGES: [(&str, &str); 4] = [
     ("go.etcd.io/etcd/server/v3", "etcd"),
     ("go.etcd.io/etcd/etcdctl/v3", "etcdctl"),
@@ -11,7 +11,7 @@ const PACKAGES: [(&str, &str); 4] = [
     ("go.etcd.io/etcd/v3/tools/benchmark", "benchmark"),
 ];
 
-/// Where the built programs are.
+/// The paths of the built binaries.
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub server: PathBuf,
@@ -20,18 +20,18 @@ pub struct Programs {
     pub benchmark: PathBuf,
 }
 
-/// Why there are no programs.
+/// Why the binaries could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
     /// Go is not installed.
-    #[error("go cannot be run ({0}); install Go 1.26 or later")]
+    #[error("cannot run go ({0}); install Go 1.26 or later")]
     NoGo(std::io::Error),
-    /// The build failed; Go's own message.
+    /// The build failed. `message` is Go's output.
     #[error("go build of {package} failed: {message}")]
     Build { package: &'static str, message: String },
 }
 
-/// Builds the programs into the target directory (a fraction of a second when they are there already).
+/// Builds the binaries into the target directory. Takes under a second if they are up to date.
 pub fn programs() -> Result<Programs, EtcdError> {
     let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd");
     let target = target_dir().join("etcd-3.7.1");
@@ -48,7 +48,7 @@ pub fn programs() -> Result<Programs, EtcdError> {
     Ok(Programs { server, etcdctl, etcdutl, benchmark })
 }
 
-/// Cargo's target directory: the running program's, which stands in `<target>/<profile>`.
+/// Cargo's target directory, found from the running binary in `<target>/<profile>`.
 fn target_dir() -> PathBuf {
     let program = std::env::current_exe().unwrap_or_default();
     let above = program.ancestors().find(|path| path.join("CACHEDIR.TAG").exists());

@@ -1,9 +1,12 @@
-//! End-to-end tests against real processes, and the benchmark.
+//! The end-to-end test harness and the benchmark. The product does not depend on this crate.
 //!
-//! `case` runs the cases of `tests/e2e`, each in a scratch directory of its own. `cluster` starts real
-//! programs (Instar, or etcd as `etcd` builds it), `client` talks to them. `differential` sends one
-//! stream of requests to both and compares the answers; `check` judges histories of concurrent
-//! clients that `load` recorded; `tidy` reads the sources. Nothing here is used by the product.
+//! - `case`: runs the cases in `tests/e2e`, each in its own scratch directory.
+//! - `cluster`: starts real server processes: Instar, or etcd as built by `etcd`.
+//! - `client`, `watching`: talk to those servers.
+//! - `differential`: sends the same requests to both servers and compares the responses.
+//! - `load`, `check`: record histories of concurrent clients and check them.
+//! - `tidy`: checks the source tree.
+//! - `bench`: the benchmark.
 
 pub mod bench;
 pub mod cargo;

@@ -1,7 +1,8 @@
-//! Clients that work while members die, and remember what they were told.
+//! Client workloads that run during fault injection and record their responses.
 //!
-//! `ledger` writes as fast as it can, every key once, and can say afterwards whether a store has lost or
-//! repeated anything. `recorder` writes histories for `check`: reads, writes and conditions on few keys.
+//! `ledger` writes unique keys as fast as it can, then checks that no write was lost or applied
+//! twice. `recorder` records histories of reads, writes and conditional writes on a few keys, for
+//! `check`.
 
 mod ledger;
 mod recorder;
@@ -17,12 +18,12 @@ use anyhow::{Result, ensure};
 
 use crate::cluster::POLL_EVERY;
 
-/// How long after a fault clients may go without an acknowledgement.
-const PROGRESS_WITHIN: Duration = Duration::from_secs(60);
-/// A client whose member does not answer pauses before it asks another.
-const AFTER_ERROR: Duration = Duration::from_millis(10);
+/// How long clients may take to make the expected progress after a fault.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client waits after an error before it tries another member.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// What running clients share with whoever runs them.
+/// State shared between the running clients and their owner.
 #[derive(Clone, Debug, Default)]
 struct Control {
     stop: Arc<AtomicBool>,
@@ -30,7 +31,7 @@ struct Control {
 }
 
 impl Control {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
@@ -38,13 +39,13 @@ impl Control {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits until `more` further requests have been acknowledged.
+    /// Waits until `more` additional requests have been acknowledged.
     async fn wait_progress(&self, more: u64) -> Result<()> {
         let before = self.acknowledged.load(Ordering::Relaxed);
         let started = std::time::Instant::now();
         while self.acknowledged.load(Ordering::Relaxed) < before + more {
             let waited = started.elapsed();
-            ensure!(waited < PROGRESS_WITHIN, "no progress within {} s", waited.as_secs());
+            ensure!(waited < PROGRESS_TIMEOUT, "no progress within {} s", waited.as_secs());
             tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A stream of watches, and all that came of it.
+//! A watch stream that records everything it receives.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,12 +14,13 @@ use tonic::Status;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long an answer is waited for on a busy machine.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Requests that may wait to be sent.
-const REQUESTS: usize = 64;
+/// How long to wait for a response on a busy host.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The capacity of the outgoing request queue.
+const REQUEST_QUEUE_CAPACITY: usize = 64;
 
-/// What a watcher was told, one event or one control message each, with the revision of its response's header.
+/// One event or control message that a watcher received, with the revision from the response
+/// header.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Told {
     Created { revision: i64 },
@@ -29,23 +30,23 @@ pub enum Told {
     Event { revision: i64, event: Event },
 }
 
-/// What has come of a stream so far.
+/// Everything received on a stream so far.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// By watcher.
+    /// The updates for each watch ID.
     pub told: BTreeMap<i64, Vec<Told>>,
-    /// The revisions of progress for all watchers.
+    /// The revisions of progress notifications, for all watchers.
     pub progress: Vec<i64>,
-    /// The answers to creations, in order: the id, and whether it was refused.
+    /// The responses to create requests, in order: the watch ID, and whether it was rejected.
     pub created: Vec<(i64, bool)>,
-    /// All responses, if they are kept.
+    /// The raw responses, if `keep_responses` was set.
     pub responses: Vec<pb::WatchResponse>,
-    /// How the stream ended.
+    /// The final status, once the stream has closed.
     pub end: Option<Status>,
 }
 
 impl Log {
-    /// How many events a watcher was told since the log was cleared.
+    /// The number of events that a watcher has received since the log was cleared.
     pub fn events(&self, id: i64) -> usize {
         let told = self.told.get(&id).into_iter().flatten();
         told.filter(|told| matches!(told, Told::Event { .. })).count()
@@ -79,7 +80,7 @@ impl Log {
     }
 }
 
-/// A client's stream. It ends when this is dropped.
+/// The client side of a watch stream. Dropping it closes the stream.
 #[derive(Debug)]
 pub struct Watching {
     requests: mpsc::Sender<pb::WatchRequest>,
@@ -94,31 +95,33 @@ impl Drop for Watching {
     }
 }
 
-/// A connection for streams to the member at `address`.
+/// A lazily connected channel to the member at `address`.
 pub fn channel(address: &str) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
     endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy()
 }
 
 impl Watching {
-    /// Opens a stream with a first watcher, whose creation is the answer that gRPC's headers wait for.
+    /// Opens a stream and creates its first watcher. The server may hold back the gRPC headers
+    /// until the first response.
     pub async fn open(channel: Channel, first: pb::WatchCreateRequest) -> Result<Self, Status> {
         Self::open_with(channel, first, false, false).await
     }
 
-    /// The same; `keeps` all responses as they are, or `wants_leader`.
+    /// Like `open`. `keep_responses` records the raw responses, and `require_leader` sets the
+    /// `hasleader` metadata.
     pub async fn open_with(
         channel: Channel,
         first: pb::WatchCreateRequest,
-        keeps: bool,
-        wants_leader: bool,
+        keep_responses: bool,
+        require_leader: bool,
     ) -> Result<Self, Status> {
-        let (requests, stream) = mpsc::channel(REQUESTS);
+        let (requests, stream) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let first = RequestUnion::CreateRequest(first);
         drop(requests.send(pb::WatchRequest { request_union: Some(first) }).await);
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let mut request = tonic::Request::new(ReceiverStream::new(stream));
-        if wants_leader {
+        if require_leader {
             let value = tonic::metadata::MetadataValue::from_static("true");
             request.metadata_mut().insert("hasleader", value);
         }
@@ -130,10 +133,10 @@ impl Watching {
             loop {
                 let response = responses.message().await;
                 let mut log = shared.lock().unwrap_or_else(PoisonError::into_inner);
-                let goes_on = matches!(response, Ok(Some(_)));
+                let is_open = matches!(response, Ok(Some(_)));
                 match response {
                     Ok(Some(response)) => {
-                        if keeps {
+                        if keep_responses {
                             log.responses.push(response.clone());
                         }
                         log.add(response);
@@ -143,7 +146,7 @@ impl Watching {
                 }
                 drop(log);
                 change.send_replace(());
-                if !goes_on {
+                if !is_open {
                     return;
                 }
             }
@@ -153,7 +156,7 @@ impl Watching {
 
     pub async fn send(&self, request: RequestUnion) -> Result<()> {
         let request = pb::WatchRequest { request_union: Some(request) };
-        self.requests.send(request).await.ok().context("the stream has ended")
+        self.requests.send(request).await.ok().context("the watch stream is closed")
     }
 
     pub async fn create(&self, request: pb::WatchCreateRequest) -> Result<()> {
@@ -168,36 +171,39 @@ impl Watching {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await
     }
 
-    /// Waits until the stream ends, and says how.
+    /// Waits until the stream closes and returns its status.
     pub async fn ended(&self) -> Result<Status> {
         let mut changed = self.changed.clone();
         let ended = changed.wait_for(|()| self.log(|log| log.end.is_some()));
-        // That the reader has ended shows in the log as well.
-        let _ = tokio::time::timeout(ANSWER_WITHIN, ended).await;
-        self.log(|log| log.end.clone()).context("the stream does not end")
+        // If the reader task has exited, the log records that too.
+        let _ = tokio::time::timeout(RESPONSE_TIMEOUT, ended).await;
+        self.log(|log| log.end.clone()).context("timed out waiting for the watch stream to close")
     }
 
-    /// Looks at what has come.
-    pub fn log<T>(&self, look: impl FnOnce(&mut Log) -> T) -> T {
-        look(&mut self.log.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Runs `access` on the log, under its lock.
+    pub fn log<T>(&self, access: impl FnOnce(&mut Log) -> T) -> T {
+        access(&mut self.log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits until what has come is as `is_enough` wants it.
-    pub async fn wait(&self, what: &str, mut is_enough: impl FnMut(&Log) -> bool) -> Result<()> {
+    /// Waits until the log satisfies `is_done`. `what` names the condition in errors.
+    pub async fn wait(&self, what: &str, mut is_done: impl FnMut(&Log) -> bool) -> Result<()> {
         let started = Instant::now();
         let mut changed = self.changed.clone();
         loop {
             changed.mark_unchanged();
-            if self.log(|log| is_enough(log)) {
+            if self.log(|log| is_done(log)) {
                 return Ok(());
             }
             if let Some(end) = self.log(|log| log.end.clone()) {
-                bail!("waited for {what}, and the stream has ended: {end}");
+                bail!("the watch stream closed while waiting for {what}: {end}");
             }
-            let left = ANSWER_WITHIN.saturating_sub(started.elapsed());
-            // The reader's end shows in the log as well.
+            let left = RESPONSE_TIMEOUT.saturating_sub(started.elapsed());
+            // If the reader task has exited, the log records that too.
             if tokio::time::timeout(left, changed.changed()).await.is_err() {
-                bail!("{what} did not come; the stream so far: {:#?}", self.log(|log| log.clone()));
+                bail!(
+                    "timed out waiting for {what}; received so far: {:#?}",
+                    self.log(|log| log.clone())
+                );
             }
         }
     }

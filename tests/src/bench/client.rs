@@ -1,8 +1,8 @@
-//! The clients of a load: what each role sends, awaits, checks and records.
+//! The load generator's clients: what each role sends, checks and records.
 //!
-//! A caller sends its next request when it has the answer to the last; so does a lease that is kept alive.
-//! Puts at a rate are sent when they are due, answered or not. A watcher has one watch on a stream of its
-//! own, and the versions of its key must follow each other, so that a lost or repeated event ends the run.
+//! Callers and lease keep-alives are closed-loop: they send the next request when the previous
+//! response arrives. Fixed-rate puts are open-loop. Each watcher has one watch on its own stream
+//! and requires consecutive versions of its key, so a lost or duplicate event fails the run.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -24,30 +24,32 @@ use super::message::{self, Keyed, bytes_field, number_field};
 use super::operator::{self, Operator};
 use super::workload::{Action, Caller, kept_bytes};
 
-/// What a client waits after an error before it tries again.
-const RETRY_AFTER: Duration = Duration::from_millis(10);
-/// Puts at a rate that may be unanswered; a server that is so far behind does not keep up.
-const UNANSWERED_PUTS_MAX: usize = 10_000;
-/// How often a client that has nothing else to do looks how far the run is.
-const PHASE_SEEN_WITHIN: Duration = Duration::from_millis(10);
-/// How often the leases that are left are listed: rarely, since a listing costs the server, too.
-const LEASES_LISTED_EVERY: Duration = Duration::from_secs(1);
-/// How often a lease that is to end is looked at.
-const LEASE_SEEN_WITHIN: Duration = Duration::from_millis(200);
-/// How long after a run a watcher may be told of its last put.
-const TOLD_WITHIN: Duration = Duration::from_secs(30);
-/// How long clients write before the first switch: connections are new, and caches are cold.
-const BEFORE_SWITCHES: Duration = Duration::from_secs(1);
-/// How long a switch is watched after it was answered.
+/// How long a client waits before it retries after an error.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// The limit on fixed-rate puts in flight. A server that falls this far behind cannot sustain the
+/// rate.
+const IN_FLIGHT_PUTS_MAX: usize = 10_000;
+/// How often an idle client polls the phase of the run.
+const PHASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the remaining leases are listed. This is infrequent, because listing also loads the
+/// server.
+const LEASE_LIST_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a lease that should expire is polled.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long after the run a watcher may take to receive its key's last put.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long clients write before the first switch, to warm up connections and caches.
+const SWITCH_WARM_UP: Duration = Duration::from_secs(1);
+/// How long pauses are still attributed to a switch after its response.
 const AFTER_SWITCH: Duration = Duration::from_millis(100);
-/// Bytes of a put's answer that are looked at.
-const PUT_ANSWER_BYTES: usize = 1024;
+/// How many bytes of a put response are kept.
+const PUT_RESPONSE_BYTES: usize = 1024;
 
 pub const WARM_UP: u8 = 0;
 pub const MEASURE: u8 = 1;
 pub const STOP: u8 = 2;
 
-/// The beginning of the times that values carry.
+/// The epoch of the timestamps in values.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn now_ns() -> u64 {
@@ -57,29 +59,29 @@ fn now_ns() -> u64 {
 /// What a client does.
 #[derive(Clone, Copy, Debug)]
 pub enum Role {
-    /// One request out at a time.
+    /// Keeps one request in flight.
     Call(Action),
-    /// Puts of keys in turn, evenly in time, whose values carry the time they are sent at.
+    /// Puts keys round-robin at a fixed rate. Each value carries its send time.
     PutAtRate { keys: u64, puts_per_s: u64 },
-    /// Watches one of `keys` keys until the run is over.
+    /// Watches one of `keys` keys until the run ends.
     Watch { keys: u64 },
-    /// The same, and then until it has seen every put.
+    /// Like `Watch`, but then waits until it has received every put.
     WatchToTheEnd { keys: u64 },
-    /// Watches one of `keys` keys from the first revision, until it has `events`.
+    /// Watches one of `keys` keys from the first revision until it has received `events` events.
     CatchUp { keys: u64, events: u64 },
-    /// Keeps the lease alive whose id is the client's number, from 1.
+    /// Keeps alive the lease whose ID is the client's number plus 1.
     KeepAlive,
-    /// Grants leases, one after the other, and lets each run to its end, which must not come early.
+    /// Grants leases one at a time and waits for each to expire, which must not happen early.
     LetExpire { ttl_s: u64 },
-    /// Lists leases until none of so many is left.
+    /// Lists leases until all `leases` of them have expired.
     AwaitExpiry { leases: u64 },
-    /// Has the prepared machine of this digest take over, then the one before it again, so many times
-    /// together. The run is over with the last.
+    /// Alternately activates the prepared state machine with this digest and rolls it back,
+    /// `switches` times in total. The last switch ends the run.
     Switch { machine: [u8; 32], switches: u64 },
 }
 
 impl Role {
-    /// The method's path.
+    /// The path of the gRPC method.
     pub fn path(self) -> &'static str {
         match self {
             Self::Call(action) => action.path(),
@@ -93,7 +95,7 @@ impl Role {
     }
 }
 
-/// What all threads of a load share.
+/// State shared by all threads of a load.
 pub struct Shared {
     pub phase: AtomicU8,
     next: AtomicU64,
@@ -102,12 +104,12 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// The start of a load.
+    /// Creates the state in the warm-up phase.
     pub fn new(requests_max: u64) -> Self {
         Self { phase: WARM_UP.into(), next: 0.into(), requests_max, members: Mutex::default() }
     }
 
-    /// What all clients of the member share.
+    /// The state shared by all clients of the member at `address`.
     pub fn member(&self, address: SocketAddr) -> Arc<Member> {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(member) = members.iter().find(|member| member.address == address) {
@@ -118,46 +120,47 @@ impl Shared {
         member
     }
 
-    /// The longest that any member has let all of its clients wait since this was last asked.
+    /// The longest gap between responses from any one member since the previous call.
     fn take_longest_pause_ns(&self) -> u64 {
         let (members, now_ns) = (self.members.lock(), now_ns());
         let members = members.unwrap_or_else(PoisonError::into_inner);
         members.iter().map(|member| member.take_longest_pause_ns(now_ns)).max().unwrap_or(0)
     }
 
-    /// Waits until what others do is measured.
+    /// Waits until the warm-up phase ends.
     async fn warmed_up(&self) {
         while self.phase.load(Ordering::Relaxed) == WARM_UP {
-            tokio::time::sleep(PHASE_SEEN_WITHIN).await;
+            tokio::time::sleep(PHASE_POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until the run is over.
+    /// Waits until the run ends.
     pub async fn stopped(&self) {
         while self.phase.load(Ordering::Relaxed) != STOP {
-            tokio::time::sleep(PHASE_SEEN_WITHIN).await;
+            tokio::time::sleep(PHASE_POLL_INTERVAL).await;
         }
     }
 }
 
-/// What the clients of one thread saw.
+/// The measurements of one thread's clients.
 #[derive(Default)]
 pub struct Recorder {
     pub calls: Histogram,
     pub deliveries: Histogram,
-    /// For each switch, the longest pause of answers around it, and in as much time without one.
+    /// For each switch, the longest gap between responses during it (`switched`) and in an equally
+    /// long interval without one (`quiet`).
     pub switched: Histogram,
     pub quiet: Histogram,
     pub failures: u64,
     pub first_failure: Option<String>,
 }
 
-/// A client's way to the rest of the generator.
+/// A client's handle to the generator's shared state.
 #[derive(Clone)]
 pub struct Context {
     pub shared: Arc<Shared>,
     pub recorder: Arc<Mutex<Recorder>>,
-    /// The one that the client is connected to.
+    /// The member that the client is connected to.
     pub member: Arc<Member>,
 }
 
@@ -170,29 +173,29 @@ impl Context {
         change(&mut self.recorder.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Records what belongs to the measured window only.
+    /// Records only during the measurement window.
     fn measured(&self, change: impl FnOnce(&mut Recorder)) {
         if self.phase() == MEASURE {
             self.record(change);
         }
     }
 
-    /// Takes note of a call's good answer.
-    fn answered(&self, started_ns: u64) {
+    /// Records a successful response.
+    fn record_response(&self, started_ns: u64) {
         let now_ns = now_ns();
-        self.member.answered(now_ns);
+        self.member.record_response(now_ns);
         self.measured(|recorder| recorder.calls.record(now_ns.saturating_sub(started_ns)));
     }
 
-    /// Takes note of an event that was put at that time.
-    fn delivered(&self, sent_at_ns: u64) {
+    /// Records the delivery of an event whose put was sent at `sent_at_ns`.
+    fn record_delivery(&self, sent_at_ns: u64) {
         let elapsed_ns = now_ns().saturating_sub(sent_at_ns);
         self.measured(|recorder| recorder.deliveries.record(elapsed_ns));
     }
 
-    /// Takes note of an answer that is an error; a broken connection ends the run.
+    /// Records an error response. A connection failure fails the run instead.
     fn failed(&self, error: CallError) -> Result<(), BenchError> {
-        let CallError::Status { .. } = &error else { return Err(broken(error)) };
+        let CallError::Status { .. } = &error else { return Err(load_error(error)) };
         self.record(|recorder| {
             recorder.failures += 1;
             recorder.first_failure.get_or_insert_with(|| error.to_string());
@@ -201,11 +204,11 @@ impl Context {
     }
 }
 
-fn broken(error: CallError) -> BenchError {
+fn load_error(error: CallError) -> BenchError {
     BenchError::Load(error.to_string())
 }
 
-/// One client, connected.
+/// A connected client.
 pub struct Client {
     work: Work,
     sender: SendRequest<Bytes>,
@@ -226,7 +229,7 @@ enum Work {
 }
 
 impl Client {
-    /// The client with a number, its stream opened if that is not part of what is measured.
+    /// Creates client `number`. Opens its stream, unless opening it is part of the measurement.
     pub async fn open(
         role: Role,
         number: u64,
@@ -265,7 +268,7 @@ impl Client {
         Ok(Self { work, sender, head: head.clone(), context: context.clone() })
     }
 
-    /// Waits for the first answer of a stream that is open.
+    /// Waits for the first response on the client's stream, if it has one.
     pub async fn opened(&mut self) -> Result<(), BenchError> {
         match &mut self.work {
             Work::Watch(watch) | Work::WatchToTheEnd { watch, .. } => watch.created().await,
@@ -274,12 +277,12 @@ impl Client {
         }
     }
 
-    /// Whether the client would wait for ever.
+    /// Whether the client never finishes on its own.
     pub fn is_endless(&self) -> bool {
         matches!(self.work, Work::Watch(_))
     }
 
-    /// Does the client's work to its end.
+    /// Runs the client to completion.
     pub async fn run(self) -> Result<(), BenchError> {
         let Self { work, sender, head, context } = self;
         match work {
@@ -290,7 +293,7 @@ impl Client {
                 put_at_rate(keys, puts_per_s, &sender, &head, &context).await
             }
             Work::Watch(mut watch) => loop {
-                watch.events(|sent_at_ns| context.delivered(sent_at_ns)).await?;
+                watch.events(|sent_at_ns| context.record_delivery(sent_at_ns)).await?;
             },
             Work::WatchToTheEnd { key, watch } => {
                 watch_to_the_end(key, watch, sender, &context).await
@@ -308,7 +311,7 @@ impl Client {
     }
 }
 
-/// The client of the role [`Role::Call`].
+/// A client with the role [`Role::Call`].
 struct Calls {
     caller: Caller,
     kept_bytes: usize,
@@ -329,15 +332,15 @@ impl Calls {
         Ok(())
     }
 
-    /// Sends one request until it is answered without an error: a load by count must miss no key.
+    /// Retries one request until it succeeds, so that a load bounded by a count misses no key.
     async fn request(&mut self, number: u64) -> Result<(), BenchError> {
         loop {
             let frame = self.caller.next(number);
             let started_ns = now_ns();
             match grpc::call(&mut self.sender, &self.head, frame, self.kept_bytes).await {
-                Ok(answer) => {
-                    self.context.answered(started_ns);
-                    self.caller.accept(&answer).map_err(BenchError::Load)?;
+                Ok(response) => {
+                    self.context.record_response(started_ns);
+                    self.caller.accept(&response).map_err(BenchError::Load)?;
                     return Ok(());
                 }
                 Err(error) => {
@@ -346,7 +349,7 @@ impl Calls {
                     if self.context.phase() == STOP {
                         return Ok(());
                     }
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -360,45 +363,45 @@ async fn put_at_rate(
     head: &Request<()>,
     context: &Context,
 ) -> Result<(), BenchError> {
-    let ended = |ended: Result<_, tokio::task::JoinError>| {
-        ended.unwrap_or_else(|error| Err(BenchError::Load(format!("a put failed: {error}"))))
+    let flatten = |joined: Result<_, tokio::task::JoinError>| {
+        joined.unwrap_or_else(|error| Err(BenchError::Load(format!("a put failed: {error}"))))
     };
     let put = Keyed::put();
     let mut due = tokio::time::interval(Duration::from_secs(1) / puts_per_s as u32);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let mut unanswered = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     for number in 0_u64.. {
         due.tick().await;
         if context.phase() == STOP {
             break;
         }
-        while let Some(answered) = unanswered.try_join_next() {
-            ended(answered)?;
+        while let Some(result) = in_flight.try_join_next() {
+            flatten(result)?;
         }
-        if unanswered.len() >= UNANSWERED_PUTS_MAX {
-            let why = format!("{UNANSWERED_PUTS_MAX} puts at {puts_per_s} a second are unanswered");
-            return Err(BenchError::Load(why));
+        if in_flight.len() >= IN_FLIGHT_PUTS_MAX {
+            let reason = format!("{IN_FLIGHT_PUTS_MAX} puts are in flight at {puts_per_s} puts/s");
+            return Err(BenchError::Load(reason));
         }
         let (mut sender, head, context) = (sender.clone(), head.clone(), context.clone());
         let started_ns = now_ns();
         let frame = put.with_time(number % keys, started_ns);
-        unanswered.spawn(async move {
-            match grpc::call(&mut sender, &head, frame, PUT_ANSWER_BYTES).await {
+        in_flight.spawn(async move {
+            match grpc::call(&mut sender, &head, frame, PUT_RESPONSE_BYTES).await {
                 Ok(_) => {
-                    context.answered(started_ns);
+                    context.record_response(started_ns);
                     Ok(())
                 }
                 Err(error) => context.failed(error),
             }
         });
     }
-    while let Some(answered) = unanswered.join_next().await {
-        ended(answered)?;
+    while let Some(result) = in_flight.join_next().await {
+        flatten(result)?;
     }
     Ok(())
 }
 
-/// A watch of one key, from before the key's first put.
+/// A watch on one key, starting before the key's first put.
 struct Watch {
     stream: Stream,
     version: u64,
@@ -410,15 +413,15 @@ impl Watch {
     }
 
     async fn created(&mut self) -> Result<(), BenchError> {
-        match message::watch_events(&self.stream.next().await.map_err(broken)?, |_, _| {}) {
+        match message::watch_events(&self.stream.next().await.map_err(load_error)?, |_, _| {}) {
             Some(true) => Ok(()),
-            other => Err(BenchError::Load(format!("a watch was answered with {other:?}"))),
+            other => Err(BenchError::Load(format!("unexpected watch create response: {other:?}"))),
         }
     }
 
-    /// Waits for one response; calls `visit` with the time each of its events was sent at.
+    /// Waits for one response, and calls `visit` with the send time of each event.
     async fn events(&mut self, mut visit: impl FnMut(u64)) -> Result<(), BenchError> {
-        let response = self.stream.next().await.map_err(broken)?;
+        let response = self.stream.next().await.map_err(load_error)?;
         let (before, mut gaps) = (self.version, false);
         let read = message::watch_events(&response, |version, sent_at_ns| {
             gaps |= version != self.version + 1;
@@ -429,14 +432,16 @@ impl Watch {
             Some(_) if !gaps => Ok(()),
             Some(_) => {
                 let (from, to) = (before, self.version);
-                Err(BenchError::Load(format!("versions do not follow each other: {from} to {to}")))
+                Err(BenchError::Load(format!("non-consecutive versions from {from} to {to}")))
             }
-            None => Err(BenchError::Load("a watch was cancelled or told of no put".into())),
+            None => {
+                Err(BenchError::Load("a watch was cancelled or received a non-put event".into()))
+            }
         }
     }
 }
 
-/// Watches until the run is over, and then until the key's last put has come.
+/// Watches until the run ends, then until the key's last put has been delivered.
 async fn watch_to_the_end(
     key: u64,
     mut watch: Watch,
@@ -448,24 +453,24 @@ async fn watch_to_the_end(
         tokio::select! {
             biased;
             () = &mut stopped => break,
-            told = watch.events(|sent_at_ns| context.delivered(sent_at_ns)) => told?,
+            result = watch.events(|sent_at_ns| context.record_delivery(sent_at_ns)) => result?,
         }
     }
-    let head = grpc::head(context.member.address, grpc::RANGE).map_err(broken)?;
+    let head = grpc::head(context.member.address, grpc::RANGE).map_err(load_error)?;
     let get = Keyed::get(false).with_key(key);
-    let answer = grpc::call(&mut sender, &head, get, usize::MAX).await.map_err(broken)?;
-    let version = bytes_field(&answer.message, 2).and_then(|pair| number_field(pair, 4));
-    let version =
-        version.ok_or_else(|| BenchError::Load("a key was read, and came as none".into()))?;
+    let response = grpc::call(&mut sender, &head, get, usize::MAX).await.map_err(load_error)?;
+    let version = bytes_field(&response.message, 2).and_then(|pair| number_field(pair, 4));
+    let version = version
+        .ok_or_else(|| BenchError::Load("cannot read the version of a watched key".into()))?;
     let rest = async {
         while watch.version < version {
             watch.events(|_| {}).await?;
         }
         Ok(())
     };
-    tokio::time::timeout(TOLD_WITHIN, rest).await.unwrap_or_else(|_| {
-        let why = format!("a watch was not told of all {version} puts of its key");
-        Err(BenchError::Load(why))
+    tokio::time::timeout(DELIVERY_TIMEOUT, rest).await.unwrap_or_else(|_| {
+        let reason = format!("a watch did not receive all {version} puts of its key");
+        Err(BenchError::Load(reason))
     })
 }
 
@@ -476,30 +481,31 @@ async fn let_expire(
     head: &Request<()>,
     context: &Context,
 ) -> Result<(), BenchError> {
-    let look = grpc::head(context.member.address, grpc::LEASE_TIME_TO_LIVE).map_err(broken)?;
-    // Behind those that others keep alive.
+    let ttl_head =
+        grpc::head(context.member.address, grpc::LEASE_TIME_TO_LIVE).map_err(load_error)?;
+    // Use IDs above those of the leases that other clients keep alive.
     let mut ids = (1 + number as i64) << 32..;
     while context.phase() != STOP
         && let Some(id) = ids.next()
     {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let grant = message::grant(id, ttl_s as i64);
-        if let Err(error) = grpc::call(&mut sender, head, grant, PUT_ANSWER_BYTES).await {
+        if let Err(error) = grpc::call(&mut sender, head, grant, PUT_RESPONSE_BYTES).await {
             context.failed(error)?;
             continue;
         }
-        let mut is_there = true;
-        while is_there && context.phase() != STOP {
-            tokio::time::sleep(LEASE_SEEN_WITHIN).await;
-            match grpc::call(&mut sender, &look, message::time_to_live(id), usize::MAX).await {
-                // -1 says that there is no such lease.
-                Ok(answer) => is_there = number_field(&answer.message, 3) != Some(u64::MAX),
+        let mut exists = true;
+        while exists && context.phase() != STOP {
+            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+            match grpc::call(&mut sender, &ttl_head, message::time_to_live(id), usize::MAX).await {
+                // A TTL of -1 means that the lease does not exist.
+                Ok(response) => exists = number_field(&response.message, 3) != Some(u64::MAX),
                 Err(error) => context.failed(error)?,
             }
         }
-        let lived = began.elapsed();
-        if !is_there && lived < Duration::from_secs(ttl_s) {
-            return Err(BenchError::Load(format!("a lease of {ttl_s} s was over after {lived:?}")));
+        let lived = started_at.elapsed();
+        if !exists && lived < Duration::from_secs(ttl_s) {
+            return Err(BenchError::Load(format!("a lease of {ttl_s} s expired after {lived:?}")));
         }
     }
     Ok(())
@@ -515,13 +521,13 @@ async fn catch_up(
     context.shared.warmed_up().await;
     let started = Instant::now();
     let create = message::watch(key, 1);
-    let stream = Stream::open(&mut sender, head, create).await.map_err(broken)?;
+    let stream = Stream::open(&mut sender, head, create).await.map_err(load_error)?;
     let mut watch = Watch::new(stream);
     watch.created().await?;
     while watch.version < events {
         watch.events(|_| {}).await?;
     }
-    // Whenever that is: one that has not caught up within the window would be the slowest.
+    // Record even outside the measurement window, or the slowest watchers would be omitted.
     let elapsed_ns = started.elapsed().as_nanos() as u64;
     context.record(|recorder| recorder.deliveries.record(elapsed_ns));
     Ok(())
@@ -531,7 +537,7 @@ async fn keep_alive(id: i64, mut stream: Stream, context: &Context) -> Result<()
     let frame = message::keep_alive(id);
     while context.phase() != STOP {
         let started = Instant::now();
-        stream.send(frame.clone()).map_err(broken)?;
+        stream.send(frame.clone()).map_err(load_error)?;
         kept_alive(&mut stream).await?;
         let elapsed_ns = started.elapsed().as_nanos() as u64;
         context.measured(|recorder| recorder.deliveries.record(elapsed_ns));
@@ -539,16 +545,16 @@ async fn keep_alive(id: i64, mut stream: Stream, context: &Context) -> Result<()
     Ok(())
 }
 
-/// Waits for the answer to a keep-alive, which must say that the lease has time left.
+/// Waits for a keep-alive response, which must report a positive TTL.
 async fn kept_alive(stream: &mut Stream) -> Result<(), BenchError> {
-    let answer = stream.next().await.map_err(broken)?;
-    match number_field(&answer, 3) {
+    let response = stream.next().await.map_err(load_error)?;
+    match number_field(&response, 3) {
         Some(1..) => Ok(()),
-        other => Err(BenchError::Load(format!("a lease was kept alive for {other:?} seconds"))),
+        other => Err(BenchError::Load(format!("a keep-alive returned the TTL {other:?}"))),
     }
 }
 
-/// Records for each lease when it was first seen to be gone.
+/// Records, for each lease, when it was first observed to have expired.
 async fn await_expiry(
     leases: u64,
     mut sender: SendRequest<Bytes>,
@@ -557,24 +563,24 @@ async fn await_expiry(
 ) -> Result<(), BenchError> {
     let started = Instant::now();
     let mut left = leases;
-    let mut due = tokio::time::interval(LEASES_LISTED_EVERY);
+    let mut due = tokio::time::interval(LEASE_LIST_INTERVAL);
     due.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while left > 0 {
         due.tick().await;
         let list = grpc::call(&mut sender, head, message::leases(), usize::MAX).await;
-        let answer = match list {
-            Ok(answer) => answer,
+        let response = match list {
+            Ok(response) => response,
             Err(error) => {
                 context.failed(error)?;
                 continue;
             }
         };
-        bytes_field(&answer.message, 1)
+        bytes_field(&response.message, 1)
             .filter(|header| !header.is_empty())
-            .ok_or_else(|| BenchError::Load("a listing of leases has no header".into()))?;
-        let listed = message::leases_listed(&answer.message).filter(|&listed| listed <= left);
+            .ok_or_else(|| BenchError::Load("a lease list response has no header".into()))?;
+        let listed = message::leases_listed(&response.message).filter(|&listed| listed <= left);
         let listed = listed.ok_or_else(|| {
-            BenchError::Load(format!("more leases are listed than the {left} that were left"))
+            BenchError::Load(format!("the lease list is invalid or has more than {left} leases"))
         })?;
         let elapsed_ns = started.elapsed().as_nanos() as u64;
         context.record(|recorder| {
@@ -585,31 +591,34 @@ async fn await_expiry(
     Ok(())
 }
 
-/// Switches there and back, and notes for each time the longest pause of answers around it, and in as much
-/// time after it.
+/// Alternates activation and rollback. For each switch, records the longest gap between responses
+/// during it, and in an equally long interval after it.
 async fn switch(
     machine: &[u8],
     switches: u64,
     mut operator: Operator,
     context: &Context,
 ) -> Result<(), BenchError> {
-    tokio::time::sleep(BEFORE_SWITCHES).await;
+    tokio::time::sleep(SWITCH_WARM_UP).await;
     context.shared.take_longest_pause_ns();
     for number in 0..switches {
         if context.phase() == STOP {
             break;
         }
-        let began = Instant::now();
-        let there = number % 2 == 0;
-        let active =
-            if there { operator.activate(machine).await } else { operator.roll_back().await };
-        if (active.map_err(broken)? == machine) != there {
-            let why = format!("switch {number} was answered, and another machine is active");
-            return Err(BenchError::Load(why));
+        let started_at = Instant::now();
+        let is_activation = number % 2 == 0;
+        let active = if is_activation {
+            operator.activate(machine).await
+        } else {
+            operator.roll_back().await
+        };
+        if (active.map_err(load_error)? == machine) != is_activation {
+            let reason = format!("the wrong state machine is active after switch {number}");
+            return Err(BenchError::Load(reason));
         }
         tokio::time::sleep(AFTER_SWITCH).await;
         let switched_ns = context.shared.take_longest_pause_ns();
-        tokio::time::sleep(began.elapsed()).await;
+        tokio::time::sleep(started_at.elapsed()).await;
         let quiet_ns = context.shared.take_longest_pause_ns();
         context.record(|recorder| {
             recorder.switched.record(switched_ns);

@@ -1,7 +1,8 @@
-//! Starts a program as a cluster of processes in a fresh directory on disk, and ends it again.
+//! Starts a cluster of server processes in a fresh directory on disk.
 //!
-//! Every program gets the same flags, which are etcd's. The processes end with the value: killed, because
-//! nothing that is measured comes after. Those that are trained are stopped in order: they write their counts as they exit.
+//! Every server gets the same etcd flags. Dropping the cluster kills the processes, since nothing
+//! is measured afterwards. During PGO training they are stopped gracefully instead, because they
+//! write their profiles on exit.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener};
@@ -19,29 +20,30 @@ use super::error::BenchError;
 use super::grpc;
 use super::message::{Keyed, framed};
 
-/// How long members may take to elect a leader and answer.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Where a program that is trained for its next build writes its counts, and how long it may take to stop.
-const COUNTS_VARIABLE: &str = "LLVM_PROFILE_FILE";
-const STOPPED_WITHIN: Duration = Duration::from_secs(10);
-/// Pause between two attempts to reach a member.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// How long members may take to elect a leader and respond.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The variable that tells a PGO-instrumented server where to write its profile, and how long such
+/// a server may take to stop.
+const PROFILE_VARIABLE: &str = "LLVM_PROFILE_FILE";
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts to reach a member.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How much of a log an error message shows.
 const LOG_LINES_SHOWN: usize = 8;
 const LOG_LINE_CHARACTERS_SHOWN: usize = 300;
-/// Above the quota of either program's default, so that a million keys fit: 8 GiB.
+/// 8 GiB: above either server's default quota, so that a million keys fit.
 const QUOTA_BYTES: u64 = 8 << 30;
 
-/// What kind of program a subject is.
+/// The kind of server under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Program {
     Instar,
     Etcd,
-    /// This benchmark's own server that does no work.
+    /// The benchmark's built-in no-op server.
     Floor,
 }
 
-/// A program to be measured.
+/// A server to measure.
 #[derive(Clone, Debug)]
 pub struct Subject {
     pub program: Program,
@@ -50,9 +52,9 @@ pub struct Subject {
     pub binary: PathBuf,
 }
 
-/// Running members, the leader known.
+/// A running cluster with a known leader.
 pub struct Cluster {
-    // Fields are dropped in this order: processes end before their directory goes.
+    // Fields are dropped in this order, so the processes exit before their directory is removed.
     members: Vec<Process>,
     leader: SocketAddr,
     started_in: Duration,
@@ -71,10 +73,10 @@ impl Process {
     }
 
     fn stop(&mut self) {
-        let (pid, began) = (Pid::from_raw(self.child.id() as i32), Instant::now());
+        let (pid, started_at) = (Pid::from_raw(self.child.id() as i32), Instant::now());
         if self.is_running() && kill(pid, Signal::SIGTERM).is_ok() {
-            while self.is_running() && began.elapsed() < STOPPED_WITHIN {
-                std::thread::sleep(RETRY_AFTER);
+            while self.is_running() && started_at.elapsed() < STOP_TIMEOUT {
+                std::thread::sleep(RETRY_DELAY);
             }
         }
     }
@@ -82,22 +84,23 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if std::env::var_os(COUNTS_VARIABLE).is_some() {
+        if std::env::var_os(PROFILE_VARIABLE).is_some() {
             self.stop();
         }
-        // An error here means that the process has ended already.
+        // An error here means that the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
 impl Cluster {
-    /// Starts `members` processes with fresh data below `directory` and waits until all of them answer.
+    /// Starts `members` processes with fresh data under `directory`, and waits until all respond.
     pub fn start(subject: &Subject, members: usize, directory: &Path) -> Result<Self, BenchError> {
         Self::start_on(subject, members, directory, &mut |_| Ok(()))
     }
 
-    /// As `start`, when `prepare` has seen the command of each member, and has made its data directory if it likes.
+    /// Like `start`, but first calls `prepare` with each member's command, so that it can create
+    /// the data directory.
     pub fn start_on(
         subject: &Subject,
         members: usize,
@@ -122,7 +125,7 @@ impl Cluster {
             prepare(&command)?;
             commands.push((command, client, data.path().join(format!("{at}.log"))));
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut processes = Vec::new();
         for (command, client, log) in commands {
             processes.push(spawn(command, client, log)?);
@@ -130,11 +133,11 @@ impl Cluster {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(BenchError::io("start a runtime"))?;
         let leader = runtime.block_on(wait_ready(&subject.label, &mut processes))?;
-        let started_in = began.elapsed();
+        let started_in = started_at.elapsed();
         Ok(Self { members: processes, leader, started_in, _directory: data })
     }
 
-    /// The time from the processes' start until all of them answered.
+    /// The time from spawning the processes until all responded.
     pub fn started_in(&self) -> Duration {
         self.started_in
     }
@@ -149,14 +152,14 @@ impl Cluster {
         self.members.iter().map(|member| member.client).collect()
     }
 
-    /// The client address of the member that led when the cluster was ready.
+    /// The client address of the member that was the leader when the cluster became ready.
     pub fn leader(&self) -> SocketAddr {
         self.leader
     }
 
-    /// The end of each member's log, for an error message.
-    pub fn log_ends(&self) -> String {
-        let ends = self.members.iter().map(|member| end_of(&member.log));
+    /// The tail of each member's log, for error messages.
+    pub fn log_tails(&self) -> String {
+        let ends = self.members.iter().map(|member| tail_of(&member.log));
         ends.collect::<Vec<_>>().join("\n--\n")
     }
 }
@@ -218,54 +221,55 @@ fn spawn(mut command: Command, client: SocketAddr, log: PathBuf) -> Result<Proce
     Ok(Process { child: spawned.map_err(BenchError::io(what))?, client, log })
 }
 
-/// Waits until every member serves a linearizable read and names a leader; the leader's address.
+/// Waits until every member serves a linearizable read and one is the leader. Returns the leader's
+/// address.
 async fn wait_ready(label: &str, members: &mut [Process]) -> Result<SocketAddr, BenchError> {
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let mut leader = None;
-        let mut answered = 0;
+        let mut responding = 0;
         for member in members.iter_mut() {
             if let Ok(Some(status)) = member.child.try_wait() {
-                return Err(failed(label, format!("ended with {status}"), &member.log));
+                return Err(failed(label, format!("exited with {status}"), &member.log));
             }
-            let Ok(Ok(status)) = tokio::time::timeout(READY_WITHIN, ask(member.client)).await
+            let Ok(Ok(status)) = tokio::time::timeout(READY_TIMEOUT, probe(member.client)).await
             else {
                 continue;
             };
-            answered += 1;
+            responding += 1;
             let id = status.header.map_or(0, |header| header.member_id);
             if status.leader != 0 && status.leader == id {
                 leader = Some(member.client);
             }
         }
-        if let (true, Some(leader)) = (answered == members.len(), leader) {
+        if let (true, Some(leader)) = (responding == members.len(), leader) {
             return Ok(leader);
         }
         if Instant::now() > deadline {
-            let what = format!("did not answer as a cluster within {READY_WITHIN:?}");
+            let what = format!("did not form a cluster within {READY_TIMEOUT:?}");
             return Err(failed(label, what, &members[0].log));
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn ask(address: SocketAddr) -> Result<StatusResponse, grpc::CallError> {
+async fn probe(address: SocketAddr) -> Result<StatusResponse, grpc::CallError> {
     const KEPT_BYTES: usize = 64 * 1024;
     let mut sender = grpc::connect(address).await?;
     let get = Keyed::get(false).with_key(0);
     grpc::call(&mut sender, &grpc::head(address, grpc::RANGE)?, get, KEPT_BYTES).await?;
     let status = framed(&StatusRequest::default());
     let head = grpc::head(address, grpc::STATUS)?;
-    let answer = grpc::call(&mut sender, &head, status, KEPT_BYTES).await?;
-    StatusResponse::decode(answer.message)
+    let response = grpc::call(&mut sender, &head, status, KEPT_BYTES).await?;
+    StatusResponse::decode(response.message)
         .map_err(|error| grpc::CallError::Connection(error.to_string()))
 }
 
 fn failed(label: &str, what: String, log: &Path) -> BenchError {
-    BenchError::Member { label: label.to_owned(), what, log: end_of(log) }
+    BenchError::Member { label: label.to_owned(), what, log: tail_of(log) }
 }
 
-fn end_of(log: &Path) -> String {
+fn tail_of(log: &Path) -> String {
     let text = fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();

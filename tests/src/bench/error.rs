@@ -1,31 +1,30 @@
-//! Everything that can end the benchmark or one of its runs.
+//! Errors that abort the benchmark or one of its runs.
 
 use std::path::PathBuf;
 
 use crate::etcd::EtcdError;
 
-/// Why the benchmark, or one run of it, could not go on.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The command line says something the benchmark does not know.
+    /// The command line is invalid.
     #[error("{0}; run `bench --help` for the options")]
     Usage(String),
-    /// etcd could not be built or found; without it only `--program instar` runs.
+    /// etcd could not be built or found. `--program instar` works without it.
     #[error("etcd is not available: {0}")]
     Etcd(#[from] EtcdError),
-    /// The program to measure is not there.
-    #[error("there is no {label} at {}; build it first (`cargo build --release`)", .path.display())]
+    /// The binary to measure does not exist.
+    #[error("{label} not found at {}; build it first (`cargo build --release`)", .path.display())]
     NoBinary { label: String, path: PathBuf },
     /// The data directory is in memory.
-    #[error("{} is on {kind}, where fsync means nothing; name a disk with --data-dir", .path.display())]
+    #[error("{} is on {kind}, where fsync is a no-op; set --data-dir to a disk", .path.display())]
     NoDisk { path: PathBuf, kind: String },
-    /// An operation on a file or socket of the benchmark's own failed.
+    /// An I/O operation of the benchmark itself failed.
     #[error("cannot {what}: {source}")]
     Io { what: String, source: std::io::Error },
-    /// A member ended or never answered; `log` is the end of what it wrote.
+    /// A member exited or never responded. `log` is the tail of its log.
     #[error("{label} {what}; its log ends with:\n{log}")]
     Member { label: String, what: String, log: String },
-    /// A connection broke, or an answer was not what the request asks for.
+    /// A connection failed, or a response was wrong.
     #[error("{0}")]
     Load(String),
 }

@@ -1,8 +1,8 @@
-//! A server that does no work: it answers every request with the same bytes from one thread, on `h2`.
+//! A single-threaded no-op gRPC server on `h2` that returns canned responses.
 //!
-//! Measured like any program (`--program floor`) it shows what the generator itself costs and how much it
-//! can ask for, so that a reader knows which differences the generator could hide. It keeps nothing, so
-//! only puts and gets of one key make sense against it.
+//! Measuring it (`--program floor`) gives the load generator's own cost and maximum rate, and so
+//! shows which differences the generator could hide. It stores nothing, so only puts and single-key
+//! gets are meaningful.
 
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -24,49 +24,49 @@ pub fn serve(port: u16) -> Result<(), BenchError> {
         loop {
             let accepted = listener.accept().await;
             let (socket, _) = accepted.map_err(BenchError::io("accept a connection"))?;
-            // A connection that ends, in whatever way, concerns its client alone.
-            tokio::spawn(async move { drop(answer_all(socket).await) });
+            // A connection error affects only that client.
+            tokio::spawn(async move { drop(serve_connection(socket).await) });
         }
     })
 }
 
-async fn answer_all(socket: TcpStream) -> Result<(), h2::Error> {
+async fn serve_connection(socket: TcpStream) -> Result<(), h2::Error> {
     if socket.set_nodelay(true).is_err() {
         return Ok(());
     }
     let mut connection = h2::server::handshake(socket).await?;
     while let Some(accepted) = connection.accept().await {
         let (request, response) = accepted?;
-        let answer = canned(request.uri().path());
-        tokio::spawn(async move { drop(answer_one(request, response, answer).await) });
+        let reply = canned(request.uri().path());
+        tokio::spawn(async move { drop(serve_request(request, response, reply).await) });
     }
     Ok(())
 }
 
-async fn answer_one(
+async fn serve_request(
     request: Request<h2::RecvStream>,
     mut response: SendResponse<Bytes>,
-    answer: Option<Bytes>,
+    reply: Option<Bytes>,
 ) -> Result<(), h2::Error> {
     let mut body = request.into_body();
     while let Some(chunk) = body.data().await {
         let length = chunk?.len();
         body.flow_control().release_capacity(length)?;
     }
-    let status = if answer.is_some() { "0" } else { "12" };
+    let status = if reply.is_some() { "0" } else { "12" };
     let mut head = Response::new(());
     let grpc = HeaderValue::from_static("application/grpc");
     head.headers_mut().insert("content-type", grpc);
     let mut stream = response.send_response(head, false)?;
-    if let Some(answer) = answer {
-        stream.send_data(answer, false)?;
+    if let Some(reply) = reply {
+        stream.send_data(reply, false)?;
     }
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static(status));
     stream.send_trailers(trailers)
 }
 
-/// The framed answer to a method; none for one that this server does not know.
+/// The framed response for a method, or `None` if the method is not implemented.
 fn canned(path: &str) -> Option<Bytes> {
     let header = ResponseHeader { member_id: 1, revision: 2, raft_term: 1, ..Default::default() };
     let header = Some(header);

@@ -1,8 +1,8 @@
-//! The load generator: clients on current-thread runtimes, as lean as `h2` allows.
+//! The load generator: minimal `h2` clients on current-thread runtimes.
 //!
-//! A load has parts, each some clients with one role (`client`). Nothing is shared between threads but a
-//! few atomics; a thread's clients share one recorder. The calling thread sleeps, and reads the clocks of all
-//! processes at the two ends of the measured window.
+//! A load consists of parts, each a group of clients with one role (see `client`). Threads share
+//! only a few atomics, and the clients of a thread share one recorder. The calling thread sleeps,
+//! and samples the CPU time of all processes at the start and end of the measurement window.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -17,25 +17,25 @@ use super::error::BenchError;
 use super::grpc::{self, CallError};
 use super::histogram::Histogram;
 use super::process::{self, Memory};
-use super::workload::Crowd;
+use super::workload::ClientGroup;
 
-/// How long requests may still be out when a timed run is over, before the run fails.
-const STRAGGLERS_MAX: Duration = Duration::from_secs(30);
-/// How long a run that is bounded by a count may take.
-const COUNTED_RUN_MAX: Duration = Duration::from_secs(1_800);
-/// How long all streams may take to be opened.
-const OPEN_MAX: Duration = Duration::from_secs(60);
+/// How long requests may stay in flight after a timed run ends before the run fails.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of a run that is bounded by a request count.
+const COUNTED_RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// The timeout for opening all streams.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// When a load ends.
 #[derive(Clone, Copy, Debug)]
 pub enum Bound {
-    /// Runs unmeasured, then measured for a time.
+    /// Warms up, then measures for a fixed time.
     Time { warm_up: Duration, measured: Duration },
-    /// Until every client has ended, all of it measured; callers send so many requests together.
+    /// Measures until every client has finished. Callers send this many requests in total.
     Requests(u64),
 }
 
-/// Clients that do the same.
+/// A group of clients with the same role.
 #[derive(Debug)]
 pub struct Part {
     pub role: Role,
@@ -46,10 +46,10 @@ pub struct Part {
 }
 
 impl Part {
-    /// A crowd whose connections are dealt to the members in turn.
-    pub fn new(role: Role, members: &[SocketAddr], crowd: Crowd) -> Self {
-        let connections = members.iter().copied().cycle().take(crowd.connections).collect();
-        Self { role, connections, streams: crowd.streams }
+    /// Assigns the connections of `group` to the members round-robin.
+    pub fn new(role: Role, members: &[SocketAddr], group: ClientGroup) -> Self {
+        let connections = members.iter().copied().cycle().take(group.connections).collect();
+        Self { role, connections, streams: group.streams }
     }
 }
 
@@ -59,38 +59,39 @@ pub struct Load<'a> {
     pub parts: Vec<Part>,
     pub threads: usize,
     pub bound: Bound,
-    /// The processes whose time is the servers' time.
+    /// The server processes whose CPU time and memory are measured.
     pub pids: &'a [u32],
 }
 
-/// What a load's measured window saw.
+/// The results of a load's measurement window.
 pub struct Outcome {
     pub elapsed: Duration,
-    /// Of calls, and of what came over streams (events, renewals, watchers that have caught up, leases
-    /// that are gone).
+    /// The latencies of unary calls, and of deliveries: watch events, lease renewals, watcher
+    /// catch-ups and lease expiries.
     pub calls: Histogram,
     pub deliveries: Histogram,
-    /// Of each switch: the longest pause of answers around it, and in as much time without one.
+    /// For each switch, the longest gap between responses during it (`switched`) and in an equally
+    /// long interval without one (`quiet`).
     pub switched: Histogram,
     pub quiet: Histogram,
-    /// Requests answered with an error, and the first such error.
+    /// The number of error responses, and the first error.
     pub failures: u64,
     pub first_failure: Option<String>,
-    /// The servers' memory at the end of the window, all connections still open.
+    /// The servers' memory at the end of the window, with all connections still open.
     pub memory: Memory,
     pub servers_cpu: Duration,
     pub generator_cpu: Duration,
-    /// What everything else on the machine used: the noise.
+    /// The CPU time used by everything else on the host: a measure of noise.
     pub others_cpu: Duration,
 }
 
 enum Report {
-    /// Connected; the path of the thread's clock.
+    /// The thread has connected. Holds the path of its CPU clock.
     Ready(String),
     Ended(Result<(), BenchError>),
 }
 
-/// Runs a load to its end.
+/// Runs a load to completion.
 pub fn run(load: &Load) -> Result<Outcome, BenchError> {
     let requests_max = match load.bound {
         Bound::Time { .. } => u64::MAX,
@@ -110,14 +111,15 @@ pub fn run(load: &Load) -> Result<Outcome, BenchError> {
         }
         drop(report);
         let window = control(load, &shared, &reports, &gates);
-        // Whatever happened: threads that still run end, and those that wait at their gate are let go.
+        // On success or failure, stop the running threads. Dropping the gates releases the waiting
+        // ones.
         shared.phase.store(STOP, Ordering::Relaxed);
         window
     })
     .map(|window| gather(&window, recorders))
 }
 
-/// The measured window: readings at its two ends.
+/// The readings at the start and end of the measurement window.
 struct Window {
     start: Reading,
     end: Reading,
@@ -136,12 +138,12 @@ fn read(load: &Load, clocks: &[String]) -> Result<Reading, BenchError> {
     for clock in clocks {
         generator += process::thread_cpu(clock)?;
     }
-    let (servers, busy) = (process::cpu_of(load.pids)?, process::machine_busy()?);
+    let (servers, busy) = (process::cpu_of(load.pids)?, process::host_busy_time()?);
     Ok(Reading { at: Instant::now(), servers, generator, busy })
 }
 
-/// Starts the threads together, opens and closes the window, and waits until all have ended. A thread
-/// that has ended keeps its clock until its gate closes.
+/// Starts the threads together, opens and closes the window, and waits until all have finished. A
+/// finished thread stays alive until its gate is dropped, so that its CPU clock remains readable.
 fn control(
     load: &Load,
     shared: &Shared,
@@ -158,7 +160,7 @@ fn control(
     }
     let open = || {
         for gate in gates {
-            // A thread that is gone has reported why.
+            // A thread that has exited has already reported its error.
             let _ = gate.send(());
         }
     };
@@ -172,14 +174,14 @@ fn control(
             let end = read(load, &clocks)?;
             let memory = process::memory_of(load.pids)?;
             shared.phase.store(STOP, Ordering::Relaxed);
-            all_ended(reports, load.threads)?;
+            wait_for_threads(reports, load.threads)?;
             Ok(Window { start, end, memory })
         }
         Bound::Requests(_) => {
             shared.phase.store(MEASURE, Ordering::Relaxed);
             let start = read(load, &clocks)?;
             open();
-            all_ended(reports, load.threads)?;
+            wait_for_threads(reports, load.threads)?;
             let (end, memory) = (read(load, &clocks)?, process::memory_of(load.pids)?);
             Ok(Window { start, end, memory })
         }
@@ -194,7 +196,7 @@ fn pause(reports: &Receiver<Report>, time: Duration) -> Result<(), BenchError> {
     }
 }
 
-fn all_ended(reports: &Receiver<Report>, threads: usize) -> Result<(), BenchError> {
+fn wait_for_threads(reports: &Receiver<Report>, threads: usize) -> Result<(), BenchError> {
     for _ in 0..threads {
         match reports.recv() {
             Ok(Report::Ended(result)) => result?,
@@ -205,7 +207,7 @@ fn all_ended(reports: &Receiver<Report>, threads: usize) -> Result<(), BenchErro
 }
 
 fn ended_early(result: Result<(), BenchError>) -> BenchError {
-    let unexplained = || BenchError::Load("a thread of the generator ended too early".into());
+    let unexplained = || BenchError::Load("a generator thread exited early".into());
     result.err().unwrap_or_else(unexplained)
 }
 
@@ -239,7 +241,7 @@ fn gather(window: &Window, recorders: Vec<Arc<Mutex<Recorder>>>) -> Outcome {
     outcome
 }
 
-/// One thread of the generator: a runtime, a share of the connections, one histogram.
+/// One generator thread, with its own runtime, recorder and share of the connections.
 struct Thread<'a> {
     load: &'a Load<'a>,
     index: usize,
@@ -248,8 +250,8 @@ struct Thread<'a> {
 }
 
 impl Thread<'_> {
-    /// Connects, waits for its gate, runs its clients, and stays until its gate closes. A report that
-    /// nobody takes any more is about a run that has failed already.
+    /// Connects, waits for its gate, runs its clients, and stays alive until the gate is dropped.
+    /// If a report cannot be sent, the run has already failed.
     fn run(&self, report: &Sender<Report>, opened: &Receiver<()>) {
         let result = self.work(report, opened);
         if result.is_err() {
@@ -263,26 +265,26 @@ impl Thread<'_> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(BenchError::io("start a runtime"))?;
         let clients =
-            runtime.block_on(async { tokio::time::timeout(OPEN_MAX, self.connect()).await });
+            runtime.block_on(async { tokio::time::timeout(OPEN_TIMEOUT, self.connect()).await });
         let clients = clients.map_err(|_| {
-            BenchError::Load(format!("streams are still not open after {OPEN_MAX:?}"))
+            BenchError::Load(format!("timed out opening streams after {OPEN_TIMEOUT:?}"))
         })??;
         drop(report.send(Report::Ready(process::this_thread()?)));
         if opened.recv().is_err() {
             return Ok(());
         }
         let time_max = match self.load.bound {
-            Bound::Time { warm_up, measured } => warm_up + measured + STRAGGLERS_MAX,
-            Bound::Requests(_) => COUNTED_RUN_MAX,
+            Bound::Time { warm_up, measured } => warm_up + measured + DRAIN_TIMEOUT,
+            Bound::Requests(_) => COUNTED_RUN_TIMEOUT,
         };
         let all = async { tokio::time::timeout(time_max, self.run_all(clients)).await };
         runtime.block_on(all).unwrap_or_else(|_| {
-            Err(BenchError::Load(format!("requests are still unanswered after {time_max:?}")))
+            Err(BenchError::Load(format!("requests are still in flight after {time_max:?}")))
         })
     }
 
-    /// Opens this thread's connections, and the streams that are to be open beforehand: all of them first,
-    /// then their first answers are awaited.
+    /// Opens this thread's connections and the streams that must be open before the run. Opens all
+    /// streams first, then waits for their first responses.
     async fn connect(&self) -> Result<Vec<Client>, BenchError> {
         let broken = |error: CallError| BenchError::Load(error.to_string());
         let mut clients = Vec::new();
@@ -306,16 +308,16 @@ impl Thread<'_> {
         Ok(clients)
     }
 
-    /// Runs clients that end by themselves to their end, and the others until the run is over.
+    /// Runs finite clients to completion, and endless ones until the run ends.
     async fn run_all(&self, clients: Vec<Client>) -> Result<(), BenchError> {
         let failed = |error| BenchError::Load(format!("a client failed: {error}"));
-        let (mut ending, mut endless) = (JoinSet::new(), JoinSet::new());
+        let (mut finite, mut endless) = (JoinSet::new(), JoinSet::new());
         for client in clients {
-            if client.is_endless() { &mut endless } else { &mut ending }.spawn(client.run());
+            if client.is_endless() { &mut endless } else { &mut finite }.spawn(client.run());
         }
         if !endless.is_empty() {
             let shared = self.shared.clone();
-            ending.spawn(async move {
+            finite.spawn(async move {
                 shared.stopped().await;
                 Ok(())
             });
@@ -323,7 +325,7 @@ impl Thread<'_> {
         loop {
             tokio::select! {
                 Some(ended) = endless.join_next() => ended.map_err(failed)??,
-                ended = ending.join_next() => match ended {
+                ended = finite.join_next() => match ended {
                     Some(ended) => ended.map_err(failed)??,
                     None => return Ok(()),
                 },
@@ -340,7 +342,7 @@ mod tests {
     use super::super::workload::Action;
     use super::*;
 
-    /// The server that does no work, on a thread that ends with the process.
+    /// Starts the no-op server on a thread that lives until the process exits.
     fn floor_server() -> SocketAddr {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let address = free.expect("a free port");
@@ -352,8 +354,8 @@ mod tests {
     }
 
     fn load(action: Action, address: SocketAddr, bound: Bound) -> Load<'static> {
-        let crowd = Crowd { connections: 3, streams: 4 };
-        let parts = vec![Part::new(Role::Call(action), &[address], crowd)];
+        let group = ClientGroup { connections: 3, streams: 4 };
+        let parts = vec![Part::new(Role::Call(action), &[address], group)];
         Load { parts, threads: 2, bound, pids: &[] }
     }
 
@@ -361,7 +363,7 @@ mod tests {
         Bound::Time { warm_up: Duration::from_millis(20), measured: Duration::from_millis(100) };
 
     #[test]
-    fn a_count_is_kept_exactly_and_a_time_about() {
+    fn request_bound_is_exact_and_time_bound_is_reached() {
         let address = floor_server();
         let counted = run(&load(Action::Put, address, Bound::Requests(500))).expect("puts");
         assert_eq!((counted.calls.count(), counted.failures), (500, 0));
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_counted_and_broken_connections_end_the_run() {
+    fn errors_are_counted_and_connection_failures_fail_the_run() {
         let refused = run(&load(Action::Transaction, floor_server(), BRIEF)).expect("a run");
         assert_eq!(refused.calls.count(), 0);
         assert!(refused.failures > 0);

@@ -1,4 +1,4 @@
-//! Unary gRPC calls and streams on the `h2` crate, with nothing between: no channel, no service stack, no codec.
+//! Unary and streaming gRPC calls directly on `h2`, without a channel, service stack or codec.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -21,18 +21,19 @@ pub const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 pub const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
-/// Windows large enough that a server never waits for this client; the same for every program.
+/// Flow-control windows large enough that a server never waits for this client. All servers get the
+/// same.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Why a call has no answer.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The server answered with an error; the connection goes on.
+    /// The server returned an error status. The connection is still usable.
     #[error("gRPC code {code}: {message}")]
     Status { code: String, message: String },
-    /// The connection, or what came over it, is unusable.
-    #[error("the connection broke: {0}")]
+    /// The connection failed, or the server violated the protocol.
+    #[error("connection failed: {0}")]
     Connection(String),
 }
 
@@ -42,9 +43,9 @@ impl From<h2::Error> for CallError {
     }
 }
 
-/// A call's message: as much of it as the caller wanted to keep, and its whole length.
+/// A unary response: the part of the message that the caller asked to keep, and its full length.
 #[derive(Debug)]
-pub struct Answer {
+pub struct UnaryResponse {
     pub message: Bytes,
     pub bytes: u64,
 }
@@ -60,12 +61,12 @@ pub async fn connect(address: SocketAddr) -> Result<SendRequest<Bytes>, CallErro
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .handshake(socket)
         .await?;
-    // An error of the connection reaches every call on it; nothing is lost with the task's result.
+    // A connection error reaches every call on it, so the task's result can be ignored.
     tokio::spawn(connection);
     Ok(sender)
 }
 
-/// The head that every call of a method on a member shares.
+/// The request head that all calls of one method to one member share.
 pub fn head(address: SocketAddr, path: &str) -> Result<Request<()>, CallError> {
     Request::post(format!("http://{address}{path}"))
         .header("content-type", "application/grpc")
@@ -74,18 +75,18 @@ pub fn head(address: SocketAddr, path: &str) -> Result<Request<()>, CallError> {
         .map_err(|error| CallError::Connection(error.to_string()))
 }
 
-/// Sends a framed message and reads the answer, keeping at most `kept_bytes` of it (or the first piece
-/// that arrives, if that is more).
+/// Sends a framed message and reads the response. Keeps at most `kept_bytes` of it, or the first
+/// chunk if that is larger.
 pub async fn call(
     sender: &mut SendRequest<Bytes>,
     head: &Request<()>,
     frame: Bytes,
     kept_bytes: usize,
-) -> Result<Answer, CallError> {
+) -> Result<UnaryResponse, CallError> {
     poll_fn(|context| sender.poll_ready(context)).await?;
     let (response, mut stream) = sender.send_request(head.clone(), false)?;
     stream.send_data(frame, true)?;
-    let mut body = begun(response).await?;
+    let mut body = response_body(response).await?;
     let mut kept = Bytes::new();
     let mut bytes = 0;
     while let Some(chunk) = body.data().await {
@@ -104,8 +105,8 @@ pub async fn call(
     unframed(kept, bytes)
 }
 
-/// The body of an answer whose head says nothing bad.
-async fn begun(response: ResponseFuture) -> Result<RecvStream, CallError> {
+/// Waits for the response head, checks it for errors, and returns the body.
+async fn response_body(response: ResponseFuture) -> Result<RecvStream, CallError> {
     let response = response.await?;
     if response.status() != http::StatusCode::OK {
         return Err(CallError::Connection(format!("HTTP status {}", response.status())));
@@ -116,16 +117,16 @@ async fn begun(response: ResponseFuture) -> Result<RecvStream, CallError> {
     Ok(response.into_body())
 }
 
-/// A stream in both directions.
+/// A bidirectional stream.
 pub struct Stream {
     sender: SendStream<Bytes>,
     receiver: Receiver,
-    /// What has come of messages that nobody has taken.
+    /// Received bytes that have not yet been returned as messages.
     rest: Bytes,
 }
 
 enum Receiver {
-    /// A server may hold the head back until it has a first message.
+    /// A server may hold back the response head until its first message.
     Opening(Option<ResponseFuture>),
     Open(RecvStream),
 }
@@ -148,7 +149,7 @@ impl Stream {
         Ok(self.sender.send_data(frame, false)?)
     }
 
-    /// The next message. A stream that the server ends is an error: no client here waits for that.
+    /// The next message. The end of the stream is an error, because no client expects it.
     pub async fn next(&mut self) -> Result<Bytes, CallError> {
         loop {
             if let Some(message) = take_message(&mut self.rest)? {
@@ -157,14 +158,15 @@ impl Stream {
             let body = match &mut self.receiver {
                 Receiver::Open(body) => body,
                 Receiver::Opening(response) => {
-                    let gone = || CallError::Connection("a stream's head came to nothing".into());
-                    self.receiver = Receiver::Open(begun(response.take().ok_or_else(gone)?).await?);
+                    let gone = || CallError::Connection("the stream failed to open".into());
+                    self.receiver =
+                        Receiver::Open(response_body(response.take().ok_or_else(gone)?).await?);
                     continue;
                 }
             };
             let Some(chunk) = body.data().await else {
                 check_status(&body.trailers().await?.unwrap_or_default())?;
-                return Err(CallError::Connection("the server ended a stream".into()));
+                return Err(CallError::Connection("the server closed a stream".into()));
             };
             let chunk = chunk?;
             body.flow_control().release_capacity(chunk.len())?;
@@ -179,11 +181,11 @@ impl Stream {
     }
 }
 
-/// Takes a whole message off the front, if there is one.
+/// Removes and returns the first message in `rest`, if it is complete.
 fn take_message(rest: &mut Bytes) -> Result<Option<Bytes>, CallError> {
     let Some(&[flag, a, b, c, d]) = rest.first_chunk::<FRAME_BYTES>() else { return Ok(None) };
     if flag != 0 {
-        return Err(CallError::Connection(format!("a message came with the flag {flag}")));
+        return Err(CallError::Connection(format!("unexpected compression flag {flag}")));
     }
     let end = FRAME_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
     if rest.len() < end {
@@ -202,20 +204,22 @@ fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
         Some(_) => {
             Err(CallError::Status { code: text("grpc-status"), message: text("grpc-message") })
         }
-        None => Err(CallError::Connection("an answer ended without grpc-status".into())),
+        None => Err(CallError::Connection("a response has no grpc-status".into())),
     }
 }
 
-/// Takes the frame off, which must say the length that came.
-fn unframed(mut kept: Bytes, bytes: usize) -> Result<Answer, CallError> {
-    let said = kept.get(..FRAME_BYTES).map(|frame| {
+/// Strips the gRPC frame header, and checks its length against the bytes received.
+fn unframed(mut kept: Bytes, bytes: usize) -> Result<UnaryResponse, CallError> {
+    let header = kept.get(..FRAME_BYTES).map(|frame| {
         (frame[0], u32::from_be_bytes([frame[1], frame[2], frame[3], frame[4]]) as usize)
     });
-    match said {
+    match header {
         Some((0, length)) if length + FRAME_BYTES == bytes => {
-            Ok(Answer { message: kept.split_off(FRAME_BYTES), bytes: length as u64 })
+            Ok(UnaryResponse { message: kept.split_off(FRAME_BYTES), bytes: length as u64 })
         }
-        other => Err(CallError::Connection(format!("{bytes} bytes came with the frame {other:?}"))),
+        other => Err(CallError::Connection(format!(
+            "frame header {other:?} does not match {bytes} bytes"
+        ))),
     }
 }
 
@@ -224,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_taken_whole_and_in_order() {
+    fn split_messages_are_reassembled_in_order() {
         let whole = Bytes::from_static(b"\0\0\0\0\x02ab\0\0\0\0\0\0\0\0\0\x01c");
         for cut in 0..=whole.len() {
             let (mut taken, mut rest) = (Vec::new(), whole.slice(..cut));

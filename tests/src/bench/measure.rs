@@ -1,4 +1,5 @@
-//! One run: a fresh cluster, the data a workload needs, the load, and what it cost.
+//! One benchmark run: starts a fresh cluster, loads the workload's data, runs the load and measures
+//! its cost.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,49 +18,52 @@ use super::message;
 use super::operator::Operator;
 use super::process;
 use super::workload::{
-    Action, Crowd, DATASET_KEYS, Extent, LONG_TTL_S, Shape, Target, Workload, check_listing,
+    Action, ClientGroup, DATASET_KEYS, EndCondition, LONG_TTL_S, Shape, Target, Workload,
+    check_listing,
 };
 
-/// The clients that put what a workload needs to be there.
-const SETTERS: Crowd = Crowd { connections: 16, streams: 16 };
-/// The client that does what only one does.
-const ONE: Crowd = Crowd { connections: 1, streams: 1 };
-/// The clients that put while watchers catch up, and their keys, which nobody watches.
-const PUTTERS: Crowd = Crowd { connections: 16, streams: 1 };
+/// The clients that load a workload's initial data.
+const SETUP_CLIENTS: ClientGroup = ClientGroup { connections: 16, streams: 16 };
+/// A single client.
+const ONE: ClientGroup = ClientGroup { connections: 1, streams: 1 };
+/// The clients that put while watchers catch up, and their keys, which are not watched.
+const PUTTERS: ClientGroup = ClientGroup { connections: 16, streams: 1 };
 const UNWATCHED: Action = Action::Update { first: 1_000_000, keys: 10_000 };
-/// The clients while machines are switched, a thousand together; their leases last so long only.
-const SWITCHED_PUTTERS: Crowd = Crowd { connections: 40, streams: 10 };
-const SWITCHED_OTHERS: Crowd = Crowd { connections: 20, streams: 10 };
+/// The clients that run during state machine switches, 1,000 in total, and the TTL of the leases
+/// that they keep alive.
+const SWITCHED_PUTTERS: ClientGroup = ClientGroup { connections: 40, streams: 10 };
+const SWITCHED_OTHERS: ClientGroup = ClientGroup { connections: 20, streams: 10 };
 const SWITCHED_PUTS_PER_S: u64 = 1_000;
 const SWITCHED_TTL_S: i64 = 10;
-/// And those that nobody keeps alive.
-const SWITCHED_LEASES: Crowd = Crowd { connections: 3, streams: 7 };
+/// The clients that let their leases expire during switches.
+const SWITCHED_LEASES: ClientGroup = ClientGroup { connections: 3, streams: 7 };
 const SWITCHED_SHORT_TTL_S: u64 = 3;
-/// The time of leases that are to expire: as long as granting them may take, and a little.
+/// The TTL of leases that should expire is the longest that granting them all may take, plus a
+/// margin.
 const GRANTS_PER_S_MIN: u64 = 4_000;
 const TTL_S_MIN: u64 = 5;
-/// What a program is given after the load of many keys to finish what it does in the background, before
-/// its memory is read. The peak includes this time too.
-const SETTLE: Duration = Duration::from_secs(2);
+/// How long a server gets to finish background work after a bulk load, before its memory is read.
+/// Peak memory includes this period.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// How long and how much to measure.
+/// The duration and size of a run.
 #[derive(Clone, Debug)]
-pub struct Effort {
+pub struct RunConfig {
     pub warm_up: Duration,
     pub measured: Duration,
-    /// Keys of the workload that loads many.
+    /// The number of keys in bulk-load workloads.
     pub keys: u64,
-    /// Revisions that watchers go back to catch up.
+    /// The number of revisions that watchers catch up on.
     pub revisions: u64,
-    /// Leases of the workloads that grant many.
+    /// The number of leases in bulk-grant workloads.
     pub leases: u64,
-    /// Activations and rollbacks of a machine, together.
+    /// The total number of state machine activations and rollbacks.
     pub switches: u64,
-    /// Threads of the generator.
+    /// The number of generator threads.
     pub threads: usize,
 }
 
-/// The figures of one run.
+/// The results of one run.
 #[derive(Clone, Default, Debug)]
 pub struct Sample {
     pub requests: u64,
@@ -67,56 +71,58 @@ pub struct Sample {
     pub mean_ms: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
-    /// Servers' user and system time a request, all members.
+    /// User and system CPU time per request, summed over all members.
     pub cpu_us: f64,
     pub memory: process::Memory,
-    /// Puts a second while watchers catch up, as a share of those before.
+    /// Put throughput while watchers catch up, as a fraction of the throughput before.
     pub puts_kept: Option<f64>,
     pub pauses: Option<Pauses>,
-    /// The generator's own time a request.
+    /// The generator's CPU time per request.
     pub generator_us: f64,
-    /// Share (0 to 1) of the machine that neither the servers nor the generator used.
+    /// The fraction (0 to 1) of the host's CPU used by processes other than the servers and the
+    /// generator.
     pub others_share: f64,
     pub failures: u64,
     pub first_failure: Option<String>,
 }
 
-/// The longest pauses of answers in times of equal length, with a switch of the machine in each and without.
+/// The longest gaps between responses in intervals of equal length, with and without a state
+/// machine switch.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pauses {
     pub switched: Spread,
     pub quiet: Spread,
 }
 
-/// How far figures go apart.
+/// A summary of a latency distribution.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Spread {
     pub p50_ms: f64,
     pub p99_ms: f64,
-    pub most_ms: f64,
+    pub max_ms: f64,
 }
 
 impl Spread {
     fn of(histogram: &Histogram) -> Self {
         let ms = |share| histogram.percentile_ns(share) as f64 / 1e6;
-        Self { p50_ms: ms(0.5), p99_ms: ms(0.99), most_ms: ms(1.0) }
+        Self { p50_ms: ms(0.5), p99_ms: ms(0.99), max_ms: ms(1.0) }
     }
 }
 
-/// Measures one workload once, on a cluster that is started for it and ended after it.
+/// Measures one workload once, on a fresh cluster.
 pub fn measure(
     subject: &Subject,
     workload: &Workload,
     members: usize,
-    effort: &Effort,
+    config: &RunConfig,
     directory: &Path,
 ) -> Result<Sample, BenchError> {
     let cluster = Cluster::start(subject, members, directory)?;
-    let run = Run { cluster: &cluster, target: workload.target, effort, pids: cluster.pids() };
+    let run = Run { cluster: &cluster, target: workload.target, config, pids: cluster.pids() };
     run.measure(workload).map_err(|error| BenchError::Member {
         label: subject.label.clone(),
         what: format!("could not be measured: {error}"),
-        log: cluster.log_ends(),
+        log: cluster.log_tails(),
     })
 }
 
@@ -124,7 +130,7 @@ pub fn measure(
 struct Run<'a> {
     cluster: &'a Cluster,
     target: Target,
-    effort: &'a Effort,
+    config: &'a RunConfig,
     pids: Vec<u32>,
 }
 
@@ -134,66 +140,71 @@ impl Run<'_> {
             self.set_up(Action::Put, DATASET_KEYS)?;
         }
         match workload.shape {
-            Shape::Calls { action, crowd, extent } => self.calls(action, crowd, extent),
-            Shape::Watch { crowd, keys, puts_per_s } => {
+            Shape::Calls { action, group, end } => self.calls(action, group, end),
+            Shape::Watch { group, keys, puts_per_s } => {
                 let puts = Role::PutAtRate { keys, puts_per_s };
-                let parts = vec![self.part(Role::Watch { keys }, crowd), self.by_leader(puts)];
+                let parts = vec![self.part(Role::Watch { keys }, group), self.leader_part(puts)];
                 let outcome = self.load(parts, self.timed())?;
                 sample(&outcome, &outcome.deliveries)
             }
-            Shape::KeepAlive { crowd } => {
-                self.set_up(Action::Grant { ttl_s: LONG_TTL_S }, crowd.clients())?;
-                let parts = vec![self.part(Role::KeepAlive, crowd)];
+            Shape::KeepAlive { group } => {
+                self.set_up(Action::Grant { ttl_s: LONG_TTL_S }, group.clients())?;
+                let parts = vec![self.part(Role::KeepAlive, group)];
                 let outcome = self.load(parts, self.timed())?;
                 sample(&outcome, &outcome.deliveries)
             }
             Shape::Expiry => self.expiry(),
-            Shape::CatchUp { crowd } => self.catch_up(crowd),
+            Shape::CatchUp { group } => self.catch_up(group),
             Shape::Switches => self.switches(),
             Shape::Prepare => self.prepare(),
-            Shape::BesideModules { crowd, modules } => self.beside_modules(crowd, modules),
+            Shape::WithModules { group, modules } => self.with_modules(group, modules),
         }
     }
 
-    fn calls(&self, action: Action, crowd: Crowd, extent: Extent) -> Result<Sample, BenchError> {
+    fn calls(
+        &self,
+        action: Action,
+        group: ClientGroup,
+        end: EndCondition,
+    ) -> Result<Sample, BenchError> {
         if action == Action::List {
             check_first_listing(self.cluster.leader())?;
         }
-        let bound = match extent {
-            Extent::Time => self.timed(),
-            Extent::Keys => Bound::Requests(self.effort.keys),
-            Extent::Leases => Bound::Requests(self.effort.leases),
+        let bound = match end {
+            EndCondition::Time => self.timed(),
+            EndCondition::Keys => Bound::Requests(self.config.keys),
+            EndCondition::Leases => Bound::Requests(self.config.leases),
         };
-        let mut outcome = self.load(vec![self.part(Role::Call(action), crowd)], bound)?;
-        if extent != Extent::Time {
-            std::thread::sleep(SETTLE);
+        let mut outcome = self.load(vec![self.part(Role::Call(action), group)], bound)?;
+        if end != EndCondition::Time {
+            std::thread::sleep(SETTLE_TIME);
             outcome.memory = process::memory_of(&self.pids)?;
         }
         sample(&outcome, &outcome.calls)
     }
 
-    /// From the time the first lease is due.
+    /// Measures from the moment that the first lease is due to expire.
     fn expiry(&self) -> Result<Sample, BenchError> {
-        let leases = self.effort.leases;
+        let leases = self.config.leases;
         let ttl_s = TTL_S_MIN + leases / GRANTS_PER_S_MIN;
         let granting = Instant::now();
         self.set_up(Action::Grant { ttl_s: ttl_s as i64 }, leases)?;
         let due = Duration::from_secs(ttl_s).checked_sub(granting.elapsed());
         let late = || BenchError::Load(format!("{leases} leases were not granted in {ttl_s} s"));
         std::thread::sleep(due.ok_or_else(late)?);
-        let parts = vec![self.by_leader(Role::AwaitExpiry { leases })];
+        let parts = vec![self.leader_part(Role::AwaitExpiry { leases })];
         let outcome = self.load(parts, Bound::Requests(0))?;
         sample(&outcome, &outcome.deliveries)
     }
 
-    /// The rate and the cost are those of the puts while watchers catch up, the latencies the watchers'.
-    fn catch_up(&self, crowd: Crowd) -> Result<Sample, BenchError> {
-        let keys = crowd.clients();
-        let events = self.effort.revisions.div_ceil(keys);
+    /// Throughput and cost are those of the puts during the catch-up. Latencies are the watchers'.
+    fn catch_up(&self, group: ClientGroup) -> Result<Sample, BenchError> {
+        let keys = group.clients();
+        let events = self.config.revisions.div_ceil(keys);
         self.set_up(Action::Update { first: 0, keys }, events * keys)?;
         let puts = || self.part(Role::Call(UNWATCHED), PUTTERS);
         let alone = self.load(vec![puts()], self.timed())?;
-        let watchers = self.part(Role::CatchUp { keys, events }, crowd);
+        let watchers = self.part(Role::CatchUp { keys, events }, group);
         let during = self.load(vec![puts(), watchers], self.timed())?;
         if during.deliveries.count() != keys {
             let caught_up = during.deliveries.count();
@@ -206,11 +217,11 @@ impl Run<'_> {
         Ok(sample)
     }
 
-    /// The latencies are the longest pauses around each switch. That no request fails, no watch ends, lacks or
-    /// repeats an event, and no lease is over early, the clients see to.
+    /// The latencies are the longest gaps during each switch. The clients count failed requests,
+    /// and check that no watch closes, misses or repeats an event, and that no lease expires early.
     fn switches(&self) -> Result<Sample, BenchError> {
         let leader = self.cluster.leader();
-        ask(async { Operator::connect(leader).await?.prepare(machines::KV_1_1).await })?;
+        block_on_call(async { Operator::connect(leader).await?.prepare(machines::KV_1_1).await })?;
         let keys = SWITCHED_OTHERS.clients();
         self.set_up(Action::Grant { ttl_s: SWITCHED_TTL_S }, keys)?;
         let machine = Sha256::digest(machines::KV_1_1).into();
@@ -220,10 +231,10 @@ impl Run<'_> {
             self.part(Role::WatchToTheEnd { keys }, SWITCHED_OTHERS),
             self.part(Role::KeepAlive, SWITCHED_OTHERS),
             self.part(Role::LetExpire { ttl_s: SWITCHED_SHORT_TTL_S }, SWITCHED_LEASES),
-            self.by_leader(Role::PutAtRate { keys, puts_per_s: SWITCHED_PUTS_PER_S }),
-            self.by_leader(Role::Switch { machine, switches: self.effort.switches }),
+            self.leader_part(Role::PutAtRate { keys, puts_per_s: SWITCHED_PUTS_PER_S }),
+            self.leader_part(Role::Switch { machine, switches: self.config.switches }),
         ];
-        // The last switch ends it.
+        // The last switch ends the load.
         let outcome = self.load(parts, Bound::Requests(u64::MAX))?;
         self.check_equal()?;
         let (switched, quiet) = (Spread::of(&outcome.switched), Spread::of(&outcome.quiet));
@@ -233,9 +244,9 @@ impl Run<'_> {
         Ok(sample)
     }
 
-    /// All members must have the same keys.
+    /// Checks that all members have the same revision and HashKV.
     fn check_equal(&self) -> Result<(), BenchError> {
-        let hashes = ask(async {
+        let hashes = block_on_call(async {
             let mut hashes = BTreeSet::new();
             for member in self.cluster.members() {
                 hashes.insert(Operator::connect(member).await?.hash().await?);
@@ -248,14 +259,15 @@ impl Run<'_> {
         Err(BenchError::Load(format!("members differ in their revision or HashKV: {hashes:?}")))
     }
 
-    /// One request: from the first byte of the machine until all members are ready to run it.
+    /// Measures one operation: from the start of a state machine upload until all members are ready
+    /// to run it.
     fn prepare(&self) -> Result<Sample, BenchError> {
-        self.set_up(Action::Put, self.effort.keys)?;
-        std::thread::sleep(SETTLE);
-        let (began, cpu_before) = (Instant::now(), process::cpu_of(&self.pids)?);
+        self.set_up(Action::Put, self.config.keys)?;
+        std::thread::sleep(SETTLE_TIME);
+        let (started_at, cpu_before) = (Instant::now(), process::cpu_of(&self.pids)?);
         let leader = self.cluster.leader();
-        ask(async { Operator::connect(leader).await?.prepare(machines::KV_1_1).await })?;
-        let elapsed = began.elapsed();
+        block_on_call(async { Operator::connect(leader).await?.prepare(machines::KV_1_1).await })?;
+        let elapsed = started_at.elapsed();
         let cpu = process::cpu_of(&self.pids)?.saturating_sub(cpu_before);
         let mut taken = Histogram::default();
         taken.record(elapsed.as_nanos() as u64);
@@ -270,9 +282,9 @@ impl Run<'_> {
         Ok(sample)
     }
 
-    fn beside_modules(&self, crowd: Crowd, count: usize) -> Result<Sample, BenchError> {
+    fn with_modules(&self, group: ClientGroup, count: usize) -> Result<Sample, BenchError> {
         let leader = self.cluster.leader();
-        ask(async {
+        block_on_call(async {
             let mut operator = Operator::connect(leader).await?;
             for number in 0..count {
                 let (name, component) = modules::bystander(number);
@@ -280,31 +292,31 @@ impl Run<'_> {
             }
             Ok::<_, CallError>(())
         })?;
-        self.calls(Action::Put, crowd, Extent::Time)
+        self.calls(Action::Put, group, EndCondition::Time)
     }
 
-    /// Does so many requests before anything is measured.
+    /// Sends `requests` requests before the measurement starts.
     fn set_up(&self, action: Action, requests: u64) -> Result<(), BenchError> {
         let members = self.cluster.members();
-        let parts = vec![Part::new(Role::Call(action), &members, SETTERS)];
+        let parts = vec![Part::new(Role::Call(action), &members, SETUP_CLIENTS)];
         self.load(parts, Bound::Requests(requests)).map(|_| ())
     }
 
     fn load(&self, parts: Vec<Part>, bound: Bound) -> Result<Outcome, BenchError> {
         let connections = parts.iter().map(|part| part.connections.len()).max().unwrap_or(1);
-        let threads = self.effort.threads.min(connections);
+        let threads = self.config.threads.min(connections);
         generator::run(&Load { parts, threads, bound, pids: &self.pids })
     }
 
     fn timed(&self) -> Bound {
-        Bound::Time { warm_up: self.effort.warm_up, measured: self.effort.measured }
+        Bound::Time { warm_up: self.config.warm_up, measured: self.config.measured }
     }
 
-    fn part(&self, role: Role, crowd: Crowd) -> Part {
-        Part::new(role, &targets(self.cluster, self.target), crowd)
+    fn part(&self, role: Role, group: ClientGroup) -> Part {
+        Part::new(role, &targets(self.cluster, self.target), group)
     }
 
-    fn by_leader(&self, role: Role) -> Part {
+    fn leader_part(&self, role: Role) -> Part {
         Part::new(role, &[self.cluster.leader()], ONE)
     }
 }
@@ -320,7 +332,7 @@ fn targets(cluster: &Cluster, target: Target) -> Vec<SocketAddr> {
 }
 
 fn check_first_listing(address: SocketAddr) -> Result<(), BenchError> {
-    let listing = ask(async {
+    let listing = block_on_call(async {
         let mut sender = grpc::connect(address).await?;
         let head = grpc::head(address, grpc::RANGE)?;
         grpc::call(&mut sender, &head, message::list(), usize::MAX).await
@@ -328,11 +340,11 @@ fn check_first_listing(address: SocketAddr) -> Result<(), BenchError> {
     check_listing(listing.message).map_err(BenchError::Load)
 }
 
-/// Asks what is no part of a load.
-fn ask<T>(asked: impl Future<Output = Result<T, CallError>>) -> Result<T, BenchError> {
+/// Runs a request that is not part of a load.
+fn block_on_call<T>(future: impl Future<Output = Result<T, CallError>>) -> Result<T, BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(BenchError::io("start a runtime"))?;
-    runtime.block_on(asked).map_err(|error| BenchError::Load(error.to_string()))
+    runtime.block_on(future).map_err(|error| BenchError::Load(error.to_string()))
 }
 
 impl Sample {
@@ -344,23 +356,23 @@ impl Sample {
     }
 }
 
-/// The figures of a window, for each of what `counted` holds.
+/// Computes a window's results per entry of `counted`.
 fn sample(outcome: &Outcome, counted: &Histogram) -> Result<Sample, BenchError> {
     let requests = counted.count();
     if requests == 0 {
-        let why = outcome.first_failure.as_deref().unwrap_or("none was even refused");
-        return Err(BenchError::Load(format!("no request was answered: {why}")));
+        let why = outcome.first_failure.as_deref().unwrap_or("no errors either");
+        return Err(BenchError::Load(format!("no request succeeded: {why}")));
     }
-    let us_a_request = |time: Duration| time.as_secs_f64() * 1e6 / requests as f64;
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let whole_machine_s = outcome.elapsed.as_secs_f64() * processors as f64;
+    let us_per_request = |time: Duration| time.as_secs_f64() * 1e6 / requests as f64;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let total_cpu_s = outcome.elapsed.as_secs_f64() * cpus as f64;
     let mut sample = Sample {
         requests,
         requests_per_s: requests as f64 / outcome.elapsed.as_secs_f64(),
-        cpu_us: us_a_request(outcome.servers_cpu),
+        cpu_us: us_per_request(outcome.servers_cpu),
         memory: outcome.memory,
-        generator_us: us_a_request(outcome.generator_cpu),
-        others_share: outcome.others_cpu.as_secs_f64() / whole_machine_s,
+        generator_us: us_per_request(outcome.generator_cpu),
+        others_share: outcome.others_cpu.as_secs_f64() / total_cpu_s,
         failures: outcome.failures,
         first_failure: outcome.first_failure.clone(),
         ..Sample::default()

@@ -1,31 +1,31 @@
-//! A member as its clients see it: when it last answered a call, and how long it let all of them wait.
+//! Tracks the gaps between a member's responses, across all of its clients.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What all clients of one member share. Times are nanoseconds of the generator's clock.
+/// State shared by all clients of one member. Times are in nanoseconds on the generator's clock.
 pub struct Member {
     pub address: SocketAddr,
-    answered_at_ns: AtomicU64,
+    last_response_ns: AtomicU64,
     longest_pause_ns: AtomicU64,
 }
 
 impl Member {
-    /// A member whose first pause begins now.
+    /// Starts the first gap at `now_ns`.
     pub fn new(address: SocketAddr, now_ns: u64) -> Self {
-        Self { address, answered_at_ns: now_ns.into(), longest_pause_ns: 0.into() }
+        Self { address, last_response_ns: now_ns.into(), longest_pause_ns: 0.into() }
     }
 
-    /// Takes note of an answer to any of the clients.
-    pub fn answered(&self, now_ns: u64) {
-        let before_ns = self.answered_at_ns.swap(now_ns, Ordering::Relaxed);
+    /// Records a response to any client.
+    pub fn record_response(&self, now_ns: u64) {
+        let before_ns = self.last_response_ns.swap(now_ns, Ordering::Relaxed);
         self.longest_pause_ns.fetch_max(now_ns.saturating_sub(before_ns), Ordering::Relaxed);
     }
 
-    /// The longest time between two answers since this was last asked, the time since the last one included.
+    /// The longest gap between responses since the previous call, including the current gap.
     pub fn take_longest_pause_ns(&self, now_ns: u64) -> u64 {
-        let under_way_ns = now_ns.saturating_sub(self.answered_at_ns.load(Ordering::Relaxed));
-        self.longest_pause_ns.swap(0, Ordering::Relaxed).max(under_way_ns)
+        let current_gap_ns = now_ns.saturating_sub(self.last_response_ns.load(Ordering::Relaxed));
+        self.longest_pause_ns.swap(0, Ordering::Relaxed).max(current_gap_ns)
     }
 }
 
@@ -34,16 +34,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_pause_is_told_once_and_one_under_way_counts() {
+    fn longest_pause_is_reported_once_and_includes_the_current_gap() {
         let member = Member::new(SocketAddr::from(([127, 0, 0, 1], 1)), 100);
         for now_ns in [105, 125, 128] {
-            member.answered(now_ns);
+            member.record_response(now_ns);
         }
         assert_eq!(member.take_longest_pause_ns(130), 20);
         assert_eq!(member.take_longest_pause_ns(131), 3);
         assert_eq!(member.take_longest_pause_ns(168), 40);
-        // It goes on, and belongs to what follows, too.
-        member.answered(178);
+        // The gap continues, so it also counts in the next interval.
+        member.record_response(178);
         assert_eq!(member.take_longest_pause_ns(178), 50);
     }
 }

@@ -1,7 +1,7 @@
-//! The bytes of requests and answers: gRPC's frame around a protobuf message.
+//! Encodes requests and reads responses as gRPC-framed protobuf messages.
 //!
-//! Requests are encoded once and patched in place; of an answer only the fields a check needs are read,
-//! so that the generator does not spend on decoding what it is there to measure.
+//! Requests are encoded once and patched in place. Only the response fields that a check needs are
+//! read, so that the generator uses little of the CPU that it measures.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -11,19 +11,19 @@ use proto::etcdserverpb::{
     request_op, watch_request,
 };
 
-/// What every key starts with; a listing reads this prefix.
+/// The prefix of every key. List workloads read this prefix.
 pub const KEY_PREFIX: &[u8] = b"bench/";
 const PREFIX_END: &[u8] = b"bench0";
-/// Digits after the prefix: keys of one length, in the order of their numbers.
+/// The number of digits after the prefix. Keys have a fixed length, so they sort numerically.
 const KEY_DIGITS: usize = 10;
 /// Bytes of each value.
 pub const VALUE_BYTES: usize = 256;
-/// Where a value that is timed carries the time it was sent at, as eight bytes.
+/// The length of the send timestamp at the start of a timed value.
 const SENT_AT_BYTES: usize = 8;
-/// gRPC's frame: a flag for compression and the length in four bytes.
+/// The gRPC frame header: a compression flag and a four-byte length.
 pub const FRAME_BYTES: usize = 5;
 
-/// The key with a number.
+/// The key for `number`.
 pub fn key(number: u64) -> Bytes {
     let mut key = KEY_PREFIX.to_vec();
     key.extend_from_slice(&[b'0'; KEY_DIGITS]);
@@ -31,7 +31,7 @@ pub fn key(number: u64) -> Bytes {
     key.into()
 }
 
-/// Bytes that do not compress, the same in every run.
+/// An incompressible value, the same in every run.
 fn value() -> Bytes {
     let mut state = 0x9e37_79b9_u32;
     let bytes = std::iter::repeat_with(|| {
@@ -50,7 +50,7 @@ fn write_digits(digits: &mut [u8], mut number: u64) {
     }
 }
 
-/// A message in gRPC's frame.
+/// Encodes a message with a gRPC frame header.
 pub fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(FRAME_BYTES + length);
@@ -60,7 +60,7 @@ pub fn framed(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
-/// A framed request whose key's number is patched in for each call.
+/// A framed request whose key number is patched for each call.
 pub struct Keyed {
     frame: Bytes,
     digits_at: usize,
@@ -80,16 +80,16 @@ impl Keyed {
     fn new(frame: Bytes) -> Self {
         let zeros = key(0);
         let key_at = frame.windows(zeros.len()).position(|window| window == zeros);
-        let digits_at = key_at.expect("the request holds the key it was made with");
+        let digits_at = key_at.expect("the request contains its key");
         Self { frame, digits_at: digits_at + KEY_PREFIX.len() }
     }
 
-    /// The request for the key with a number.
+    /// The request for key `number`.
     pub fn with_key(&self, number: u64) -> Bytes {
         self.patched(number).freeze()
     }
 
-    /// The put of the key with a number whose value begins with the time it is sent at.
+    /// A put of key `number` whose value starts with its send time.
     pub fn with_time(&self, number: u64, sent_at_ns: u64) -> Bytes {
         let mut frame = self.patched(number);
         // The value is a put's last field.
@@ -105,22 +105,22 @@ impl Keyed {
     }
 }
 
-/// All keys there are, in one answer.
+/// A range request for all benchmark keys.
 pub fn list() -> Bytes {
     let prefix = Bytes::from_static(KEY_PREFIX);
     let range_end = Bytes::from_static(PREFIX_END);
     framed(&RangeRequest { key: prefix, range_end, ..Default::default() })
 }
 
-/// What a Kubernetes API server sends for a create (`mod_revision` 0) or an update: if the key was last
-/// modified at that revision then put it, else get it.
+/// The transaction that a Kubernetes API server sends for a create (`mod_revision` 0) or an update:
+/// put the key if its mod revision matches, otherwise get it.
 pub struct GuardedPut {
     key: Bytes,
     value: Bytes,
 }
 
 impl GuardedPut {
-    /// Transactions on the key with a number.
+    /// Transactions on key `number`.
     pub fn new(number: u64) -> Self {
         Self { key: key(number), value: value() }
     }
@@ -146,14 +146,14 @@ impl GuardedPut {
     }
 }
 
-/// Creates a watch of the key with a number; `start_revision` 0 is from now on.
+/// Creates a watch on key `number`. A `start_revision` of 0 starts after the current revision.
 pub fn watch(number: u64, start_revision: i64) -> Bytes {
     let create = WatchCreateRequest { key: key(number), start_revision, ..Default::default() };
     let request_union = Some(watch_request::RequestUnion::CreateRequest(create));
     framed(&WatchRequest { request_union })
 }
 
-/// Grants the lease with an id.
+/// Grants a lease with the given ID.
 pub fn grant(id: i64, ttl_s: i64) -> Bytes {
     framed(&LeaseGrantRequest { ttl: ttl_s, id })
 }
@@ -163,26 +163,26 @@ pub fn keep_alive(id: i64) -> Bytes {
     framed(&LeaseKeepAliveRequest { id })
 }
 
-/// Asks how long a lease has left.
+/// Requests a lease's remaining TTL.
 pub fn time_to_live(id: i64) -> Bytes {
     framed(&LeaseTimeToLiveRequest { id, keys: false })
 }
 
-/// All leases there are.
+/// Lists all leases.
 pub fn leases() -> Bytes {
     framed(&LeaseLeasesRequest {})
 }
 
-/// How many leases an answer to [`leases`] lists.
+/// The number of leases in a response to [`leases`].
 pub fn leases_listed(message: &[u8]) -> Option<u64> {
     let mut listed = 0;
     walk(message, |field, _, _| listed += u64::from(field == 2))?;
     Some(listed)
 }
 
-/// Calls `visit` with the key's version and the time its value was sent at, for each put that a watch
-/// response tells of. Whether the response says that the watch was created; none when it is no message,
-/// the watch was cancelled, or an event is not such a put.
+/// Calls `visit` with the key's version and the value's send time for each put in a watch response.
+/// Returns the `created` flag, or `None` if the message is malformed, the watch was cancelled, or
+/// an event is not a timed put.
 pub fn watch_events(message: &[u8], mut visit: impl FnMut(u64, u64)) -> Option<bool> {
     let (mut created, mut good) = (false, true);
     walk(message, |field, number, bytes| match field {
@@ -207,8 +207,8 @@ fn put_event(event: &[u8]) -> Option<(u64, u64)> {
     Some((version, u64::from_be_bytes(*value.first_chunk::<SENT_AT_BYTES>()?)))
 }
 
-/// The number field `wanted` of a message: 0 when it is absent, as in proto3; `None` when the bytes are
-/// no message.
+/// The varint field `wanted` of a message: 0 if it is absent, as in proto3, or `None` if the
+/// message is malformed.
 pub fn number_field(message: &[u8], wanted: u64) -> Option<u64> {
     let mut found = 0;
     walk(message, |field, number, _| {
@@ -230,7 +230,8 @@ pub fn bytes_field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     Some(found)
 }
 
-/// Calls `visit` with each field's number, its varint (or 0) and its bytes (or none).
+/// Calls `visit` with each field's number, its varint value (or 0) and its bytes (or an empty
+/// slice).
 fn walk<'a>(mut rest: &'a [u8], mut visit: impl FnMut(u64, u64, &'a [u8])) -> Option<()> {
     while !rest.is_empty() {
         let tag = varint(&mut rest)?;
@@ -271,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_patched_request_is_the_one_that_prost_encodes() {
+    fn patched_request_matches_prost_encoding() {
         let frame = Keyed::put().with_key(1_234_567_890);
         let request = PutRequest::decode(&frame[FRAME_BYTES..]).expect("a put");
         assert_eq!(request.key, "bench/1234567890");
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_read_and_what_is_no_put_is_refused() {
+    fn put_events_are_parsed_and_other_responses_rejected() {
         let event = |version, value: &[u8]| {
             let value = Bytes::copy_from_slice(value);
             let kv = KeyValue { key: key(1), version, value, ..Default::default() };
@@ -301,8 +302,8 @@ mod tests {
         let created = WatchResponse { created: true, ..Default::default() };
         assert_eq!(read(created), Some((true, vec![])));
         let events = vec![event(1, &5_u64.to_be_bytes()), event(2, &[0; VALUE_BYTES])];
-        let told = WatchResponse { events, ..Default::default() };
-        assert_eq!(read(told), Some((false, vec![(1, 5), (2, 0)])));
+        let with_events = WatchResponse { events, ..Default::default() };
+        assert_eq!(read(with_events), Some((false, vec![(1, 5), (2, 0)])));
         let bare = WatchResponse { events: vec![event(0, b"")], ..Default::default() };
         assert_eq!(read(bare), None);
         assert_eq!(read(WatchResponse { canceled: true, ..Default::default() }), None);
@@ -323,7 +324,8 @@ mod tests {
         let header = bytes_field(&bytes, 1).expect("a message");
         assert_eq!(number_field(header, 3), Some(77));
         for end in 1..bytes.len() {
-            // A cut message is refused or is a shorter message; it is never read past its end.
+            // A truncated message is rejected or parses as a shorter one. It is never read past its
+            // end.
             let _ = number_field(&bytes[..end], 4);
         }
         assert_eq!(number_field(&[0xff; 11], 1), None);

@@ -1,10 +1,11 @@
-//! The benchmark: Instar beside real etcd, or beside another build of itself, under one load generator.
+//! The benchmark: compares Instar with etcd, or with another Instar build, under one load
+//! generator.
 //!
-//! `options` reads the command line; for each number of members, workload and run the programs take turns
-//! (`measure`): a fresh `cluster`, the load (`generator` over `grpc`, requests from `workload` and
-//! `message`), what `process` says it cost. `report` prints medians and ratios and `requirements` judges
-//! them. `tools` measures the command-line programs instead. Only one program runs at a time. The method is
-//! described in docs/benchmark.md.
+//! `options` parses the command line. For each cluster size, workload and run, the servers take
+//! turns; only one runs at a time. `measure` starts a fresh `cluster`, runs the load (`generator`
+//! over `grpc`, with requests from `workload` and `message`), and reads its cost from `process`.
+//! `report` prints medians and ratios, and `requirements` checks them against the targets. `tools`
+//! measures the command-line tools instead. docs/benchmark.md describes the method.
 
 mod client;
 mod cluster;
@@ -13,7 +14,7 @@ mod floor;
 mod generator;
 mod grpc;
 mod histogram;
-mod machine;
+mod host_info;
 mod measure;
 mod member;
 mod message;
@@ -36,8 +37,8 @@ use report::{Comparison, SubjectRuns};
 use requirements::{Against, Verdict};
 use workload::Workload;
 
-/// Does what a command line (without the program's name) asks for; whether all went well: no run failed,
-/// and with `--check` no promise falls short.
+/// Runs the benchmark with the given arguments (without the binary name). Returns true if no run
+/// failed and, with `--check`, all targets were met.
 pub fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchError> {
     let options = match options::parse(arguments)? {
         Wanted::Help => {
@@ -51,21 +52,21 @@ pub fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchErr
         Wanted::ServeFloor(port) => return floor::serve(port).map(|()| true),
         Wanted::Measure(options) => options,
     };
-    let program = std::env::current_exe().map_err(BenchError::io("find this program"))?;
-    let beside = program.parent().unwrap_or(Path::new("."));
-    let subjects = subjects(&options, &program, beside)?;
-    let directory = options.data_dir.clone().unwrap_or_else(|| beside.join("../bench-data"));
-    let machine = machine::describe(&directory, &subjects)?;
+    let program = std::env::current_exe().map_err(BenchError::io("locate this binary"))?;
+    let binary_dir = program.parent().unwrap_or(Path::new("."));
+    let subjects = subjects(&options, &program, binary_dir)?;
+    let directory = options.data_dir.clone().unwrap_or_else(|| binary_dir.join("../bench-data"));
+    let machine = host_info::describe(&directory, &subjects)?;
     eprintln!("{machine}");
     if options.tools {
-        let effort = (options.effort.keys, options.runs_of(true));
-        let (table, verdicts) = tools::compare(&subjects, effort, &directory)?;
+        let size = (options.config.keys, options.runs_of(true));
+        let (table, verdicts) = tools::compare(&subjects, size, &directory)?;
         println!("{machine}\n\n{table}");
         return Ok(!options.check || all_hold(&verdicts));
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let comparisons = measure_all(&options, &subjects, &directory);
-    eprintln!("measured in {:.1} minutes", began.elapsed().as_secs_f64() / 60.0);
+    eprintln!("measured in {:.1} minutes", started_at.elapsed().as_secs_f64() / 60.0);
     match options.format {
         Format::Text => println!("{}", report::text(&comparisons)),
         Format::Markdown => println!("{machine}\n\n{}", report::markdown(&comparisons)),
@@ -74,13 +75,17 @@ pub fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchErr
     let complete = comparisons
         .iter()
         .all(|comparison| comparison.subjects.iter().all(|runs| runs.failed_runs.is_empty()));
-    Ok(complete && (!options.check || judged(&options, &comparisons)))
+    Ok(complete && (!options.check || targets_met(&options, &comparisons)))
 }
 
-/// The programs to measure: one, or the two to compare.
-fn subjects(options: &Options, program: &Path, beside: &Path) -> Result<Vec<Subject>, BenchError> {
+/// The servers to measure: one, or the two to compare.
+fn subjects(
+    options: &Options,
+    program: &Path,
+    binary_dir: &Path,
+) -> Result<Vec<Subject>, BenchError> {
     let subject = |program, label: &str, binary| Subject { program, label: label.into(), binary };
-    let instar = options.instar.clone().unwrap_or_else(|| beside.join("instar"));
+    let instar = options.instar.clone().unwrap_or_else(|| binary_dir.join("instar"));
     let instar = subject(Program::Instar, "instar", instar);
     let etcd = || -> Result<Subject, BenchError> {
         let binary = match &options.etcd {
@@ -100,22 +105,22 @@ fn subjects(options: &Options, program: &Path, beside: &Path) -> Result<Vec<Subj
     })
 }
 
-/// Measures everything that the options name.
+/// Measures every workload that the options select.
 fn measure_all(options: &Options, subjects: &[Subject], directory: &Path) -> Vec<Comparison> {
     let mut comparisons = Vec::new();
     for (members, workload) in options.plan() {
-        let suits = |it: &&Subject| !workload.is_instars_own() || it.program == Program::Instar;
+        let suits = |it: &&Subject| !workload.is_instar_only() || it.program == Program::Instar;
         let subjects: Vec<&Subject> = subjects.iter().filter(suits).collect();
         if !subjects.is_empty() {
-            let subjects = by_turns(options, &subjects, (workload, members), directory);
+            let subjects = run_alternating(options, &subjects, (workload, members), directory);
             comparisons.push(Comparison { members, workload: workload.name, subjects });
         }
     }
     comparisons
 }
 
-/// All runs of a workload, the programs by turns.
-fn by_turns(
+/// Performs all runs of a workload, alternating between the servers.
+fn run_alternating(
     options: &Options,
     subjects: &[&Subject],
     (workload, members): (&Workload, usize),
@@ -127,18 +132,18 @@ fn by_turns(
         failed_runs: Vec::new(),
     };
     let mut all: Vec<SubjectRuns> = subjects.iter().map(blank).collect();
-    for run in 1..=options.runs_of(requirements::are_about(workload.name)) {
+    for run in 1..=options.runs_of(requirements::has_targets(workload.name)) {
         for (subject, runs) in subjects.iter().zip(&mut all) {
-            let place = format!("{members} member(s), {}, {}", workload.name, subject.label);
-            match measure::measure(subject, workload, members, &options.effort, directory) {
+            let prefix = format!("{members} member(s), {}, {}", workload.name, subject.label);
+            match measure::measure(subject, workload, members, &options.config, directory) {
                 Ok(sample) => {
                     let (rate, cpu) = (sample.requests_per_s, sample.cpu_us);
-                    eprintln!("{place}, run {run}: {rate:.0} req/s, {cpu:.1} µs/req");
+                    eprintln!("{prefix}, run {run}: {rate:.0} req/s, {cpu:.1} µs/req");
                     runs.samples.push(sample);
                 }
                 Err(error) => {
-                    eprintln!("{place}, run {run}: {error}");
-                    // The first line says what happened; the rest is the members' logs.
+                    eprintln!("{prefix}, run {run}: {error}");
+                    // The first line is the error. The rest is the members' logs.
                     let first = error.to_string().lines().next().map(str::to_owned);
                     runs.failed_runs.push(first.unwrap_or_default());
                 }
@@ -148,18 +153,18 @@ fn by_turns(
     all
 }
 
-/// Whether all promises on what was measured hold.
-fn judged(options: &Options, comparisons: &[Comparison]) -> bool {
+/// Whether all targets of the measured workloads were met.
+fn targets_met(options: &Options, comparisons: &[Comparison]) -> bool {
     let against = if options.against.is_some() { Against::NativeGuest } else { Against::Etcd };
-    all_hold(&requirements::judge(comparisons, against))
+    all_hold(&requirements::evaluate(comparisons, against))
 }
 
-/// Prints the verdicts, to stderr so that they do not mix with tables; whether all are good and there is at
-/// least one.
+/// Prints the verdicts to stderr, apart from the tables. Returns true if there is at least one and
+/// all passed.
 fn all_hold(verdicts: &[Verdict]) -> bool {
     verdicts.iter().for_each(|verdict| eprintln!("{}", verdict.text));
     if verdicts.is_empty() {
-        eprintln!("nothing is promised of what was measured");
+        eprintln!("none of the measured workloads has a target");
     }
     !verdicts.is_empty() && verdicts.iter().all(|verdict| verdict.holds)
 }

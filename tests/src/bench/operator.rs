@@ -1,4 +1,5 @@
-//! What an operator does to a running cluster: another machine, modules, a look at whether all members are equal.
+//! Admin operations on a running cluster: switching state machines, adding modules and comparing
+//! members.
 
 use std::net::SocketAddr;
 
@@ -19,8 +20,8 @@ const PUT_MODULE: &str = "/instar.v1.Module/Put";
 const ACTIVATE_MODULE: &str = "/instar.v1.Module/Activate";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 
-/// Bytes of a component in one message.
-const PIECE_BYTES: usize = 256 << 10;
+/// The size of one chunk of a component upload.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A connection to one member.
 pub struct Operator {
@@ -29,7 +30,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Speaks to a member over a connection that others may use, too.
+    /// Uses an existing connection, which may be shared.
     pub fn new(sender: SendRequest<Bytes>, address: SocketAddr) -> Self {
         Self { sender, address }
     }
@@ -39,14 +40,14 @@ impl Operator {
         Ok(Self::new(grpc::connect(address).await?, address))
     }
 
-    /// Brings a machine into the state, and waits until every member can run it.
+    /// Uploads a state machine and waits until every member can run it.
     pub async fn prepare(&mut self, component: &[u8]) -> Result<(), CallError> {
-        let put: pb::PutResponse = self.call(PUT, pieces(component)).await?;
+        let put: pb::PutResponse = self.call(PUT, upload_frames(component)).await?;
         let prepare = pb::PrepareRequest { digest: put.digest };
         self.call::<pb::Machines>(PREPARE, framed(&prepare)).await.map(|_| ())
     }
 
-    /// Has a machine that is ready take over. Returns the one that is active then.
+    /// Activates a prepared state machine. Returns the digest of the active one.
     pub async fn activate(&mut self, digest: &[u8]) -> Result<Bytes, CallError> {
         let digest = Bytes::copy_from_slice(digest);
         let request = pb::ActivateRequest { digest, ..Default::default() };
@@ -54,21 +55,21 @@ impl Operator {
         Ok(machines.active)
     }
 
-    /// Has the machine before take over. Returns the one that is active then.
+    /// Rolls back to the previous state machine. Returns the digest of the active one.
     pub async fn roll_back(&mut self) -> Result<Bytes, CallError> {
         let request = framed(&pb::RollbackRequest::default());
         let machines: pb::Machines = self.call(ROLLBACK, request).await?;
         Ok(machines.active)
     }
 
-    /// Has a module run beside the keys that begin with a prefix.
+    /// Uploads a module and activates it on the keys under `prefix`.
     pub async fn add_module(
         &mut self,
         name: &str,
         component: &[u8],
         prefix: &'static [u8],
     ) -> Result<(), CallError> {
-        let put: pb::PutModuleResponse = self.call(PUT_MODULE, pieces(component)).await?;
+        let put: pb::PutModuleResponse = self.call(PUT_MODULE, upload_frames(component)).await?;
         let activate = pb::ActivateModuleRequest {
             name: name.to_owned(),
             digest: put.digest,
@@ -78,10 +79,10 @@ impl Operator {
         self.call::<pb::Modules>(ACTIVATE_MODULE, framed(&activate)).await.map(|_| ())
     }
 
-    /// The revision that the member has reached, and the hash of all keys there. What was acknowledged
-    /// before is in it.
+    /// The member's revision and its HashKV at that revision. Covers all writes acknowledged before
+    /// this call.
     pub async fn hash(&mut self) -> Result<(i64, u32), CallError> {
-        // A linearizable read waits for it.
+        // A linearizable read waits until those writes are applied.
         let get = Keyed::get(false).with_key(0);
         self.call::<RangeResponse>(grpc::RANGE, get).await?;
         let hash = framed(&HashKvRequest::default());
@@ -95,16 +96,16 @@ impl Operator {
         frames: Bytes,
     ) -> Result<T, CallError> {
         let head = grpc::head(self.address, path)?;
-        let answer = grpc::call(&mut self.sender, &head, frames, usize::MAX).await?;
-        T::decode(answer.message).map_err(|error| CallError::Connection(error.to_string()))
+        let response = grpc::call(&mut self.sender, &head, frames, usize::MAX).await?;
+        T::decode(response.message).map_err(|error| CallError::Connection(error.to_string()))
     }
 }
 
-/// The messages that bring a component, one after the other. Those of a module's have the same form.
-fn pieces(component: &[u8]) -> Bytes {
-    let mut frames = BytesMut::with_capacity(component.len() + PIECE_BYTES);
-    for piece in component.chunks(PIECE_BYTES) {
-        let data = Bytes::copy_from_slice(piece);
+/// The concatenated frames that upload a component. Module uploads use the same encoding.
+fn upload_frames(component: &[u8]) -> Bytes {
+    let mut frames = BytesMut::with_capacity(component.len() + CHUNK_BYTES);
+    for chunk in component.chunks(CHUNK_BYTES) {
+        let data = Bytes::copy_from_slice(chunk);
         frames.extend_from_slice(&framed(&pb::PutRequest { data }));
     }
     frames.freeze()

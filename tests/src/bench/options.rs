@@ -1,44 +1,44 @@
-//! The command line.
+//! The benchmark's command-line options.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::cluster::Program;
 use super::error::BenchError;
-use super::measure::Effort;
+use super::measure::RunConfig;
 use super::workload::{WORKLOADS, Workload};
 
-/// Runs of a workload that something is promised of; of the others one is enough to look at.
-const PROMISED_RUNS: usize = 3;
+/// The default number of runs for a workload that has a target. Other workloads run once.
+const RUNS_WITH_TARGET: usize = 3;
 
 /// What `--help` prints.
 pub const HELP: &str = "\
-Measures Instar beside real etcd on this machine and prints the ratio of their figures.
+Benchmarks Instar against etcd on this host and prints the ratios of their results.
 
   --quick             one short run of each workload (50,000 keys, 10,000 revisions, 2,000 leases, 10 switches)
-  --workloads A,B     only these: names (put-1000) or kinds (put); see --list
-  --members 1,3       numbers of members (default: for each workload what docs/benchmark.md says)
-  --program NAME      only one program: instar, etcd, or floor (a server that does no work)
-  --instar PATH       the Instar binary (default: beside this program)
+  --workloads A,B     run only these: names (put-1000) or kinds (put); see --list
+  --members 1,3       cluster sizes (default: per workload, see docs/benchmark.md)
+  --program NAME      measure one server only: instar, etcd, or floor (a no-op server)
+  --instar PATH       the Instar binary (default: next to this binary)
   --against PATH      compare with this Instar binary instead of etcd
   --etcd PATH         the etcd binary (default: built from tests/etcd)
-  --runs N            runs of each workload, programs alternating (default 3; 1 where nothing is promised)
-  --seconds S         measured time of a run (default 2, after 1 of warming up)
+  --runs N            runs per workload, alternating servers (default 3; 1 if it has no target)
+  --seconds S         measured time per run (default 2, after a 1 s warm-up)
   --keys N            keys of `load` and `machine-prepare` (default 1000000)
-  --revisions N       revisions that `watch-catchup` goes back (default 100000)
+  --revisions N       revisions that `watch-catchup` catches up on (default 100000)
   --leases N          leases of `lease-grant` and `lease-expiry` (default 100000)
-  --switches N        switches of the machine in `machine-switch` (default 100)
+  --switches N        state machine switches in `machine-switch` (default 100)
   --threads N         threads of the load generator (default 1)
-  --data-dir PATH     where data directories go; must be a real disk (default: the target directory)
-  --markdown          tables for docs/benchmark.md
-  --json              everything measured, as JSON
-  --check             judge the promised ratios; exit code 1 when one falls short
-  --tools             the command-line tools instead of the workloads: a backup of --keys keys, and get
-  --list              the workloads
-  --help              this text
+  --data-dir PATH     parent of the data directories; must be on a disk (default: the target directory)
+  --markdown          print tables for docs/benchmark.md
+  --json              print all results as JSON
+  --check             check the results against the targets; exit code 1 if one is missed
+  --tools             measure the command-line tools instead: backup and restore of --keys keys, and get
+  --list              list the workloads
+  --help              print this help
 ";
 
-/// The form of the output.
+/// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     Text,
@@ -46,34 +46,34 @@ pub enum Format {
     Json,
 }
 
-/// What the command line asks for.
+/// The parsed options.
 #[derive(Debug)]
 pub struct Options {
     pub workloads: Vec<&'static Workload>,
-    /// None: for each workload its own.
+    /// The cluster sizes, or `None` for each workload's default.
     pub members: Option<Vec<usize>>,
-    /// The one program to measure; none for a comparison.
+    /// The only server to measure, or `None` for a comparison.
     pub only: Option<Program>,
     pub instar: Option<PathBuf>,
     pub against: Option<PathBuf>,
     pub etcd: Option<PathBuf>,
-    /// None: as many as the workload is worth.
+    /// The number of runs, or `None` for each workload's default.
     pub runs: Option<usize>,
-    pub effort: Effort,
+    pub config: RunConfig,
     pub data_dir: Option<PathBuf>,
     pub format: Format,
     pub check: bool,
-    /// Measure the command-line tools, and no workload.
+    /// Measure the command-line tools instead of the workloads.
     pub tools: bool,
 }
 
-/// What a command line wants done.
+/// The action that the command line selects.
 #[derive(Debug)]
 pub enum Wanted {
     Measure(Box<Options>),
     Help,
     List,
-    /// Internal: be the server that does no work, on this port.
+    /// Internal: run the no-op server on this port.
     ServeFloor(u16),
 }
 
@@ -87,7 +87,7 @@ impl Default for Options {
             against: None,
             etcd: None,
             runs: None,
-            effort: Effort {
+            config: RunConfig {
                 warm_up: Duration::from_secs(1),
                 measured: Duration::from_secs(2),
                 keys: 1_000_000,
@@ -105,7 +105,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The numbers of members and the workloads to measure on them, in order.
+    /// The cluster sizes and workloads to measure, in order.
     pub fn plan(&self) -> Vec<(usize, &'static Workload)> {
         let mut plan = Vec::new();
         for &members in self.members.as_deref().unwrap_or(&[1, 3]) {
@@ -119,9 +119,9 @@ impl Options {
         plan
     }
 
-    /// How often each program runs a workload, or the tools.
-    pub fn runs_of(&self, is_promised: bool) -> usize {
-        self.runs.unwrap_or(if is_promised { PROMISED_RUNS } else { 1 })
+    /// How many times each server runs a workload or the tools.
+    pub fn runs_of(&self, has_target: bool) -> usize {
+        self.runs.unwrap_or(if has_target { RUNS_WITH_TARGET } else { 1 })
     }
 }
 
@@ -168,12 +168,12 @@ fn flag(options: &mut Options, name: &str, has_value: bool) -> Result<Flag, Benc
         "--list" => Flag::Done(Wanted::List),
         "--quick" => {
             options.runs = Some(1);
-            options.effort.warm_up = Duration::from_millis(500);
-            options.effort.measured = Duration::from_secs(1);
-            options.effort.keys = 50_000;
-            options.effort.revisions = 10_000;
-            options.effort.leases = 2_000;
-            options.effort.switches = 10;
+            options.config.warm_up = Duration::from_millis(500);
+            options.config.measured = Duration::from_secs(1);
+            options.config.keys = 50_000;
+            options.config.revisions = 10_000;
+            options.config.leases = 2_000;
+            options.config.switches = 10;
             Flag::Set
         }
         "--markdown" => {
@@ -226,12 +226,12 @@ fn set(options: &mut Options, name: &str, value: &str) -> Result<(), BenchError>
         "--etcd" => options.etcd = Some(value.into()),
         "--data-dir" => options.data_dir = Some(value.into()),
         "--runs" => options.runs = Some(number(name, value, 1_000)? as usize),
-        "--seconds" => options.effort.measured = Duration::from_secs(number(name, value, 3_600)?),
-        "--keys" => options.effort.keys = number(name, value, 100_000_000)?,
-        "--revisions" => options.effort.revisions = number(name, value, 100_000_000)?,
-        "--leases" => options.effort.leases = number(name, value, 10_000_000)?,
-        "--switches" => options.effort.switches = number(name, value, 1_000_000)?,
-        "--threads" => options.effort.threads = number(name, value, 64)? as usize,
+        "--seconds" => options.config.measured = Duration::from_secs(number(name, value, 3_600)?),
+        "--keys" => options.config.keys = number(name, value, 100_000_000)?,
+        "--revisions" => options.config.revisions = number(name, value, 100_000_000)?,
+        "--leases" => options.config.leases = number(name, value, 10_000_000)?,
+        "--switches" => options.config.switches = number(name, value, 1_000_000)?,
+        "--threads" => options.config.threads = number(name, value, 64)? as usize,
         _ => return Err(BenchError::Usage(format!("there is no option {name}"))),
     }
     Ok(())
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_of_the_help_is_known() {
+    fn every_option_in_the_help_is_accepted() {
         for line in HELP.lines().filter_map(|line| line.strip_prefix("  --")) {
             let name = line.split_whitespace().next().unwrap_or_default();
             let error = options(&format!("--{name} 1")).err().unwrap_or_default();
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_and_nonsense_is_refused() {
+    fn valid_options_are_parsed_and_invalid_ones_rejected() {
         let read = options("--quick --runs 2 --members=3 --workloads list,put-16 --json")
             .expect("a good command line");
         assert_eq!((read.runs, read.format), (Some(2), Format::Json));

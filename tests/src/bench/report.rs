@@ -1,4 +1,5 @@
-//! The figures as text, Markdown or JSON: medians of the runs, and the ratio of the medians.
+//! Formats results as text, Markdown or JSON: the medians of the runs, and the ratio of the
+//! medians.
 
 use std::fmt::Write as _;
 
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::measure::{Sample, Spread};
 
-/// The figures that are reported and promised.
+/// The metrics that are reported and that targets refer to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Metric {
     Throughput,
@@ -19,8 +20,8 @@ pub enum Metric {
     Anonymous,
     Generator,
     PutsKept,
-    /// The longest pauses of answers without a switch of the machine, as `P99` has those with one. No column:
-    /// it is said under the table.
+    /// The p99 of the longest gaps between responses without a state machine switch; `P99` is the
+    /// same with a switch. Printed below the table, not as a column.
     QuietPause,
 }
 
@@ -56,12 +57,12 @@ impl Metric {
         }
     }
 
-    /// Whether a ratio of two programs' figures says anything.
-    fn is_of_the_program(self) -> bool {
+    /// Whether the ratio between two servers is meaningful for this metric.
+    fn is_comparable(self) -> bool {
         !matches!(self, Self::Generator | Self::PutsKept | Self::QuietPause)
     }
 
-    /// The figure in one run; none where the workload has no such figure.
+    /// The metric's value in one run, or `None` if the workload does not have it.
     pub fn of(self, sample: &Sample) -> Option<f64> {
         let mib = |kib: u64| kib as f64 / 1024.0;
         Some(match self {
@@ -80,7 +81,7 @@ impl Metric {
     }
 }
 
-/// One workload on one number of members, for every subject.
+/// The results of all subjects for one workload and cluster size.
 #[derive(Debug)]
 pub struct Comparison {
     pub members: usize,
@@ -93,24 +94,24 @@ pub struct Comparison {
 pub struct SubjectRuns {
     pub label: String,
     pub samples: Vec<Sample>,
-    /// Why runs have no sample.
+    /// The error of each failed run.
     pub failed_runs: Vec<String>,
 }
 
 impl SubjectRuns {
-    /// The median of a figure over the runs; none when no run succeeded.
+    /// The median of a metric over the runs, or `None` if no run succeeded.
     pub fn median(&self, metric: Metric) -> Option<f64> {
         median(self.samples.iter().filter_map(|sample| metric.of(sample)).collect())
     }
 
-    /// Requests that were answered with an error, in all runs.
+    /// The number of error responses across all runs.
     pub fn failures(&self) -> u64 {
         self.samples.iter().map(|sample| sample.failures).sum()
     }
 }
 
 impl Comparison {
-    /// The first subject's median over the second's; none without two medians.
+    /// The first subject's median divided by the second's, if both exist.
     pub fn ratio(&self, metric: Metric) -> Option<f64> {
         let [first, second] = &self.subjects[..] else { return None };
         let (first, second) = (first.median(metric)?, second.median(metric)?);
@@ -118,31 +119,31 @@ impl Comparison {
     }
 }
 
-fn median(mut figures: Vec<f64>) -> Option<f64> {
-    figures.sort_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    match figures.len() {
+fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    match values.len() {
         0 => None,
-        odd if odd % 2 == 1 => Some(figures[middle]),
-        _ => Some((figures[middle - 1] + figures[middle]) / 2.0),
+        odd if odd % 2 == 1 => Some(values[middle]),
+        _ => Some((values[middle - 1] + values[middle]) / 2.0),
     }
 }
 
-/// The lines of a table: a workload's subjects, then their ratio.
+/// The table rows of a workload: one per subject, then their ratio.
 fn rows(comparison: &Comparison) -> Vec<Vec<String>> {
-    let line = |label: &str, figures: Vec<Option<String>>| {
+    let line = |label: &str, values: Vec<Option<String>>| {
         let mut row = vec![comparison.workload.to_owned(), label.to_owned()];
-        row.extend(figures.into_iter().map(|figure| figure.unwrap_or_else(|| "-".into())));
+        row.extend(values.into_iter().map(|figure| figure.unwrap_or_else(|| "-".into())));
         row
     };
     let mut rows = Vec::new();
     for subject in &comparison.subjects {
-        let figures = COLUMNS.iter().map(|&metric| subject.median(metric).map(figure));
-        rows.push(line(&subject.label, figures.collect()));
+        let values = COLUMNS.iter().map(|&metric| subject.median(metric).map(figure));
+        rows.push(line(&subject.label, values.collect()));
     }
     if comparison.subjects.len() == 2 {
         let ratios = COLUMNS.iter().map(|&metric| {
-            let ratio = comparison.ratio(metric).filter(|_| metric.is_of_the_program());
+            let ratio = comparison.ratio(metric).filter(|_| metric.is_comparable());
             ratio.map(|ratio| format!("{ratio:.2}"))
         });
         rows.push(line("ratio", ratios.collect()));
@@ -150,7 +151,7 @@ fn rows(comparison: &Comparison) -> Vec<Vec<String>> {
     rows
 }
 
-/// A figure with as many digits as mean something, thousands apart.
+/// Formats a number with about three significant digits and thousands separators.
 fn figure(value: f64) -> String {
     match value {
         value if value < 1.0 => format!("{value:.3}"),
@@ -187,7 +188,7 @@ pub fn text(comparisons: &[Comparison]) -> String {
             for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
                 let gap = if at == 0 { "" } else { "  " };
                 let padding = " ".repeat(width - cell.chars().count());
-                // Names to the left, figures to the right.
+                // Left-align names and right-align numbers.
                 *text += &if at < 2 {
                     format!("{gap}{cell}{padding}")
                 } else {
@@ -216,7 +217,7 @@ pub fn markdown(comparisons: &[Comparison]) -> String {
     })
 }
 
-/// One table for each number of members, and under it what went wrong.
+/// One table per cluster size, followed by notes on pauses and problems.
 fn tables(
     comparisons: &[Comparison],
     table: impl Fn(&mut String, &[String], &[Vec<Vec<String>>]),
@@ -233,31 +234,33 @@ fn tables(
             .flat_map(|group| group.subjects.iter().map(move |subject| (group, subject)))
         {
             pauses(&mut text, comparison.workload, subject);
-            troubles(&mut text, comparison.workload, subject);
+            warnings(&mut text, comparison.workload, subject);
         }
     }
     text
 }
 
-/// Says for each run with switches of the machine how long clients went without an answer.
+/// Reports the gaps between responses for each run with state machine switches.
 fn pauses(text: &mut String, workload: &str, subject: &SubjectRuns) {
-    let words = |Spread { p50_ms, p99_ms, most_ms }: Spread| {
-        format!("p50 {p50_ms:.1}, p99 {p99_ms:.1}, maximum {most_ms:.1} ms")
+    let words = |Spread { p50_ms, p99_ms, max_ms }: Spread| {
+        format!("p50 {p50_ms:.1}, p99 {p99_ms:.1}, maximum {max_ms:.1} ms")
     };
     for pauses in subject.samples.iter().filter_map(|sample| sample.pauses) {
         let (switched, quiet) = (words(pauses.switched), words(pauses.quiet));
         // Writing to a String does not fail.
         let _ = writeln!(
             text,
-            "{workload}, {}: longest pause of answers with a switch: {switched}; in as much time without: {quiet}",
+            "{workload}, {}: longest gap between responses with a switch: {switched}; without: \
+             {quiet}",
             subject.label
         );
     }
 }
 
-/// Says what makes a subject's figures worth less than they look.
-fn troubles(text: &mut String, workload: &str, subject: &SubjectRuns) {
-    /// The share of the machine used by others above which figures are called disturbed.
+/// Reports the problems that make a subject's results less reliable.
+fn warnings(text: &mut String, workload: &str, subject: &SubjectRuns) {
+    /// A run is reported as noisy if other processes used more than this fraction of the host's
+    /// CPU.
     const OTHERS_SHARE_MAX: f64 = 0.1;
     let label = &subject.label;
     for why in &subject.failed_runs {
@@ -267,21 +270,21 @@ fn troubles(text: &mut String, workload: &str, subject: &SubjectRuns) {
     if subject.failures() > 0 {
         let first = subject.samples.iter().find_map(|sample| sample.first_failure.as_deref());
         let (count, first) = (subject.failures(), first.unwrap_or_default());
-        let _ = writeln!(text, "{workload}, {label}: {count} requests refused, first with {first}");
+        let _ = writeln!(text, "{workload}, {label}: {count} requests failed, first: {first}");
     }
     let others = subject.samples.iter().map(|sample| sample.others_share).fold(0.0, f64::max);
     if others > OTHERS_SHARE_MAX {
         let percent = others * 100.0;
-        let _ = writeln!(text, "{workload}, {label}: disturbed, {percent:.0} % used by others");
+        let _ = writeln!(text, "{workload}, {label}: noisy, {percent:.0} % other CPU use");
     }
 }
 
-/// Everything that was measured, each run included.
+/// All results, including individual runs.
 pub fn json(comparisons: &[Comparison], machine: &str) -> Value {
     let run = |sample: &Sample| {
-        let figures =
+        let values =
             COLUMNS.iter().map(|&metric| (metric.name().to_owned(), json!(metric.of(sample))));
-        let mut run: serde_json::Map<String, Value> = figures.collect();
+        let mut run: serde_json::Map<String, Value> = values.collect();
         let quiet = Metric::QuietPause;
         run.insert(quiet.name().into(), json!(quiet.of(sample)));
         run.insert("requests".into(), json!(sample.requests));
@@ -291,9 +294,9 @@ pub fn json(comparisons: &[Comparison], machine: &str) -> Value {
         Value::Object(run)
     };
     let named = |figure: &dyn Fn(Metric) -> Option<f64>| {
-        let figures =
+        let values =
             COLUMNS.iter().map(|&metric| (metric.name().to_owned(), json!(figure(metric))));
-        Value::Object(figures.collect())
+        Value::Object(values.collect())
     };
     let subject = |subject: &SubjectRuns| {
         json!({
@@ -320,9 +323,9 @@ mod tests {
     use super::*;
 
     fn comparison() -> Comparison {
-        let runs = |label: &str, figures: &[f64]| SubjectRuns {
+        let runs = |label: &str, values: &[f64]| SubjectRuns {
             label: label.into(),
-            samples: figures
+            samples: values
                 .iter()
                 .map(|&figure| Sample { requests_per_s: figure, ..Default::default() })
                 .collect(),
@@ -334,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn medians_and_their_ratio() {
+    fn computes_medians_and_their_ratio() {
         let comparison = comparison();
         assert_eq!(comparison.subjects[0].median(Metric::Throughput), Some(2500.0));
         assert_eq!(comparison.subjects[1].median(Metric::Throughput), Some(1250.0));
@@ -344,21 +347,21 @@ mod tests {
     }
 
     #[test]
-    fn tables_hold_both_figures_and_the_ratio() {
+    fn tables_show_both_results_and_the_ratio() {
         let mut comparisons = vec![comparison()];
         let text = text(&comparisons);
         assert!(text.contains("put-1     instar   2,500"), "{text}");
         let markdown = markdown(&comparisons);
         assert!(markdown.contains("| **put-1** | **ratio** | **2.00** |"), "{markdown}");
-        comparisons[0].subjects[0].failed_runs.push("it ended".into());
-        assert!(super::text(&comparisons).contains("put-1, instar: a run failed: it ended"));
+        comparisons[0].subjects[0].failed_runs.push("exited".into());
+        assert!(super::text(&comparisons).contains("put-1, instar: a run failed: exited"));
         let json = json(&comparisons, "a machine");
         assert_eq!(json["comparisons"][0]["ratio"]["req/s"], 2.0);
         assert_eq!(json["comparisons"][0]["programs"][0]["runs"].as_array().map(Vec::len), Some(3));
     }
 
     #[test]
-    fn figures_keep_the_digits_that_mean_something() {
+    fn numbers_are_rounded_and_grouped() {
         let texts = [0.1234, 1.234, 12.34, 123.4, 1_234_567.8].map(figure);
         assert_eq!(texts, ["0.123", "1.23", "12.3", "123", "1,234,568"]);
     }

@@ -1,4 +1,4 @@
-//! What the benchmark must show, and whether it did.
+//! The benchmark's performance targets, and their evaluation.
 
 use super::report::{Comparison, Metric};
 
@@ -7,26 +7,29 @@ use super::report::{Comparison, Metric};
 pub enum Against {
     /// Real etcd.
     Etcd,
-    /// The same server with the guest linked natively (`--against`): what Wasm costs.
+    /// The same server with the guest linked natively (`--against`), to measure the overhead of
+    /// Wasm.
     NativeGuest,
 }
 
-/// A bound on a ratio, the first subject's median over the second's, or on the first's median itself.
+/// A bound on the ratio of the first subject's median to the second's, or on the first median
+/// alone.
 #[derive(Clone, Copy, Debug)]
 pub enum Bound {
     AtMost(f64),
     AtLeast(f64),
-    /// The first subject's own median, whatever the second's.
-    ItselfAtLeast(f64),
-    /// As above; or else at most so many times another figure of its own.
-    ItselfAtMostOr {
+    /// A lower bound on the first subject's median, regardless of the second's.
+    AbsoluteAtLeast(f64),
+    /// The first subject's median is at most `most`, or at most `times` its own median of metric
+    /// `of`.
+    AbsoluteAtMostOr {
         most: f64,
         times: f64,
         of: Metric,
     },
 }
 
-/// One promise, for every number of members.
+/// One target. It applies to every cluster size.
 #[derive(Debug)]
 pub struct Requirement {
     pub against: Against,
@@ -39,7 +42,7 @@ const fn etcd(workload: &'static str, metric: Metric, bound: Bound) -> Requireme
     Requirement { against: Against::Etcd, workload, metric, bound }
 }
 
-/// The promises. They are the floor, not the aim.
+/// The targets. They are minimum requirements, not goals.
 pub const REQUIREMENTS: [Requirement; 22] = [
     etcd("put-1000", Metric::Cpu, Bound::AtMost(0.4)),
     etcd("put-1000", Metric::Throughput, Bound::AtLeast(2.0)),
@@ -59,13 +62,14 @@ pub const REQUIREMENTS: [Requirement; 22] = [
     etcd("watch-busy", Metric::Cpu, Bound::AtMost(0.5)),
     etcd("watch-busy", Metric::P99, Bound::AtMost(1.0)),
     etcd("watch-busy", Metric::Peak, Bound::AtMost(0.5)),
-    etcd("watch-catchup", Metric::PutsKept, Bound::ItselfAtLeast(0.9)),
+    etcd("watch-catchup", Metric::PutsKept, Bound::AbsoluteAtLeast(0.9)),
     etcd("lease-keepalive", Metric::Cpu, Bound::AtMost(0.5)),
-    // The machine is busy with its own load: where pauses are longer than that without a switch, too, they count.
+    // The load saturates the host. If gaps exceed the limit even without a switch, those gaps are
+    // the baseline.
     etcd(
         "machine-switch",
         Metric::P99,
-        Bound::ItselfAtMostOr { most: 10.0, times: 1.5, of: Metric::QuietPause },
+        Bound::AbsoluteAtMostOr { most: 10.0, times: 1.5, of: Metric::QuietPause },
     ),
     Requirement {
         against: Against::NativeGuest,
@@ -76,23 +80,23 @@ pub const REQUIREMENTS: [Requirement; 22] = [
 ];
 
 impl Bound {
-    /// What is judged.
-    fn figure(self, comparison: &Comparison, metric: Metric) -> Option<f64> {
+    /// The value that the bound applies to.
+    fn value(self, comparison: &Comparison, metric: Metric) -> Option<f64> {
         match self {
             Self::AtMost(_) | Self::AtLeast(_) => comparison.ratio(metric),
-            Self::ItselfAtLeast(_) | Self::ItselfAtMostOr { .. } => {
+            Self::AbsoluteAtLeast(_) | Self::AbsoluteAtMostOr { .. } => {
                 comparison.subjects.first()?.median(metric)
             }
         }
     }
 
-    fn holds(self, figure: f64, comparison: &Comparison) -> bool {
+    fn holds(self, value: f64, comparison: &Comparison) -> bool {
         match self {
-            Self::AtMost(most) => figure <= most,
-            Self::AtLeast(least) | Self::ItselfAtLeast(least) => figure >= least,
-            Self::ItselfAtMostOr { most, times, of } => {
+            Self::AtMost(most) => value <= most,
+            Self::AtLeast(least) | Self::AbsoluteAtLeast(least) => value >= least,
+            Self::AbsoluteAtMostOr { most, times, of } => {
                 let other = comparison.subjects.first().and_then(|subject| subject.median(of));
-                figure <= most || other.is_some_and(|other| figure <= times * other)
+                value <= most || other.is_some_and(|other| value <= times * other)
             }
         }
     }
@@ -103,15 +107,15 @@ impl std::fmt::Display for Bound {
         match self {
             Self::AtMost(most) => write!(f, "at most {most}"),
             Self::AtLeast(least) => write!(f, "at least {least}"),
-            Self::ItselfAtLeast(least) => write!(f, "at least {least} by itself"),
-            Self::ItselfAtMostOr { most, times, of } => {
-                write!(f, "at most {most} by itself, or {times} times its {}", of.name())
+            Self::AbsoluteAtLeast(least) => write!(f, "at least {least} (absolute)"),
+            Self::AbsoluteAtMostOr { most, times, of } => {
+                write!(f, "at most {most} (absolute), or {times} times its {}", of.name())
             }
         }
     }
 }
 
-/// The verdict on one requirement for one number of members.
+/// The verdict on one target for one cluster size.
 #[derive(Debug)]
 pub struct Verdict {
     pub holds: bool,
@@ -119,27 +123,28 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// The verdict on what a sentence says.
+    /// Creates a verdict with the description `about`.
     pub fn new(holds: bool, about: &str) -> Self {
-        let mark = if holds { "holds" } else { "FALLS SHORT" };
+        let mark = if holds { "met" } else { "MISSED" };
         Self { holds, text: format!("{mark}: {about}") }
     }
 }
 
-/// Whether anything is promised of a workload.
-pub fn are_about(workload: &str) -> bool {
+/// Whether a workload has any target.
+pub fn has_targets(workload: &str) -> bool {
     REQUIREMENTS.iter().any(|requirement| requirement.workload == workload)
 }
 
-/// Judges every requirement whose workload was measured. A run that failed, and a first subject that
-/// refused requests, fall short whatever the ratio. Nothing measured that is promised: no verdicts.
-pub fn judge(comparisons: &[Comparison], against: Against) -> Vec<Verdict> {
+/// Evaluates every target whose workload was measured. A failed run, or any error response from the
+/// first subject, misses the target regardless of the ratio. Returns no verdicts if no measured
+/// workload has a target.
+pub fn evaluate(comparisons: &[Comparison], against: Against) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     for comparison in comparisons {
-        let promised = REQUIREMENTS.iter().filter(|requirement| {
+        let applicable = REQUIREMENTS.iter().filter(|requirement| {
             requirement.against == against && requirement.workload == comparison.workload
         });
-        verdicts.extend(promised.map(|requirement| verdict(comparison, requirement)));
+        verdicts.extend(applicable.map(|requirement| verdict(comparison, requirement)));
     }
     verdicts
 }
@@ -148,15 +153,15 @@ fn verdict(comparison: &Comparison, requirement: &Requirement) -> Verdict {
     let metric = requirement.metric;
     let place =
         format!("{} member(s), {}, {}", comparison.members, comparison.workload, metric.name());
-    let figure = requirement.bound.figure(comparison, metric);
-    let refused = comparison.subjects.first().map_or(0, |subject| subject.failures());
-    let (holds, found) = match figure {
+    let value = requirement.bound.value(comparison, metric);
+    let failed_requests = comparison.subjects.first().map_or(0, |subject| subject.failures());
+    let (holds, found) = match value {
         _ if comparison.subjects.iter().any(|subject| !subject.failed_runs.is_empty()) => {
             (false, "a run failed".to_owned())
         }
-        _ if refused > 0 => (false, format!("{refused} requests were answered with an error")),
-        Some(figure) => (requirement.bound.holds(figure, comparison), format!("{figure:.2}")),
-        None => (false, "there is no figure".to_owned()),
+        _ if failed_requests > 0 => (false, format!("{failed_requests} requests failed")),
+        Some(value) => (requirement.bound.holds(value, comparison), format!("{value:.2}")),
+        None => (false, "no result".to_owned()),
     };
     Verdict::new(holds, &format!("{place}: {found} (must be {})", requirement.bound))
 }
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn puts_during_a_catch_up_are_judged_by_themselves() {
+    fn catch_up_put_target_is_absolute() {
         let kept = |share| SubjectRuns {
             label: "x".into(),
             samples: vec![Sample { puts_kept: share, ..Default::default() }],
@@ -196,14 +201,14 @@ mod tests {
         {
             let subjects = vec![kept(mine), kept(theirs)];
             let comparison = Comparison { members: 1, workload: "watch-catchup", subjects };
-            let verdicts = judge(&[comparison], Against::Etcd);
+            let verdicts = evaluate(&[comparison], Against::Etcd);
             let verdicts: Vec<bool> = verdicts.iter().map(|verdict| verdict.holds).collect();
-            assert_eq!(verdicts, [holds], "{mine:?} beside {theirs:?}");
+            assert_eq!(verdicts, [holds], "{mine:?} vs {theirs:?}");
         }
     }
 
     #[test]
-    fn a_pause_is_short_or_hardly_longer_than_without_a_switch() {
+    fn switch_pause_target_is_absolute_or_relative_to_baseline() {
         for (p99_ms, quiet_ms, holds) in
             [(10.0, 1.0, true), (15.0, 10.0, true), (15.1, 10.0, false)]
         {
@@ -213,24 +218,27 @@ mod tests {
             let runs = SubjectRuns { label: "x".into(), samples, failed_runs: vec![] };
             let comparison =
                 Comparison { members: 3, workload: "machine-switch", subjects: vec![runs] };
-            let verdicts = judge(&[comparison], Against::Etcd);
+            let verdicts = evaluate(&[comparison], Against::Etcd);
             let verdicts: Vec<bool> = verdicts.iter().map(|verdict| verdict.holds).collect();
-            assert_eq!(verdicts, [holds], "{p99_ms} beside {quiet_ms}");
+            assert_eq!(verdicts, [holds], "{p99_ms} vs {quiet_ms}");
         }
     }
 
     #[test]
-    fn a_ratio_on_the_bound_holds_and_one_past_it_does_not() {
+    fn bounds_are_inclusive() {
         let holds = |first, second, against| -> Vec<bool> {
-            judge(&compared(first, second), against).iter().map(|verdict| verdict.holds).collect()
+            evaluate(&compared(first, second), against)
+                .iter()
+                .map(|verdict| verdict.holds)
+                .collect()
         };
-        // CPU at 0.4 holds; throughput is the same for both and must be double.
+        // A CPU ratio of 0.4 meets its target. Throughput is equal, but must be double.
         assert_eq!(holds(runs(40.0, 0), runs(100.0, 0), Against::Etcd), [true, false]);
         assert_eq!(holds(runs(41.0, 0), runs(100.0, 0), Against::Etcd), [false, false]);
         assert_eq!(holds(runs(109.0, 0), runs(100.0, 0), Against::NativeGuest), [true]);
         assert_eq!(holds(runs(10.0, 1), runs(100.0, 0), Against::Etcd), [false, false]);
         let mut broken = runs(10.0, 0);
-        broken.failed_runs.push("it ended".into());
+        broken.failed_runs.push("exited".into());
         assert_eq!(holds(broken, runs(100.0, 0), Against::NativeGuest), [false]);
     }
 }

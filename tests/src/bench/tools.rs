@@ -1,7 +1,8 @@
-//! The command-line programs beside etcd's: a backup restored, a member started on it, a backup saved, and one key read.
+//! Compares the command-line tools with etcd's: restore a backup, start a member from it, save a
+//! backup, and get one key.
 //!
-//! Each figure is a whole process's, from its start to its exit: its time, and the most memory that it had. Both begin
-//! with the same file, which is written here.
+//! Each result covers a whole process from start to exit: its wall time and peak memory. Both
+//! subjects start from the same backup file, which this module writes.
 
 use std::fs::File;
 use std::io::{BufWriter, Read, Seek, Write};
@@ -19,23 +20,24 @@ use super::error::BenchError;
 use super::process;
 use super::requirements::Verdict;
 
-/// Values of the backup's keys, which have 16 bytes.
+/// The size of each value in the backup. Keys are 16 bytes.
 const VALUE_BYTES: usize = 100;
-/// How often a key is read; the median counts.
+/// The number of gets. The median is reported.
 const GETS: usize = 50;
-/// How often a program's memory is looked at while it runs.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// What is measured, in order.
+/// How often a running process's memory is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+/// The measured steps, in order.
 const STEPS: [&str; 5] =
-    ["snapshot restore", "start on it", "snapshot save", "the server while saving", "get"];
+    ["snapshot restore", "server start", "snapshot save", "server during save", "get"];
 const RESTORE: usize = 0;
 const SAVE: usize = 2;
 const GET: usize = 4;
-/// What is promised of the first program's times, as shares of the second's: no slower, and a third.
+/// Targets for the first subject's times, as fractions of the second's: restore and save no slower,
+/// get in a third of the time.
 const TIMES_MAX: [(usize, f64); 3] = [(RESTORE, 1.0), (SAVE, 1.0), (GET, 1.0 / 3.0)];
-/// What is promised of its memory while it restores or saves: a fifth of the file, and this.
-const MEMORY_BESIDE_FIFTH_MIB: f64 = 64.0;
-/// The buckets of a database of etcd's, but `key` and `meta`.
+/// The memory target for restore and save is a fifth of the file size plus this allowance.
+const MEMORY_ALLOWANCE_MIB: f64 = 64.0;
+/// The buckets of an etcd database, other than `key` and `meta`.
 const OTHER_BUCKETS: [&str; 8] =
     ["lease", "alarm", "cluster", "members", "members_removed", "auth", "authUsers", "authRoles"];
 
@@ -65,17 +67,18 @@ impl Tools {
     }
 }
 
-/// What a step took; no time where there is none of its own.
+/// The cost of a step. `ms` is `None` for a step that has no duration of its own.
 #[derive(Clone, Copy, Default)]
 struct Cost {
     ms: Option<f64>,
     peak_mib: f64,
 }
 
-/// What each of the steps took.
+/// The cost of each step.
 type Costs = [Cost; STEPS.len()];
 
-/// Measures all subjects by turns. Gives a table in Markdown, and whether what is promised of the first holds.
+/// Measures the subjects alternately. Returns a Markdown table and the verdicts on the first
+/// subject's targets.
 pub fn compare(
     subjects: &[Subject],
     (keys, runs): (u64, usize),
@@ -104,7 +107,7 @@ pub fn compare(
             table += &format!("| {step} | {} | {ms} | {peak_mib:.0} |\n", tools.server.label);
         }
     }
-    Ok((table, judge(&costs, (bytes >> 20) as f64)))
+    Ok((table, evaluate(&costs, (bytes >> 20) as f64)))
 }
 
 /// The medians of all runs, step by step.
@@ -115,19 +118,19 @@ fn medians(runs: &[Costs]) -> Costs {
     })
 }
 
-/// What is promised of the first program beside the second; nothing where there is one alone.
-fn judge(costs: &[Costs], file_mib: f64) -> Vec<Verdict> {
+/// Evaluates the first subject's targets. Returns no verdicts unless there are two subjects.
+fn evaluate(costs: &[Costs], file_mib: f64) -> Vec<Verdict> {
     let [first, second] = costs else { return Vec::new() };
     let times = TIMES_MAX.iter().filter_map(|&(at, most)| {
         let ratio = first[at].ms? / second[at].ms?;
         let about = format!("{}, ms: {ratio:.2} (must be at most {most:.2})", STEPS[at]);
         Some(Verdict::new(ratio <= most, &about))
     });
-    let most_mib = file_mib / 5.0 + MEMORY_BESIDE_FIFTH_MIB;
+    let most_mib = file_mib / 5.0 + MEMORY_ALLOWANCE_MIB;
     let memory = [RESTORE, SAVE].into_iter().map(|at| {
         let peak_mib = first[at].peak_mib;
         let about = format!(
-            "{}, peak MiB: {peak_mib:.0} (must be at most {most_mib:.0} by itself)",
+            "{}, peak MiB: {peak_mib:.0} (must be at most {most_mib:.0}, absolute)",
             STEPS[at]
         );
         Verdict::new(peak_mib <= most_mib, &about)
@@ -139,7 +142,7 @@ fn measure(tools: &Tools, backup: &Path, scratch: &Path) -> Result<Costs, BenchE
     let mut restored = Cost::default();
     let cluster = Cluster::start_on(&tools.server, 1, scratch, &mut |server| {
         let mut command = Command::new(&tools.utl);
-        command.args(["snapshot", "restore"]).arg(backup).args(described(server));
+        command.args(["snapshot", "restore"]).arg(backup).args(restore_flags(server));
         restored = run(&mut command)?;
         Ok(())
     })?;
@@ -153,12 +156,12 @@ fn measure(tools: &Tools, backup: &Path, scratch: &Path) -> Result<Costs, BenchE
     let mut times = Vec::new();
     for number in 1..=GETS as u64 {
         let mut get = Command::new(&tools.ctl);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let output = get.args([&endpoints, "get", &key(number)]).output();
-        times.push(began.elapsed().as_secs_f64() * 1_000.0);
+        times.push(started_at.elapsed().as_secs_f64() * 1_000.0);
         let output = output.map_err(BenchError::io("run get"))?;
         if output.stdout.len() < VALUE_BYTES {
-            return Err(BenchError::Load(format!("get has not found its key: {output:?}")));
+            return Err(BenchError::Load(format!("get did not find its key: {output:?}")));
         }
     }
     let got = run(Command::new(&tools.ctl).args([&endpoints, "get", &key(1)]))?;
@@ -166,8 +169,8 @@ fn measure(tools: &Tools, backup: &Path, scratch: &Path) -> Result<Costs, BenchE
     Ok([restored, started, saved_in, server, Cost { ms: median(times), ..got }])
 }
 
-/// The flags of a server that its data directory is made with.
-fn described(server: &Command) -> Vec<String> {
+/// The server flags that `snapshot restore` needs to create its data directory.
+fn restore_flags(server: &Command) -> Vec<String> {
     const KEPT: [&str; 5] = [
         "--data-dir",
         "--name",
@@ -181,24 +184,24 @@ fn described(server: &Command) -> Vec<String> {
     kept.flatten().cloned().collect()
 }
 
-/// Runs a program to its end, which must be a good one.
+/// Runs a command to completion. Fails if it exits with an error.
 fn run(command: &mut Command) -> Result<Cost, BenchError> {
     let name = command.get_program().display().to_string();
     let failed = || BenchError::io(format!("run {name}"));
-    let began = Instant::now();
+    let started_at = Instant::now();
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(failed())?;
     let mut peak_kib = 0;
     let status = loop {
-        // A process that has just ended has no memory any more.
+        // A process that has just exited has no memory statistics.
         let memory = process::memory_of(&[child.id()]).unwrap_or_default();
         peak_kib = memory.peak_kib.max(peak_kib);
         match child.try_wait().map_err(failed())? {
             Some(status) => break status,
-            None => std::thread::sleep(LOOK_EVERY),
+            None => std::thread::sleep(SAMPLE_INTERVAL),
         }
     };
-    let ms = Some(millis(began.elapsed()));
+    let ms = Some(millis(started_at.elapsed()));
     if status.success() {
         return Ok(Cost { ms, peak_mib: peak_kib as f64 / 1024.0 });
     }
@@ -206,7 +209,7 @@ fn run(command: &mut Command) -> Result<Cost, BenchError> {
     if let Some(mut stderr) = child.stderr.take() {
         stderr.read_to_string(&mut error).map_err(failed())?;
     }
-    Err(BenchError::Load(format!("{name} ended with {status}: {error}")))
+    Err(BenchError::Load(format!("{name} exited with {status}: {error}")))
 }
 
 fn peak_mib(pids: &[u32]) -> Result<f64, BenchError> {
@@ -217,19 +220,20 @@ fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1_000.0
 }
 
-fn median(mut figures: Vec<f64>) -> Option<f64> {
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied()
+fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied()
 }
 
-/// Keys in no order, as those that many clients write: an index of them is not filled from its beginning to its end.
+/// Keys in pseudo-random order, as if written by many clients, so that an index is not filled
+/// sequentially.
 fn key(number: u64) -> String {
     format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// Writes a backup as `snapshot save` does, of a store with one revision a key.
+/// Writes a backup in the format of `snapshot save`, with one revision per key.
 fn write_backup(path: &Path, keys: u64) -> Result<(), BenchError> {
-    let failed = |error: bolt::WriteError| BenchError::Load(format!("the backup: {error}"));
+    let failed = |error: bolt::WriteError| BenchError::Load(format!("write the backup: {error}"));
     let io = || BenchError::io("write the backup");
     let file = File::options().read(true).write(true).create_new(true).open(path).map_err(io())?;
     let mut writer = Writer::seeking(BufWriter::new(file)).map_err(failed)?;

@@ -1,135 +1,137 @@
-//! The table of workloads, and what one client of each sends and expects.
+//! The workload table, and the requests and response checks of each workload's clients.
 
 use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb::{TxnResponse, response_op};
 
-use super::grpc::{self, Answer};
+use super::grpc::{self, UnaryResponse};
 use super::message::{
     FRAME_BYTES, GuardedPut, Keyed, VALUE_BYTES, bytes_field, grant, list, number_field,
 };
 
-/// Keys that are there before a workload reads.
+/// The number of keys that are loaded before a read workload.
 pub const DATASET_KEYS: u64 = 10_000;
-/// One transaction in this many compares with a revision that is no longer the key's, as an update does
-/// that lost a race; it must take the branch that gets.
+/// One in this many transactions compares with a stale revision, like an update that lost a race.
+/// It must take the get branch.
 const STALE_EVERY: u64 = 10;
-/// The first of the keys that transactions write, apart from all others; each client has its own.
+/// The first key number for transactions, apart from all other keys. Each client has its own key.
 const GUARDED_FIRST: u64 = 2_000_000;
-/// The time of leases that are not to expire during a run.
+/// The TTL of leases that must not expire during a run.
 pub const LONG_TTL_S: i64 = 3_600;
 
-/// What each request of a workload is.
+/// The type of request that a workload sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Put the next key in order, [`VALUE_BYTES`] bytes.
     Put,
-    /// Put keys in turn, `keys` of them from the one with the number `first`.
+    /// Put `keys` keys round-robin, starting at key number `first`.
     Update { first: u64, keys: u64 },
-    /// Grant the lease whose id is the request's number, from 1.
+    /// Grant the lease whose ID is the request number plus 1.
     Grant { ttl_s: i64 },
     /// Get one key of the dataset.
     Get { serializable: bool },
-    /// If the client's own key has the mod revision the client last saw then put it, else get it.
+    /// Put the client's own key if its mod revision is the one that the client last saw, otherwise
+    /// get it.
     Transaction,
-    /// Get the whole dataset in one answer.
+    /// Get the whole dataset in one response.
     List,
 }
 
-/// The members that clients connect to; connections are dealt to them in turn.
+/// The members that clients connect to. Connections are assigned round-robin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
     /// Every member.
     All,
     /// The leader only.
     Leader,
-    /// One follower; only where there is one.
+    /// One follower. Requires more than one member.
     Follower,
 }
 
-/// When a run is over.
+/// When a run ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Extent {
-    /// After the time the options say.
+pub enum EndCondition {
+    /// After the configured time.
     Time,
-    /// After the keys the options say have been put; then memory is read.
+    /// After the configured number of keys has been put. Memory is read afterwards.
     Keys,
-    /// After the leases the options say have been granted; then memory is read.
+    /// After the configured number of leases has been granted. Memory is read afterwards.
     Leases,
 }
 
 /// What a workload's clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// Clients that each have one request out.
-    Calls { action: Action, crowd: Crowd, extent: Extent },
-    /// Watchers that share `keys` keys evenly, while one client puts these in turn at a fixed rate.
-    Watch { crowd: Crowd, keys: u64, puts_per_s: u64 },
-    /// Clients that each keep a lease of their own alive, one message out at a time.
-    KeepAlive { crowd: Crowd },
-    /// Leases that nobody keeps alive, from the first that is due until none is left.
+    /// Each client keeps one request in flight.
+    Calls { action: Action, group: ClientGroup, end: EndCondition },
+    /// Watchers are spread evenly over `keys` keys, which one client puts round-robin at a fixed
+    /// rate.
+    Watch { group: ClientGroup, keys: u64, puts_per_s: u64 },
+    /// Each client keeps its own lease alive, with one message in flight.
+    KeepAlive { group: ClientGroup },
+    /// Leases expire without keep-alives. Measured from the first deadline until none is left.
     Expiry,
-    /// Puts, first alone and then while watchers, a key each, read all revisions since the first.
-    CatchUp { crowd: Crowd },
-    /// Switches of the state machine, there and back, under a mixed load of a thousand clients.
+    /// Puts, first alone and then while watchers (one per key) catch up from the first revision.
+    CatchUp { group: ClientGroup },
+    /// State machine activations and rollbacks under a mixed load of 1,000 clients.
     Switches,
-    /// Another machine, with a schema of its own, is brought to members that have many keys, and made ready.
+    /// Uploads and prepares a state machine with a different schema on members that hold many keys.
     Prepare,
-    /// Puts of keys that so many modules are shown, before and after each.
-    BesideModules { crowd: Crowd, modules: usize },
+    /// Puts that `modules` modules inspect, before and after each write.
+    WithModules { group: ClientGroup, modules: usize },
 }
 
-/// How many clients there are: a client is one of `streams` on one of `connections`.
+/// The number of clients: `streams` clients on each of `connections` connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Crowd {
+pub struct ClientGroup {
     pub connections: usize,
     pub streams: usize,
 }
 
-impl Crowd {
-    /// All clients.
+impl ClientGroup {
+    /// The total number of clients.
     pub fn clients(self) -> u64 {
         (self.connections * self.streams) as u64
     }
 }
 
-/// One line of the benchmark.
+/// A named workload.
 #[derive(Debug)]
 pub struct Workload {
     pub name: &'static str,
     pub shape: Shape,
     pub target: Target,
-    /// The numbers of members it is measured on if the command line names none.
+    /// The default cluster sizes.
     pub members: &'static [usize],
 }
 
-const fn crowd(connections: usize, streams: usize) -> Crowd {
-    Crowd { connections, streams }
+const fn group(connections: usize, streams: usize) -> ClientGroup {
+    ClientGroup { connections, streams }
 }
 
 const fn calls(
     name: &'static str,
     action: Action,
-    crowd: Crowd,
+    group: ClientGroup,
     target: Target,
-    extent: Extent,
+    end: EndCondition,
 ) -> Workload {
-    Workload { name, shape: Shape::Calls { action, crowd, extent }, target, members: &[1, 3] }
+    Workload { name, shape: Shape::Calls { action, group, end }, target, members: &[1, 3] }
 }
 
-const fn timed(name: &'static str, action: Action, crowd: Crowd, target: Target) -> Workload {
-    calls(name, action, crowd, target, Extent::Time)
+const fn timed(name: &'static str, action: Action, group: ClientGroup, target: Target) -> Workload {
+    calls(name, action, group, target, EndCondition::Time)
 }
 
 const fn streams(name: &'static str, shape: Shape) -> Workload {
     Workload { name, shape, target: Target::All, members: &[1, 3] }
 }
 
-const fn watch(name: &'static str, crowd: Crowd, keys: u64, puts_per_s: u64) -> Workload {
-    streams(name, Shape::Watch { crowd, keys, puts_per_s })
+const fn watch(name: &'static str, group: ClientGroup, keys: u64, puts_per_s: u64) -> Workload {
+    streams(name, Shape::Watch { group, keys, puts_per_s })
 }
 
-/// The workload on these numbers of members only, unless the command line names others.
+/// Overrides the workload's default cluster sizes.
 const fn on(members: &'static [usize], workload: Workload) -> Workload {
     Workload { members, ..workload }
 }
@@ -137,15 +139,15 @@ const fn on(members: &'static [usize], workload: Workload) -> Workload {
 const LINEARIZABLE: Action = Action::Get { serializable: false };
 const SERIALIZABLE: Action = Action::Get { serializable: true };
 const GRANT: Action = Action::Grant { ttl_s: LONG_TTL_S };
-const ONE: Crowd = crowd(1, 1);
-const HUNDRED: Crowd = crowd(100, 1);
-const THOUSAND: Crowd = crowd(100, 10);
+const ONE: ClientGroup = group(1, 1);
+const HUNDRED: ClientGroup = group(100, 1);
+const THOUSAND: ClientGroup = group(100, 10);
 
-/// Every workload, in the order they run. A name is its kind, then what sets it apart.
+/// All workloads, in run order. A name is the workload's kind followed by its variant.
 pub const WORKLOADS: [Workload; 26] = [
     timed("put-1", Action::Put, ONE, Target::Leader),
     on(&[3], timed("put-1-follower", Action::Put, ONE, Target::Follower)),
-    timed("put-16", Action::Put, crowd(16, 1), Target::All),
+    timed("put-16", Action::Put, group(16, 1), Target::All),
     timed("put-1000", Action::Put, THOUSAND, Target::All),
     timed("get-linearizable-1", LINEARIZABLE, ONE, Target::Leader),
     on(&[3], timed("get-linearizable-1-follower", LINEARIZABLE, ONE, Target::Follower)),
@@ -154,47 +156,47 @@ pub const WORKLOADS: [Workload; 26] = [
     timed("get-serializable-1000", SERIALIZABLE, THOUSAND, Target::All),
     timed("txn-100", Action::Transaction, HUNDRED, Target::All),
     on(&[1], timed("list-1", Action::List, ONE, Target::Leader)),
-    timed("list-8", Action::List, crowd(8, 1), Target::All),
-    watch("watch-latency", crowd(10, 10), 1, 100),
+    timed("list-8", Action::List, group(8, 1), Target::All),
+    watch("watch-latency", group(10, 10), 1, 100),
     on(&[1], watch("watch-fanout", THOUSAND, 1, 20)),
-    watch("watch-distinct", crowd(100, 100), 10_000, 1_000),
-    on(&[1], watch("watch-busy", crowd(100, 100), 10_000, 3_000)),
-    on(&[1], streams("watch-catchup", Shape::CatchUp { crowd: THOUSAND })),
-    streams("lease-keepalive", Shape::KeepAlive { crowd: THOUSAND }),
-    on(&[1], calls("lease-grant", GRANT, THOUSAND, Target::All, Extent::Leases)),
+    watch("watch-distinct", group(100, 100), 10_000, 1_000),
+    on(&[1], watch("watch-busy", group(100, 100), 10_000, 3_000)),
+    on(&[1], streams("watch-catchup", Shape::CatchUp { group: THOUSAND })),
+    streams("lease-keepalive", Shape::KeepAlive { group: THOUSAND }),
+    on(&[1], calls("lease-grant", GRANT, THOUSAND, Target::All, EndCondition::Leases)),
     on(&[1], streams("lease-expiry", Shape::Expiry)),
     on(&[3], streams("machine-switch", Shape::Switches)),
     on(&[1], streams("machine-prepare", Shape::Prepare)),
-    on(&[1], streams("modules-0", Shape::BesideModules { crowd: HUNDRED, modules: 0 })),
-    on(&[1], streams("modules-1", Shape::BesideModules { crowd: HUNDRED, modules: 1 })),
-    on(&[1], streams("modules-5", Shape::BesideModules { crowd: HUNDRED, modules: 5 })),
-    on(&[1], calls("load", Action::Put, THOUSAND, Target::All, Extent::Keys)),
+    on(&[1], streams("modules-0", Shape::WithModules { group: HUNDRED, modules: 0 })),
+    on(&[1], streams("modules-1", Shape::WithModules { group: HUNDRED, modules: 1 })),
+    on(&[1], streams("modules-5", Shape::WithModules { group: HUNDRED, modules: 5 })),
+    on(&[1], calls("load", Action::Put, THOUSAND, Target::All, EndCondition::Keys)),
 ];
 
 impl Workload {
-    /// Whether a filter (a whole name, or a kind such as `put`) names this workload.
+    /// Whether a filter (a full name, or a kind such as `put`) matches this workload.
     pub fn is_named(&self, filter: &str) -> bool {
         self.name == filter || self.name.split('-').next() == Some(filter)
     }
 
-    /// Whether the workload means anything on so many members.
+    /// Whether the workload can run on a cluster of this size.
     pub fn fits(&self, members: usize) -> bool {
         members > 1 || self.target != Target::Follower
     }
 
-    /// Whether only Instar has what is measured.
-    pub fn is_instars_own(&self) -> bool {
-        matches!(self.shape, Shape::Switches | Shape::Prepare | Shape::BesideModules { .. })
+    /// Whether the workload measures an Instar-only feature.
+    pub fn is_instar_only(&self) -> bool {
+        matches!(self.shape, Shape::Switches | Shape::Prepare | Shape::WithModules { .. })
     }
 
-    /// Whether the dataset must be there first.
+    /// Whether the dataset must be loaded first.
     pub fn reads_dataset(&self) -> bool {
         matches!(self.shape, Shape::Calls { action: Action::Get { .. } | Action::List, .. })
     }
 }
 
 impl Action {
-    /// The method's path.
+    /// The path of the gRPC method.
     pub fn path(self) -> &'static str {
         match self {
             Self::Put | Self::Update { .. } => grpc::PUT,
@@ -205,7 +207,7 @@ impl Action {
     }
 }
 
-/// One client's requests, one after the other.
+/// Generates one client's requests and checks its responses.
 pub enum Caller {
     Put(Keyed),
     Update { put: Keyed, first: u64, keys: u64 },
@@ -215,18 +217,19 @@ pub enum Caller {
     List(Bytes),
 }
 
-/// A client of the transaction workload: it alone writes its key, so it knows every outcome beforehand.
+/// A client of the transaction workload. It is the only writer of its key, so it can predict every
+/// outcome.
 pub struct Guarded {
     transaction: GuardedPut,
     /// The key's mod revision; 0 before it exists, as in a create.
     mod_revision: i64,
     sent: u64,
-    /// The outcome that must come; none after a failed request, which may have been applied or not.
+    /// The expected outcome. `None` after a failed request, which may or may not have been applied.
     expected: Option<bool>,
 }
 
 impl Caller {
-    /// The requests of the client with a number.
+    /// Creates the caller for client number `client`.
     pub fn new(action: Action, client: u64) -> Self {
         match action {
             Action::Put => Self::Put(Keyed::put()),
@@ -243,14 +246,15 @@ impl Caller {
         }
     }
 
-    /// The framed request that is the run's `number`th.
+    /// The framed request with sequence number `number` in the run.
     pub fn next(&mut self, number: u64) -> Bytes {
         match self {
             Self::Put(put) => put.with_key(number),
             Self::Update { put, first, keys } => put.with_key(*first + number % *keys),
             Self::Grant { ttl_s } => grant(number as i64 + 1, *ttl_s),
             Self::Get(get) => {
-                // A step that shares no factor with the dataset visits every key, neighbours far apart.
+                // A stride that is coprime to the dataset size visits every key, with consecutive
+                // gets far apart.
                 get.with_key(number.wrapping_mul(7_919) % DATASET_KEYS)
             }
             Self::Transaction(guarded) => guarded.next(),
@@ -258,30 +262,33 @@ impl Caller {
         }
     }
 
-    /// Checks an answer as far as its request says what it must be.
-    pub fn accept(&mut self, answer: &Answer) -> Result<(), String> {
+    /// Checks a response against what its request implies.
+    pub fn accept(&mut self, reply: &UnaryResponse) -> Result<(), String> {
         match self {
-            Self::Put(_) | Self::Update { .. } => revision(&answer.message).map(|_| ()),
-            Self::Grant { .. } => match number_field(&answer.message, 3) {
+            Self::Put(_) | Self::Update { .. } => revision(&reply.message).map(|_| ()),
+            Self::Grant { .. } => match number_field(&reply.message, 3) {
                 Some(1..) => Ok(()),
-                other => Err(format!("a lease was granted for {other:?} seconds")),
+                other => Err(format!("a lease was granted with the TTL {other:?}")),
             },
-            Self::Get(_) => match number_field(&answer.message, 4) {
+            Self::Get(_) => match number_field(&reply.message, 4) {
                 Some(1) => Ok(()),
-                other => Err(format!("a get of one key counted {other:?}")),
+                other => Err(format!("a single-key get returned the count {other:?}")),
             },
-            Self::Transaction(guarded) => guarded.accept(&answer.message),
+            Self::Transaction(guarded) => guarded.accept(&reply.message),
             Self::List(_) => {
                 let least = DATASET_KEYS * VALUE_BYTES as u64;
-                if answer.bytes > least {
+                if reply.bytes > least {
                     return Ok(());
                 }
-                Err(format!("a listing has {} bytes, its values alone {least}", answer.bytes))
+                Err(format!(
+                    "a list response has {} bytes, expected more than {least}",
+                    reply.bytes
+                ))
             }
         }
     }
 
-    /// Takes note that a request failed: what it did is unknown.
+    /// Records that a request failed, so its effect is unknown.
     pub fn failed(&mut self) {
         if let Self::Transaction(guarded) = self {
             guarded.expected = None;
@@ -310,12 +317,12 @@ impl Guarded {
     }
 }
 
-/// The revision in an answer's header.
+/// The revision in a response header.
 fn revision(message: &[u8]) -> Result<i64, String> {
     let header = bytes_field(message, 1).unwrap_or_default();
     match number_field(header, 3) {
         Some(revision) if revision > 1 => Ok(revision as i64),
-        other => Err(format!("a write was answered with revision {other:?}")),
+        other => Err(format!("a write returned the revision {other:?}")),
     }
 }
 
@@ -327,22 +334,22 @@ fn read_revision(message: &Bytes) -> Result<i64, String> {
         Some(response_op::Response::ResponseRange(range)) => {
             Ok(range.kvs.first().map_or(0, |read| read.mod_revision))
         }
-        other => Err(format!("a transaction's get was answered with {other:?}")),
+        other => Err(format!("unexpected response to a transaction's get: {other:?}")),
     }
 }
 
-/// Checks in full, once a run, that an answer lists the dataset.
+/// Fully decodes a list response and checks that it contains the dataset. Called once per run.
 pub fn check_listing(message: Bytes) -> Result<(), String> {
     let listing = proto::etcdserverpb::RangeResponse::decode(message);
-    let listing = listing.map_err(|error| format!("a listing is no message: {error}"))?;
+    let listing = listing.map_err(|error| format!("cannot decode a list response: {error}"))?;
     let whole = listing.kvs.iter().all(|row| row.value.len() == VALUE_BYTES);
     if listing.count == DATASET_KEYS as i64 && listing.kvs.len() as u64 == DATASET_KEYS && whole {
         return Ok(());
     }
-    Err(format!("a listing has {} rows and counts {}", listing.kvs.len(), listing.count))
+    Err(format!("a list response has {} keys and the count {}", listing.kvs.len(), listing.count))
 }
 
-/// Bytes of an answer that a client of this action looks at.
+/// How many bytes of a response a client of this action keeps.
 pub fn kept_bytes(action: Action) -> usize {
     if action == Action::List { FRAME_BYTES } else { 64 * 1024 }
 }
@@ -354,25 +361,25 @@ mod tests {
 
     use super::*;
 
-    fn answer(message: impl Message) -> Answer {
+    fn reply(message: impl Message) -> UnaryResponse {
         let message = Bytes::from(message.encode_to_vec());
-        Answer { bytes: message.len() as u64, message }
+        UnaryResponse { bytes: message.len() as u64, message }
     }
 
-    fn put_at(revision: i64) -> Answer {
+    fn put_at(revision: i64) -> UnaryResponse {
         let header = ResponseHeader { revision, ..Default::default() };
-        answer(TxnResponse { header: Some(header), succeeded: true, responses: vec![] })
+        reply(TxnResponse { header: Some(header), succeeded: true, responses: vec![] })
     }
 
-    fn got_at(mod_revision: i64) -> Answer {
+    fn got_at(mod_revision: i64) -> UnaryResponse {
         let kvs = vec![KeyValue { mod_revision, ..Default::default() }];
         let range = RangeResponse { kvs, count: 1, ..Default::default() };
         let response = Some(response_op::Response::ResponseRange(range));
-        answer(TxnResponse { responses: vec![ResponseOp { response }], ..Default::default() })
+        reply(TxnResponse { responses: vec![ResponseOp { response }], ..Default::default() })
     }
 
     #[test]
-    fn names_are_unique_and_the_filter_knows_kinds() {
+    fn names_are_unique_and_filters_match_kinds() {
         for (at, workload) in WORKLOADS.iter().enumerate() {
             assert!(WORKLOADS[..at].iter().all(|earlier| earlier.name != workload.name));
         }
@@ -381,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guarded_put_follows_its_key_and_notices_a_wrong_branch() {
+    fn guarded_put_tracks_its_revision_and_detects_a_wrong_branch() {
         let mut caller = Caller::new(Action::Transaction, 3);
         for sent in 1..STALE_EVERY {
             caller.next(0);
@@ -401,8 +408,8 @@ mod tests {
     #[test]
     fn watchers_share_their_keys_evenly_and_updates_stay_in_their_range() {
         for workload in &WORKLOADS {
-            if let Shape::Watch { crowd, keys, .. } = workload.shape {
-                assert_eq!(crowd.clients() % keys, 0, "{}", workload.name);
+            if let Shape::Watch { group, keys, .. } = workload.shape {
+                assert_eq!(group.clients() % keys, 0, "{}", workload.name);
             }
         }
         let mut update = Caller::new(Action::Update { first: 40, keys: 3 }, 0);
@@ -412,13 +419,13 @@ mod tests {
     }
 
     #[test]
-    fn short_answers_are_refused() {
+    fn incomplete_responses_are_rejected() {
         let range = RangeResponse { count: 0, ..Default::default() };
         let mut get = Caller::new(LINEARIZABLE, 0);
-        get.accept(&answer(range.clone())).expect_err("nothing found");
+        get.accept(&reply(range.clone())).expect_err("nothing found");
         let mut grant = Caller::new(Action::Grant { ttl_s: 5 }, 0);
-        grant.accept(&put_at(10)).expect_err("a lease without time");
-        Caller::new(Action::List, 0).accept(&answer(range.clone())).expect_err("an empty listing");
+        grant.accept(&put_at(10)).expect_err("a lease with a TTL of 0");
+        Caller::new(Action::List, 0).accept(&reply(range.clone())).expect_err("an empty listing");
         check_listing(range.encode_to_vec().into()).expect_err("an empty listing");
     }
 }

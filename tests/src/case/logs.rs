@@ -1,4 +1,4 @@
-//! What members have logged, for whoever looks at a failure.
+//! Collects the tails of member logs for a failure report.
 
 use std::fmt::Write;
 use std::fs;
@@ -9,17 +9,17 @@ const LINES_SHOWN: usize = 12;
 const LINE_CHARACTERS_SHOWN: usize = 300;
 const DEPTH: usize = 5;
 
-/// The end of every log below a directory, the member directories' own files left out.
-pub fn ends(directory: &Path) -> String {
+/// The last lines of every `*.log` file under `directory`.
+pub fn tails(directory: &Path) -> String {
     let mut shown = String::new();
     for path in logs(directory) {
         let text = fs::read(&path).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
-        writeln!(shown, "    -- the end of {}", path.display()).expect("a string takes all");
+        writeln!(shown, "    -- tail of {}", path.display()).expect("write to a String");
         for line in &lines[lines.len().saturating_sub(LINES_SHOWN)..] {
             let line: String = line.chars().take(LINE_CHARACTERS_SHOWN).collect();
-            writeln!(shown, "    {line}").expect("a string takes all");
+            writeln!(shown, "    {line}").expect("write to a String");
         }
     }
     shown

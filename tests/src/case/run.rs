@@ -1,6 +1,7 @@
-//! Runs cases: several at a time, each in a scratch directory, with a time limit.
+//! The test runner: runs cases concurrently, each with a scratch directory and a timeout.
 //!
-//! After a failure the scratch directory is kept and the ends of the logs in it are shown.
+//! When a case fails, the runner keeps its scratch directory and prints the tails of the logs in
+//! it.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,21 +13,21 @@ use anyhow::{Context, Result, anyhow};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Case, Scene, Turn, Verdict, logs, say};
+use super::{Case, Scene, Schedule, Verdict, logs, print_line};
 use crate::cluster::Program;
 
-/// The longest a case may take, times the campaign factor.
-const CASE_WITHIN: Duration = Duration::from_secs(300);
-/// How many cases the summary names as the slowest.
+/// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
+const CASE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How many of the slowest cases the summary lists.
 const SLOWEST_SHOWN: usize = 10;
-/// Where scratch directories go if it is there: memory, because nothing here measures a disk, and a
-/// process that is killed loses nothing it has written.
-const MEMORY: &str = "/dev/shm";
+/// Scratch directories go on this tmpfs if it exists. No case measures disk performance, and
+/// killing a process does not lose data that it has written.
+const TMPFS: &str = "/dev/shm";
 
-/// A case, and the seed that it is to run with.
+/// A case and its seed.
 type Run<'c> = (&'c Case, u64);
 
-/// How a case ended.
+/// The result of one run.
 struct Outcome {
     name: &'static str,
     seed: u64,
@@ -34,10 +35,11 @@ struct Outcome {
     verdict: Result<Verdict>,
 }
 
-/// Runs those of `cases` whose names contain one of the command line's words (all without words);
-/// `--list` lists them, and `--test-threads=N` has N run at a time, one more than there are processors without it. Other
-/// flags of the standard harness are accepted and ignored. With `INSTAR_SEEDS=N` there are N runs, with consecutive seeds, in
-/// which the cases take turns.
+/// Runs the cases whose names contain any command-line argument, or all cases if there is none.
+///
+/// `--list` lists them instead. `--test-threads=N` sets the concurrency, which defaults to the
+/// number of CPUs plus one. Other libtest flags are accepted and ignored. `INSTAR_SEEDS=N` makes N
+/// runs with consecutive seeds, cycling through the selected cases.
 pub fn run(cases: &[Case]) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with('-')).collect();
@@ -49,25 +51,26 @@ pub fn run(cases: &[Case]) -> ExitCode {
         wanted.iter().for_each(|case| println!("{}: test", case.name));
         return ExitCode::SUCCESS;
     }
-    let asked = arguments.iter().find_map(|word| word.strip_prefix("--test-threads="));
-    let processors = thread::available_parallelism().map_or(1, usize::from);
-    // Cases often wait for something.
-    let at_once = asked.and_then(|number| number.parse().ok()).unwrap_or(processors + 1).max(1);
-    if let Err(error) = end_when_interrupted() {
-        say(&format!("no signal can be handled: {error}"));
+    let requested = arguments.iter().find_map(|word| word.strip_prefix("--test-threads="));
+    let cpus = thread::available_parallelism().map_or(1, usize::from);
+    // Cases spend much of their time waiting, so use one extra thread.
+    let concurrency = requested.and_then(|number| number.parse().ok()).unwrap_or(cpus + 1).max(1);
+    if let Err(error) = exit_on_interrupt() {
+        print_line(&format!("cannot install the SIGINT handler: {error}"));
         return ExitCode::FAILURE;
     }
     let mut runs = match with_seeds(&wanted) {
         Ok(runs) => runs,
         Err(error) => {
-            say(&format!("{error:#}"));
+            print_line(&format!("{error:#}"));
             return ExitCode::FAILURE;
         }
     };
-    runs.sort_by_key(|(case, _)| case.turn);
-    let (beside, alone) = runs.split_at(runs.partition_point(|(case, _)| case.turn != Turn::Alone));
-    let mut outcomes = run_all(beside, at_once);
-    outcomes.extend(run_all(alone, 1));
+    runs.sort_by_key(|(case, _)| case.schedule);
+    let (parallel, exclusive) =
+        runs.split_at(runs.partition_point(|(case, _)| case.schedule != Schedule::Alone));
+    let mut outcomes = run_all(parallel, concurrency);
+    outcomes.extend(run_all(exclusive, 1));
     summary(outcomes)
 }
 
@@ -87,10 +90,12 @@ fn with_seeds<'c>(cases: &[&'c Case]) -> Result<Vec<Run<'c>>> {
     Ok(cases.cycle().zip((0..count).map(|run| first.wrapping_add(run))).collect())
 }
 
-/// Whoever is started in the background ignores Ctrl-C, and so does all that it starts; but some cases type it. What a
-/// process handles itself its children do not inherit.
-fn end_when_interrupted() -> std::io::Result<()> {
-    /// A shell's for a program that was interrupted.
+/// Installs a SIGINT handler that exits the process.
+///
+/// A background process ignores SIGINT, and its children inherit that, but some cases send Ctrl-C
+/// to a child. With a handler installed, children get the default disposition instead.
+fn exit_on_interrupt() -> std::io::Result<()> {
+    /// The exit code that shells report for SIGINT.
     const INTERRUPTED: i32 = 130;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut interrupts = {
@@ -104,41 +109,44 @@ fn end_when_interrupted() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Runs all of them, so many at a time, and begins them in their order.
-fn run_all(cases: &[Run<'_>], at_once: usize) -> Vec<Outcome> {
+/// Runs the cases on `concurrency` threads, starting them in order.
+fn run_all(cases: &[Run<'_>], concurrency: usize) -> Vec<Outcome> {
     let next = AtomicUsize::new(0);
     let take = || cases.get(next.fetch_add(1, Ordering::Relaxed));
-    let worker =
-        || std::iter::from_fn(take).map(|(case, seed)| observed(case, *seed)).collect::<Vec<_>>();
+    let worker = || {
+        std::iter::from_fn(take).map(|(case, seed)| run_and_report(case, *seed)).collect::<Vec<_>>()
+    };
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..at_once).map(|_| scope.spawn(worker)).collect();
+        let workers: Vec<_> = (0..concurrency).map(|_| scope.spawn(worker)).collect();
         let ended = workers.into_iter().map(|worker| worker.join());
-        ended.flat_map(|outcomes| outcomes.expect("a case panics in a thread of its own")).collect()
+        ended.flat_map(|outcomes| outcomes.expect("a case panics only on its own thread")).collect()
     })
 }
 
-/// Runs one, and says when it begins and how it ended.
-fn observed(case: &Case, seed: u64) -> Outcome {
+/// Runs one case and prints its start and its result.
+fn run_and_report(case: &Case, seed: u64) -> Outcome {
     let name = case.name;
-    say(&format!("{name} ..."));
+    print_line(&format!("{name} ..."));
     let started = Instant::now();
     let verdict = run_one(case, seed);
     let took = started.elapsed();
     match &verdict {
-        Ok(Verdict::Passed) => say(&format!("{name} ok ({:.1} s)", took.as_secs_f64())),
-        Ok(Verdict::Skipped(reason)) => say(&format!("{name} skipped: {reason}")),
-        Err(error) => say(&format!("{name} FAILED ({:.1} s): {error:#}", took.as_secs_f64())),
+        Ok(Verdict::Passed) => print_line(&format!("{name} ok ({:.1} s)", took.as_secs_f64())),
+        Ok(Verdict::Skipped(reason)) => print_line(&format!("{name} skipped: {reason}")),
+        Err(error) => {
+            print_line(&format!("{name} FAILED ({:.1} s): {error:#}", took.as_secs_f64()))
+        }
     }
     Outcome { name, seed, took, verdict }
 }
 
-/// Says how many ended how, and which took longest.
+/// Prints the totals and the slowest cases.
 fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
     outcomes.sort_by_key(|outcome| std::cmp::Reverse(outcome.took));
     if outcomes.len() > SLOWEST_SHOWN {
-        say("\nthe slowest:");
+        print_line("\nslowest cases:");
         for Outcome { name, took, .. } in &outcomes[..SLOWEST_SHOWN] {
-            say(&format!("  {:5.1} s  {name}", took.as_secs_f64()));
+            print_line(&format!("  {:5.1} s  {name}", took.as_secs_f64()));
         }
     }
     let (mut failed, mut skipped) = (Vec::new(), Vec::new());
@@ -154,11 +162,11 @@ fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
         }
     }
     let passed = outcomes.len() - failed.len() - skipped.len();
-    say(&format!("\n{passed} passed, {} failed, {} skipped", failed.len(), skipped.len()));
-    failed.iter().chain(&skipped).for_each(|line| say(line));
+    print_line(&format!("\n{passed} passed, {} failed, {} skipped", failed.len(), skipped.len()));
+    failed.iter().chain(&skipped).for_each(|line| print_line(line));
     let skips_allowed = std::env::var_os("CI").is_none();
     if !skips_allowed && !skipped.is_empty() {
-        say("CI is set: a skip is a failure");
+        print_line("CI is set, so skipped cases count as failures");
     }
     if failed.is_empty() && (skips_allowed || skipped.is_empty()) {
         ExitCode::SUCCESS
@@ -167,7 +175,7 @@ fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
     }
 }
 
-/// Runs a case on a thread and a runtime of its own, so that its panics and its tasks end with it.
+/// Runs a case on its own thread and runtime, which contain its panics and its tasks.
 fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
     let scratch = scratch()?;
     let scene = Scene {
@@ -177,7 +185,7 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
         campaign: number("INSTAR_CAMPAIGN")?.unwrap_or(1).max(1),
         seed,
     };
-    let within = CASE_WITHIN * u32::try_from(scene.campaign)?;
+    let time_limit = CASE_TIMEOUT * u32::try_from(scene.campaign)?;
     let run = case.run;
     let thread = thread::spawn(move || -> Result<Verdict> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -185,19 +193,20 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
             .enable_all()
             .build()
             .context("start a runtime")?;
-        let verdict = runtime.block_on(async { tokio::time::timeout(within, run(scene)).await });
+        let verdict =
+            runtime.block_on(async { tokio::time::timeout(time_limit, run(scene)).await });
         runtime.shutdown_timeout(Duration::from_secs(1));
-        verdict.map_err(|_| anyhow!("it did not end within {} s", within.as_secs()))?
+        verdict.map_err(|_| anyhow!("timed out after {} s", time_limit.as_secs()))?
     });
     let verdict = match thread.join() {
         Ok(verdict) => verdict,
         Err(panic) => Err(anyhow!("panicked: {}", panic_text(panic.as_ref()))),
     };
     if verdict.is_err() {
-        // In one piece: other cases go on printing.
-        say(&format!(
-            "{}    kept: {}\n    again: INSTAR_SEED={seed} cargo test --release -p tests --test e2e -- {}",
-            logs::ends(scratch.path()),
+        // Print in one write, because other cases are still printing.
+        print_line(&format!(
+            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test --release -p tests --test e2e -- {}",
+            logs::tails(scratch.path()),
             scratch.keep().display(),
             case.name
         ));
@@ -208,11 +217,11 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
 fn scratch() -> Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("instar-e2e-");
-    let made = match Path::new(MEMORY).is_dir() {
-        true => builder.tempdir_in(MEMORY),
+    let made = match Path::new(TMPFS).is_dir() {
+        true => builder.tempdir_in(TMPFS),
         false => builder.tempdir(),
     };
-    made.context("make a scratch directory")
+    made.context("create a scratch directory")
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

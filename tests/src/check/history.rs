@@ -1,8 +1,8 @@
-//! What clients did, what they were told, and what the store held at each revision.
+//! The history model: client operations, their outcomes, and the store's contents at each revision.
 
 use std::collections::BTreeMap;
 
-/// A key's value and its place in the history.
+/// A key's value, revisions and version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
     pub value: String,
@@ -14,22 +14,22 @@ pub struct Row {
 /// All keys at one revision.
 pub type Rows = BTreeMap<String, Row>;
 
-/// A change of one key.
+/// A change to one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     Put { key: String },
     Delete { key: String },
 }
 
-/// What must hold for a write to happen: the key's value, or that there is none.
+/// The precondition of a write: the key has this value, or (`None`) does not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Condition {
     pub key: String,
     pub value: Option<String>,
 }
 
-/// Changes in one revision. At least one of them is a put, and every put has `value`, which no other
-/// write of the history has: that is how the store's revisions are told apart.
+/// Changes that are applied in one revision. At least one is a put, and every put writes `value`.
+/// That value is unique in the history, so it identifies the write that produced a revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
     pub value: String,
@@ -37,35 +37,35 @@ pub struct Write {
     pub effects: Vec<Effect>,
 }
 
-/// What a client asked for.
+/// A client's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     Write(Write),
-    /// One key, or all without one.
+    /// Reads one key, or all keys if `key` is `None`.
     Read {
         key: Option<String>,
         serializable: bool,
     },
 }
 
-/// What it was told.
+/// The response that the client received.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// The write happened, at this revision.
+    /// The write was applied at this revision.
     Wrote { revision: i64 },
-    /// A read's answer; or the condition did not hold, with its key as it was. `revision` is the store's
-    /// latest at that moment.
+    /// The result of a read, or of a write whose condition failed (with the condition's key).
+    /// `revision` is the store's revision at that moment.
     Saw { revision: i64, rows: Rows },
-    /// Nothing: the write happened once, or never, or is still to happen.
+    /// No response. The write was applied once, was not applied, or may still be applied.
     Unknown,
 }
 
-/// One request. Times are nanoseconds of one clock.
+/// One request and its outcome. Times are in nanoseconds on a shared clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     pub client: usize,
     pub invoked_ns: u64,
-    /// When the answer came; meaningless for an unknown outcome.
+    /// When the response arrived. Meaningless if the outcome is unknown.
     pub returned_ns: u64,
     pub action: Action,
     pub outcome: Outcome,
@@ -86,7 +86,7 @@ impl Timeline {
     }
 }
 
-/// A run: its operations in any order, and its timeline read afterwards.
+/// A recorded run: its operations in any order, and the timeline that was read back afterwards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct History {
     pub operations: Vec<Operation>,
@@ -94,7 +94,7 @@ pub struct History {
 }
 
 impl Condition {
-    /// Whether the condition holds among these keys.
+    /// Whether the condition holds in `rows`.
     pub fn holds(&self, rows: &Rows) -> bool {
         rows.get(&self.key).map(|row| &row.value) == self.value.as_ref()
     }
@@ -124,7 +124,8 @@ impl Write {
 }
 
 impl Action {
-    /// What a read at a revision with these keys must have seen; for a write, its condition's key.
+    /// The part of `rows` that this action returns: the keys of a read, or the condition's key for
+    /// a write.
     pub fn view(&self, rows: &Rows) -> Rows {
         let key = match self {
             Self::Read { key, .. } => key.as_ref(),

@@ -1,14 +1,15 @@
-//! Judges what clients saw of leases: never over early, over soon, all keys in one revision, and then for good.
+//! Checks client observations of leases: a lease never expires early, expires promptly, loses all
+//! its keys in one revision, and never comes back.
 //!
-//! Times are the clients' own, from one clock, so each rule is as sharp as the requests were quick: what happened in
-//! the server lies between the moment a request was sent and the moment it was answered.
+//! Times come from one client-side clock. The server handled each request at some point between its
+//! send time and its response time, so request latency limits the precision of each check.
 
 use std::time::Duration;
 
-/// How late a lease may be over when nothing is wrong.
-pub const LATE_BY: Duration = Duration::from_secs(2);
+/// How late a lease may expire in a healthy cluster.
+pub const EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 
-/// A request about a lease that was answered.
+/// A lease request that received a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub sent: Duration,
@@ -18,34 +19,34 @@ pub struct Seen {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Granted, or renewed.
+    /// The lease was granted or renewed.
     Renewed,
-    /// Its keys are there.
+    /// The lease's keys exist.
     Present,
-    /// The lease, or one of its keys, is gone.
+    /// The lease, or one of its keys, no longer exists.
     Gone,
 }
 
-/// All that was seen of one lease. Ids are never used again.
+/// All observations of one lease. Lease IDs are never reused.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseHistory {
     pub id: i64,
     pub ttl: Duration,
     pub seen: Vec<Seen>,
-    /// When a client asked for it to be revoked, if one did, whatever the answer.
+    /// When a client sent a revoke request, if any, regardless of the response.
     pub revoked: Option<Duration>,
-    /// How many of its keys were there after each revision that changed one of them.
+    /// The number of attached keys after each revision that changed one of them.
     pub keys: Vec<(i64, usize)>,
 }
 
-/// When the cluster was whole again for the last time, and how much a new leader may add to a lease.
+/// When the cluster last recovered from a fault, and by how much a new leader may extend a lease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Health {
     pub since: Duration,
     pub extension: Duration,
 }
 
-/// The first promise that was broken.
+/// Checks one lease's history and returns the first violation.
 pub fn judge(lease: &LeaseHistory, health: Health) -> Result<(), String> {
     let fail = |what: String| Err(format!("lease {:x} {what}", lease.id));
     for gone in lease.seen.iter().filter(|seen| seen.what == What::Gone) {
@@ -58,29 +59,29 @@ pub fn judge(lease: &LeaseHistory, health: Health) -> Result<(), String> {
         if let Some(renewed) = early
             && lease.revoked.is_none_or(|revoked| revoked > gone.answered)
         {
-            return fail(format!("was over early ({gone:?}) after {renewed:?}"));
+            return fail(format!("expired early ({gone:?}) after {renewed:?}"));
         }
     }
     late(lease, health).or_else(fail)?;
-    one_revision(&lease.keys).or_else(fail)
+    check_atomic_deletion(&lease.keys).or_else(fail)
 }
 
 fn late(lease: &LeaseHistory, health: Health) -> Result<(), String> {
     let renewed = lease.seen.iter().filter(|seen| seen.what == What::Renewed);
     let Some(last) = renewed.map(|seen| seen.answered).max() else { return Ok(()) };
-    let over = match health.since {
+    let expiry = match health.since {
         Duration::ZERO => last + lease.ttl,
         since => (last + lease.ttl).max(since + lease.ttl + health.extension),
     };
     let present = lease.seen.iter().filter(|seen| seen.what == What::Present);
-    match present.into_iter().find(|seen| seen.sent > over + LATE_BY) {
-        Some(late) => Err(format!("should have been over at {over:?}: {late:?}")),
+    match present.into_iter().find(|seen| seen.sent > expiry + EXPIRY_TOLERANCE) {
+        Some(late) => Err(format!("should have expired at {expiry:?}: {late:?}")),
         None => Ok(()),
     }
 }
 
-/// Keys come one by one, and go together.
-fn one_revision(keys: &[(i64, usize)]) -> Result<(), String> {
+/// Keys may be attached one at a time, but must all be deleted in one revision.
+fn check_atomic_deletion(keys: &[(i64, usize)]) -> Result<(), String> {
     let mut before = 0;
     for (revision, count) in keys {
         if *count < before && *count > 0 {
@@ -103,7 +104,7 @@ mod tests {
         Seen { sent: ms(sent_ms), answered: ms(answered_ms), what }
     }
 
-    /// Granted with 5 s, renewed after 3, gone after 8.
+    /// Granted with a TTL of 5 s, renewed at 3 s, and expired at 8 s.
     fn good() -> LeaseHistory {
         LeaseHistory {
             id: 1,
@@ -126,36 +127,36 @@ mod tests {
     }
 
     #[test]
-    fn what_should_be_is_accepted() {
-        verdict(|_| ()).expect("nothing is wrong");
+    fn valid_histories_are_accepted() {
+        verdict(|_| ()).expect("a valid history");
         verdict(|lease| lease.keys.clear()).expect("a lease may have no keys");
-        // Revoked by a client: it may be over any time.
+        // A lease that a client revoked may disappear at any time.
         let revoked = verdict(|lease| {
             lease.revoked = Some(Duration::from_millis(4_000));
             lease.seen[2] = at(4_100, 4_200, What::Gone);
         });
-        revoked.expect("revoked leases are over at once");
+        revoked.expect("a revoked lease may disappear at once");
     }
 
     #[test]
-    fn every_broken_promise_is_found() {
+    fn every_violation_is_detected() {
         let broken: [(&str, fn(&mut LeaseHistory)); 6] = [
             ("early", |lease| lease.seen[2] = at(7_800, 7_990, What::Gone)),
             ("early", |lease| {
-                // It was revoked only after it was gone.
+                // The revoke request was sent only after the lease had disappeared.
                 lease.seen[2] = at(7_000, 7_100, What::Gone);
                 lease.revoked = Some(Duration::from_millis(7_200));
             }),
             ("came back", |lease| lease.seen.push(at(8_200, 8_300, What::Renewed))),
             ("came back", |lease| lease.seen.push(at(8_200, 8_300, What::Present))),
-            ("should have been over", |lease| lease.seen[2] = at(10_020, 10_030, What::Present)),
+            ("should have expired", |lease| lease.seen[2] = at(10_020, 10_030, What::Present)),
             ("lost some of its keys", |lease| lease.keys = vec![(2, 3), (9, 1), (10, 0)]),
         ];
         for (word, change) in broken {
             let verdict = verdict(|lease| {
                 change(lease);
-                // What is seen late must not also come after the end.
-                if word == "should have been over" {
+                // The late observation must still precede the `Gone` one.
+                if word == "should have expired" {
                     lease.seen[3] = at(10_100, 10_200, What::Gone);
                 }
             });
@@ -167,13 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_began_late_may_give_time() {
+    fn new_leader_may_extend_a_lease() {
         let mut lease = good();
         lease.seen[2] = at(12_000, 12_010, What::Present);
         lease.seen[3] = at(13_000, 13_010, What::Gone);
-        judge(&lease, Health::default()).expect_err("late without a reason");
+        judge(&lease, Health::default()).expect_err("late expiry in a healthy cluster");
         let health =
             Health { since: Duration::from_secs(6), extension: Duration::from_millis(1_000) };
-        judge(&lease, health).expect("another leader began");
+        judge(&lease, health).expect("a new leader extended the lease");
     }
 }

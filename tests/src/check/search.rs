@@ -1,18 +1,18 @@
-//! Searches for an order that explains a small history (Wing and Gong's search with Lowe's memory of
-//! what has been tried). Revisions are not believed, only values.
+//! Searches for a linearization of a small history, using Wing and Gong's algorithm with Lowe's
+//! memoisation. It trusts only values, not revisions.
 
 use std::collections::{BTreeMap, HashSet};
 
 use super::history::{Action, Effect, Operation, Outcome, Rows, Write};
 
-/// The most operations a history may have here.
+/// The maximum number of operations in a history.
 pub const OPERATIONS_MAX: usize = 64;
 
 /// Keys and values only.
 type Values = BTreeMap<String, String>;
 
-/// Whether some order of the operations, from an empty store on, explains every answer. Serializable
-/// reads are left out. Panics with more than `OPERATIONS_MAX` operations.
+/// Whether some order of the operations, starting from an empty store, explains every response.
+/// Ignores serializable reads. Panics if there are more than `OPERATIONS_MAX` operations.
 pub fn is_linearizable(operations: &[Operation]) -> bool {
     assert!(operations.len() <= OPERATIONS_MAX, "too many operations for a search");
     let stale = |operation: &&Operation| {
@@ -24,7 +24,8 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
 
 struct Search<'a> {
     operations: Vec<&'a Operation>,
-    /// Sets of operations done, with what they left: nothing is to be found from there.
+    /// Visited states: a bit set of linearized operations and the resulting values. No
+    /// linearization continues from them.
     tried: HashSet<(u64, Values)>,
 }
 
@@ -49,7 +50,7 @@ impl Search<'_> {
     }
 }
 
-/// What the operation leaves, if its answer fits here.
+/// The values after `operation`, or `None` if its response is inconsistent with `values`.
 fn step(operation: &Operation, values: &Values) -> Option<Values> {
     let holds = |write: &Write| match &write.condition {
         Some(condition) => values.get(&condition.key) == condition.value.as_ref(),

@@ -1,4 +1,4 @@
-//! Histories of a simulated store, with or without a fault: what the checkers are checked with.
+//! Generates histories from a simulated store, optionally with a fault, to test the checkers.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -6,23 +6,23 @@ use rand::{Rng, SeedableRng};
 
 use super::history::*;
 
-/// What the simulated store does wrong, once, as soon as it can.
+/// A bug that the simulated store exhibits at most once per history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     None,
-    /// A write is acknowledged and never happens; its revision is the one it should have had.
+    /// A write is acknowledged with the revision it would have had, but is never applied.
     LostWrite,
-    /// A write of unknown outcome happens twice.
+    /// A write with an unknown outcome is applied twice.
     DoubleWrite,
-    /// A read answers with a former state, at that state's revision.
+    /// A read returns an earlier state, with that state's revision.
     StaleRead,
-    /// A read answers with a value that was never there.
+    /// A read returns a value that was never written.
     WrongValue,
-    /// Two writes that did not overlap have their revisions exchanged.
+    /// Two non-overlapping writes have their revisions swapped.
     Reordered,
-    /// A conditional write happens although its condition does not hold.
+    /// A conditional write is applied although its condition is false.
     ConditionIgnored,
-    /// A conditional write is refused although its condition holds.
+    /// A conditional write is rejected although its condition is true.
     ConditionHeld,
 }
 
@@ -38,17 +38,19 @@ pub const FAULTS: [Fault; 7] = [
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// A history of `count` operations of a few clients, and whether the fault could be placed in it.
+/// Generates a history of `count` operations by a few clients. Also returns whether the fault was
+/// injected.
 pub fn history(seed: u64, count: usize, fault: Fault) -> (History, bool) {
     let store = vec![Rows::new()];
     let random = StdRng::seed_from_u64(seed);
-    let mut simulation = Simulation { random, states: store, fault, placed: fault == Fault::None };
+    let mut simulation =
+        Simulation { random, states: store, fault, injected: fault == Fault::None };
     let mut operations: Vec<Operation> = (0..count).map(|at| simulation.operation(at)).collect();
     if fault == Fault::Reordered {
-        simulation.placed = exchange(&mut operations, &mut simulation.states);
+        simulation.injected = swap_writes(&mut operations, &mut simulation.states);
     }
     let timeline = Timeline { first: 1, states: simulation.states };
-    (History { operations, timeline }, simulation.placed)
+    (History { operations, timeline }, simulation.injected)
 }
 
 struct Simulation {
@@ -56,7 +58,7 @@ struct Simulation {
     /// The state after each revision; the first is revision 1.
     states: Vec<Rows>,
     fault: Fault,
-    placed: bool,
+    injected: bool,
 }
 
 impl Simulation {
@@ -68,15 +70,16 @@ impl Simulation {
         self.states.last().expect("never empty")
     }
 
-    /// Places the fault, if it is this one, is not placed yet, and the dice say so.
-    fn is_time_for(&mut self, fault: Fault) -> bool {
-        let now = self.fault == fault && !self.placed && self.random.random_bool(0.3);
-        self.placed |= now;
+    /// Decides at random whether to inject `fault` now. Only the configured fault is injected, and
+    /// only once.
+    fn should_inject(&mut self, fault: Fault) -> bool {
+        let now = self.fault == fault && !self.injected && self.random.random_bool(0.3);
+        self.injected |= now;
         now
     }
 
-    /// Operations take effect in the order of this function's calls, each at `at * 100`; they begin up
-    /// to 250 before and end up to 250 after that, so that neighbours overlap.
+    /// Operations take effect in call order, 100 ns apart. Each starts up to 250 ns before its
+    /// effect and returns up to 250 ns after it, so that neighbours overlap.
     fn operation(&mut self, at: usize) -> Operation {
         let effect_ns = 1000 + at as u64 * 100;
         let invoked_ns = effect_ns - self.random.random_range(0..250);
@@ -93,15 +96,16 @@ impl Simulation {
         let serializable = self.random.random_bool(0.1);
         let action = Action::Read { key, serializable };
         let mut revision = self.revision();
-        // Serializable reads may be as old as they like; so old that no linearizable one may.
+        // A serializable read may be arbitrarily stale. Six revisions back is too stale for a
+        // linearizable read.
         let old = revision > 6
             && (serializable
-                || (self.fault == Fault::StaleRead && self.is_time_for(Fault::StaleRead)));
+                || (self.fault == Fault::StaleRead && self.should_inject(Fault::StaleRead)));
         if old {
             revision -= 6;
         }
         let mut rows = action.view(&self.states[revision as usize - 1]);
-        if !rows.is_empty() && self.is_time_for(Fault::WrongValue) {
+        if !rows.is_empty() && self.should_inject(Fault::WrongValue) {
             rows.values_mut().for_each(|row| row.value = "never written".into());
         }
         (action, Outcome::Saw { revision, rows })
@@ -133,21 +137,21 @@ impl Simulation {
             rows: Action::Write(write.clone()).view(self.now()),
         };
         if !holds {
-            return match self.is_time_for(Fault::ConditionIgnored) {
+            return match self.should_inject(Fault::ConditionIgnored) {
                 true => self.apply(write),
                 false => refused,
             };
         }
-        if write.condition.is_some() && self.is_time_for(Fault::ConditionHeld) {
+        if write.condition.is_some() && self.should_inject(Fault::ConditionHeld) {
             return refused;
         }
-        if self.is_time_for(Fault::LostWrite) {
+        if self.should_inject(Fault::LostWrite) {
             return Outcome::Wrote { revision: self.revision() + 1 };
         }
         if self.random.random_bool(0.1) {
             if self.random.random_bool(0.5) {
                 self.apply(write);
-                if write.condition.is_none() && self.is_time_for(Fault::DoubleWrite) {
+                if write.condition.is_none() && self.should_inject(Fault::DoubleWrite) {
                     self.apply(write);
                 }
             }
@@ -164,9 +168,9 @@ impl Simulation {
     }
 }
 
-/// Exchanges two adjacent unconditional writes that did not overlap and rebuilds the states; reads keep
-/// their revisions and see what is now there.
-fn exchange(operations: &mut [Operation], states: &mut Vec<Rows>) -> bool {
+/// Swaps two adjacent, non-overlapping unconditional writes and rebuilds the states. Reads keep
+/// their revisions.
+fn swap_writes(operations: &mut [Operation], states: &mut Vec<Rows>) -> bool {
     let wrote = |operation: &Operation| match (&operation.action, &operation.outcome) {
         (Action::Write(write), Outcome::Wrote { revision }) if write.condition.is_none() => {
             Some(*revision)
@@ -182,7 +186,7 @@ fn exchange(operations: &mut [Operation], states: &mut Vec<Rows>) -> bool {
     let Some((first, second, revision)) = pair else { return false };
     operations[first].outcome = Outcome::Wrote { revision: revision + 1 };
     operations[second].outcome = Outcome::Wrote { revision };
-    // Only a history that ends here stays consistent in everything else.
+    // The history stays otherwise consistent only if it ends here.
     states.truncate(revision as usize - 1);
     for at in [second, first] {
         let Action::Write(write) = &operations[at].action else { return false };

@@ -1,4 +1,4 @@
-//! The checkers accept what a correct store does, and reject what a broken one does.
+//! Tests that the checkers accept histories of a correct store and reject those of a faulty one.
 
 use super::simulated::{FAULTS, Fault, history};
 use super::*;
@@ -15,23 +15,24 @@ fn histories_of_a_correct_store_pass_both_checkers() {
 }
 
 #[test]
-fn every_fault_is_found_whenever_it_could_be_placed() {
+fn every_injected_fault_is_detected() {
     for fault in FAULTS {
-        let mut placed = 0;
+        let mut injected = 0;
         for seed in 0..SEEDS {
-            let (history, was_placed) = history(seed, 40, fault);
-            if was_placed {
-                placed += 1;
-                assert!(check(&history).is_err(), "{fault:?} with seed {seed} was not found");
+            let (history, was_injected) = history(seed, 40, fault);
+            if was_injected {
+                injected += 1;
+                assert!(check(&history).is_err(), "{fault:?} with seed {seed} was not detected");
             }
         }
-        assert!(placed > SEEDS / 20, "{fault:?} was placed {placed} times only");
+        assert!(injected > SEEDS / 20, "{fault:?} was injected only {injected} times");
     }
 }
 
-/// The search ignores revisions, so it may accept more; what it rejects, the witness must reject.
+/// The search ignores revisions, so it may accept more histories. The witness checker must reject
+/// every history that the search rejects.
 #[test]
-fn what_the_search_rejects_the_witness_rejects() {
+fn witness_rejects_every_history_that_search_rejects() {
     let mut rejected = 0;
     for fault in FAULTS {
         for seed in 0..SEEDS / 4 {
@@ -42,11 +43,11 @@ fn what_the_search_rejects_the_witness_rejects() {
             }
         }
     }
-    assert!(rejected > 300, "the search rejected {rejected} only");
+    assert!(rejected > 300, "the search rejected only {rejected} histories");
 }
 
 #[test]
-fn a_stale_read_is_found_by_name() {
+fn stale_read_is_reported_as_out_of_order() {
     let put = |at: u64, value: &str, revision| Operation {
         client: 0,
         invoked_ns: at,
@@ -76,7 +77,7 @@ fn a_stale_read_is_found_by_name() {
     assert_eq!(check(&history), Err(Violation::OutOfOrder { earlier: 1, later: 2 }));
     assert!(!is_linearizable(&history.operations));
 
-    // The same answer is right while the second write is under way, and right for a serializable read.
+    // The same response is valid while the second write is in flight, and for a serializable read.
     history.operations[2].invoked_ns = 25;
     assert_eq!(check(&history), Ok(()));
     history.operations[2].invoked_ns = 40;
@@ -85,7 +86,7 @@ fn a_stale_read_is_found_by_name() {
 }
 
 #[test]
-fn other_writes_are_allowed_and_hide_no_lost_write() {
+fn unrelated_writes_are_allowed_but_do_not_hide_a_lost_write() {
     let write = Write {
         value: "a".into(),
         condition: None,

@@ -1,33 +1,34 @@
-//! Judges what a watcher was told against what happened: etcd's six promises for watches, and each event as a whole.
+//! Checks the responses that a watcher received against the changes that were made.
 //!
-//! Ordered, unique, reliable, atomic, resumable, bookmarkable (etcd's API guarantees). The truth is every change of the
-//! watched keys, from those who made them and not from a watch.
+//! It checks etcd's six watch guarantees (ordered, unique, reliable, atomic, resumable,
+//! bookmarkable) and the content of each event. The ground truth comes from the writers, not from a
+//! watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proto::mvccpb::Event;
 
-/// What happened to the watched keys.
+/// Every change made to the watched keys.
 #[derive(Clone, Debug, Default)]
 pub struct Truth {
     pub events: Vec<Event>,
-    /// The last revision that was compacted: events up to it may lack what was before them.
+    /// The last compacted revision. Events up to it may lack `prev_kv`.
     pub compacted: i64,
 }
 
-/// One response.
+/// One watch response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// Many watchers are told of the same event, which need not be kept for each.
+    /// Events. They are shared, because many watchers receive the same ones.
     Changes(Vec<Arc<Event>>),
-    /// Everything up to this revision has been told.
+    /// A progress notification: all events up to this revision have been delivered.
     Progress(i64),
-    /// What the watcher is to be told next is compacted; it may go on at this revision.
+    /// The watcher's next revision is compacted. It may resume at this revision.
     Compacted(i64),
 }
 
-/// What a watcher was told between two breaks of its stream. It asked for what comes from `start` on.
+/// The responses that a watcher received on one stream, for a watch created at revision `start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     pub start: i64,
@@ -35,35 +36,35 @@ pub struct Session {
 }
 
 impl Session {
-    /// What was missed at its place and is told all the same came in the wrong order.
-    fn if_told_later(&self, broken: Broken) -> Broken {
-        let Broken::Reliable(missed) = broken else { return broken };
-        let tells = |sight: &Sight| match sight {
+    /// Reclassifies a missing event as an ordering violation if the session delivers it later.
+    fn reclassify_if_delivered(&self, violation: WatchViolation) -> WatchViolation {
+        let WatchViolation::Reliable(missed) = violation else { return violation };
+        let delivers = |observation: &Sight| match observation {
             Sight::Changes(events) => events.iter().any(|event| revision(event) == missed),
             Sight::Progress(_) | Sight::Compacted(_) => false,
         };
-        if self.sights.iter().any(tells) { Broken::Ordered(missed) } else { broken }
+        if self.sights.iter().any(delivers) { WatchViolation::Ordered(missed) } else { violation }
     }
 }
 
-/// Which promise was broken, and at which revision.
+/// The violated guarantee, with the revision of the offending event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Broken {
-    /// Told after a higher revision.
+pub enum WatchViolation {
+    /// Delivered after a higher revision.
     Ordered(i64),
-    /// A change that was told before, in this session or an earlier one.
+    /// Delivered twice, in this session or across sessions.
     Unique(i64),
-    /// Not told, though a later one was.
+    /// Not delivered, although a later event was.
     Reliable(i64),
-    /// Told in part: the rest came in another response, or never.
+    /// Delivered in part: the rest of the revision came in another response, or never.
     Atomic(i64),
-    /// Below the revision that the session asked for; or refused as compacted, which it is not.
+    /// Delivered although it precedes the start revision, or wrongly reported as compacted.
     Resumable(i64),
-    /// Told after a promise that nothing up to it is left to tell, or never.
+    /// Not delivered before a progress notification that covered it.
     Bookmarkable(i64),
-    /// It never happened.
+    /// No such change was made.
     Invented(i64),
-    /// It happened, but not like this.
+    /// The change was made, but the event's content differs.
     Altered(Arc<Event>),
 }
 
@@ -78,57 +79,62 @@ fn key(event: &Event) -> &[u8] {
     }
 }
 
-/// Checks all sessions of one watcher, each of which began where the one before had come to. With `end`, the last one
-/// must have been told of everything up to it.
-pub fn check_watch(truth: &Truth, sessions: &[Session], end: Option<i64>) -> Result<(), Broken> {
-    let past = Past::new(truth);
-    // All below it has been told.
+/// Checks all sessions of one watcher. Each must resume where the previous one stopped. If `end` is
+/// given, all events up to that revision must have been delivered.
+pub fn check_watch(
+    truth: &Truth,
+    sessions: &[Session],
+    end: Option<i64>,
+) -> Result<(), WatchViolation> {
+    let index = EventIndex::new(truth);
+    // All revisions below `next` have been delivered.
     let mut next = sessions.first().map_or(0, |session| session.start);
     for session in sessions {
-        // It may begin later than the one before came to only where nothing lies between.
-        if let Some(missed) = past.first_within(next, session.start - 1) {
-            return Err(Broken::Reliable(missed));
+        // A session may skip ahead only over revisions that have no events.
+        if let Some(missed) = index.first_within(next, session.start - 1) {
+            return Err(WatchViolation::Reliable(missed));
         }
         next = next.max(session.start);
-        let mut promised = session.start - 1;
-        for sight in &session.sights {
-            match sight {
+        let mut bookmark = session.start - 1;
+        for observation in &session.sights {
+            match observation {
                 Sight::Changes(events) => {
-                    let checked = past.check(events, (session.start, promised, next));
-                    next = checked.map_err(|broken| session.if_told_later(broken))?;
+                    let checked = index.check(events, (session.start, bookmark, next));
+                    next =
+                        checked.map_err(|violation| session.reclassify_if_delivered(violation))?;
                 }
                 Sight::Progress(revision) => {
-                    if let Some(missed) = past.first_within(next, *revision) {
-                        return Err(Broken::Bookmarkable(missed));
+                    if let Some(missed) = index.first_within(next, *revision) {
+                        return Err(WatchViolation::Bookmarkable(missed));
                     }
-                    promised = promised.max(*revision);
+                    bookmark = bookmark.max(*revision);
                     next = next.max(revision + 1);
                 }
                 Sight::Compacted(revision) => {
                     if *revision > truth.compacted {
-                        return Err(Broken::Invented(*revision));
+                        return Err(WatchViolation::Invented(*revision));
                     }
                     if *revision <= next {
-                        return Err(Broken::Resumable(*revision));
+                        return Err(WatchViolation::Resumable(*revision));
                     }
                     next = *revision;
                 }
             }
         }
     }
-    match end.and_then(|end| past.first_within(next, end)) {
-        Some(missed) => Err(Broken::Reliable(missed)),
+    match end.and_then(|end| index.first_within(next, end)) {
+        Some(missed) => Err(WatchViolation::Reliable(missed)),
         None => Ok(()),
     }
 }
 
-/// The truth by revision and key.
-struct Past<'t> {
+/// The ground truth, indexed by revision and key.
+struct EventIndex<'t> {
     revisions: BTreeMap<i64, BTreeMap<&'t [u8], &'t Event>>,
     compacted: i64,
 }
 
-impl<'t> Past<'t> {
+impl<'t> EventIndex<'t> {
     fn new(truth: &'t Truth) -> Self {
         let mut revisions = BTreeMap::<i64, BTreeMap<&[u8], &Event>>::new();
         for event in &truth.events {
@@ -137,51 +143,56 @@ impl<'t> Past<'t> {
         Self { revisions, compacted: truth.compacted }
     }
 
-    /// The first revision with changes from one to another, both included.
+    /// The first revision with changes in `from..=to`.
     fn first_within(&self, from: i64, to: i64) -> Option<i64> {
         let first = self.revisions.range(from..).next().map(|(revision, _)| *revision);
         first.filter(|first| *first <= to)
     }
 
-    /// Checks one response, and gives the first revision that is left to tell.
+    /// Checks one response and returns the next revision to deliver.
     fn check(
         &self,
         events: &[Arc<Event>],
-        (start, promised, mut next): (i64, i64, i64),
-    ) -> Result<i64, Broken> {
+        (start, bookmark, mut next): (i64, i64, i64),
+    ) -> Result<i64, WatchViolation> {
         for part in events.chunk_by(|one, other| revision(one) == revision(other)) {
             let at = revision(&part[0]);
-            let Some(all) = self.revisions.get(&at) else { return Err(Broken::Invented(at)) };
-            for told in part {
-                let Some(event) = all.get(key(told)) else { return Err(Broken::Invented(at)) };
-                if !self.is_as_it_was(told, event) {
-                    return Err(Broken::Altered(told.clone()));
+            let Some(all) = self.revisions.get(&at) else {
+                return Err(WatchViolation::Invented(at));
+            };
+            for delivered in part {
+                let Some(event) = all.get(key(delivered)) else {
+                    return Err(WatchViolation::Invented(at));
+                };
+                if !self.event_matches(delivered, event) {
+                    return Err(WatchViolation::Altered(delivered.clone()));
                 }
             }
             if at < start {
-                return Err(Broken::Resumable(at));
+                return Err(WatchViolation::Resumable(at));
             }
-            if at <= promised {
-                return Err(Broken::Bookmarkable(at));
+            if at <= bookmark {
+                return Err(WatchViolation::Bookmarkable(at));
             }
-            let keys: BTreeSet<&[u8]> = part.iter().map(|told| key(told)).collect();
+            let keys: BTreeSet<&[u8]> = part.iter().map(|delivered| key(delivered)).collect();
             if at < next || keys.len() < part.len() {
-                return Err(Broken::Unique(at));
+                return Err(WatchViolation::Unique(at));
             }
             if let Some(missed) = self.first_within(next, at - 1) {
-                return Err(Broken::Reliable(missed));
+                return Err(WatchViolation::Reliable(missed));
             }
             if keys.len() < all.len() {
-                return Err(Broken::Atomic(at));
+                return Err(WatchViolation::Atomic(at));
             }
             next = at + 1;
         }
         Ok(next)
     }
 
-    fn is_as_it_was(&self, told: &Event, event: &Event) -> bool {
-        let may_lack_previous = revision(event) <= self.compacted && told.prev_kv.is_none();
-        told == event || may_lack_previous && *told == Event { prev_kv: None, ..event.clone() }
+    fn event_matches(&self, delivered: &Event, event: &Event) -> bool {
+        let may_lack_previous = revision(event) <= self.compacted && delivered.prev_kv.is_none();
+        delivered == event
+            || may_lack_previous && *delivered == Event { prev_kv: None, ..event.clone() }
     }
 }
 
@@ -204,11 +215,11 @@ mod tests {
         Truth { events: changes.map(|(at, key)| change(at, key)).into(), compacted: 0 }
     }
 
-    fn told(changes: &[(i64, &str)]) -> Sight {
+    fn delivered(changes: &[(i64, &str)]) -> Sight {
         Sight::Changes(changes.iter().map(|(at, key)| Arc::new(change(*at, key))).collect())
     }
 
-    fn judge(sessions: &[(i64, &[Sight])]) -> Result<(), Broken> {
+    fn run_check(sessions: &[(i64, &[Sight])]) -> Result<(), WatchViolation> {
         let session =
             |(start, sights): &(i64, &[Sight])| Session { start: *start, sights: sights.to_vec() };
         let sessions: Vec<Session> = sessions.iter().map(session).collect();
@@ -216,63 +227,85 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_promised_passes() {
-        let both = told(&[(2, "a"), (3, "b"), (3, "a")]);
-        let rest = told(&[(5, "a")]);
-        let last = told(&[(7, "b")]);
+    fn valid_sessions_are_accepted() {
+        let both = delivered(&[(2, "a"), (3, "b"), (3, "a")]);
+        let rest = delivered(&[(5, "a")]);
+        let last = delivered(&[(7, "b")]);
         let whole =
             [both.clone(), Sight::Progress(4), rest.clone(), Sight::Progress(6), last.clone()];
-        assert_eq!(judge(&[(1, &whole)]), Ok(()));
-        // Broken off, and resumed behind what was told or promised.
+        assert_eq!(run_check(&[(1, &whole)]), Ok(()));
+        // The stream is interrupted, and resumes after the last event or progress notification.
         let parts: [(i64, &[Sight]); 3] =
             [(1, from_ref(&both)), (4, from_ref(&rest)), (6, from_ref(&last))];
-        assert_eq!(judge(&parts), Ok(()));
-        assert_eq!(judge(&[(1, &[both.clone(), Sight::Progress(4)]), (5, &[rest, last])]), Ok(()));
-        assert_eq!(judge(&[(4, &[told(&[(5, "a"), (7, "b")]), Sight::Progress(4)])]), Ok(()));
+        assert_eq!(run_check(&parts), Ok(()));
+        assert_eq!(
+            run_check(&[(1, &[both.clone(), Sight::Progress(4)]), (5, &[rest, last])]),
+            Ok(())
+        );
+        assert_eq!(
+            run_check(&[(4, &[delivered(&[(5, "a"), (7, "b")]), Sight::Progress(4)])]),
+            Ok(())
+        );
     }
 
     #[test]
-    fn every_broken_promise_is_found() {
-        let (first, third) = (told(&[(2, "a")]), told(&[(3, "a"), (3, "b")]));
-        let (fifth, last) = (told(&[(5, "a")]), told(&[(7, "b")]));
-        let cases: [(&[(i64, &[Sight])], Broken); 14] = [
-            (&[(1, &[told(&[(3, "a"), (3, "b"), (2, "a")])])], Broken::Ordered(2)),
-            (&[(3, &[fifth.clone(), third.clone()])], Broken::Ordered(3)),
-            (&[(1, &[first.clone(), first.clone()])], Broken::Unique(2)),
-            (&[(1, &[first.clone(), told(&[(3, "a"), (3, "a"), (3, "b")])])], Broken::Unique(3)),
-            (&[(1, from_ref(&first)), (2, from_ref(&first))], Broken::Unique(2)),
-            (&[(1, &[first.clone(), fifth.clone()])], Broken::Reliable(3)),
-            (&[(1, &[first.clone(), third.clone(), fifth.clone()])], Broken::Reliable(7)),
-            (&[(1, &[first.clone(), third.clone()]), (6, from_ref(&last))], Broken::Reliable(5)),
-            (&[(1, &[first.clone(), told(&[(3, "a")]), told(&[(3, "b")])])], Broken::Atomic(3)),
-            (&[(1, &[first.clone(), told(&[(3, "b")]), fifth.clone()])], Broken::Atomic(3)),
-            (&[(4, from_ref(&third))], Broken::Resumable(3)),
-            (&[(1, &[first.clone(), Sight::Progress(3), third.clone()])], Broken::Bookmarkable(3)),
-            (&[(6, &[Sight::Progress(7)])], Broken::Bookmarkable(7)),
-            (&[(1, &[first.clone(), told(&[(4, "a")])])], Broken::Invented(4)),
+    fn every_violation_is_detected() {
+        let (first, third) = (delivered(&[(2, "a")]), delivered(&[(3, "a"), (3, "b")]));
+        let (fifth, last) = (delivered(&[(5, "a")]), delivered(&[(7, "b")]));
+        let cases: [(&[(i64, &[Sight])], WatchViolation); 14] = [
+            (&[(1, &[delivered(&[(3, "a"), (3, "b"), (2, "a")])])], WatchViolation::Ordered(2)),
+            (&[(3, &[fifth.clone(), third.clone()])], WatchViolation::Ordered(3)),
+            (&[(1, &[first.clone(), first.clone()])], WatchViolation::Unique(2)),
+            (
+                &[(1, &[first.clone(), delivered(&[(3, "a"), (3, "a"), (3, "b")])])],
+                WatchViolation::Unique(3),
+            ),
+            (&[(1, from_ref(&first)), (2, from_ref(&first))], WatchViolation::Unique(2)),
+            (&[(1, &[first.clone(), fifth.clone()])], WatchViolation::Reliable(3)),
+            (&[(1, &[first.clone(), third.clone(), fifth.clone()])], WatchViolation::Reliable(7)),
+            (
+                &[(1, &[first.clone(), third.clone()]), (6, from_ref(&last))],
+                WatchViolation::Reliable(5),
+            ),
+            (
+                &[(1, &[first.clone(), delivered(&[(3, "a")]), delivered(&[(3, "b")])])],
+                WatchViolation::Atomic(3),
+            ),
+            (
+                &[(1, &[first.clone(), delivered(&[(3, "b")]), fifth.clone()])],
+                WatchViolation::Atomic(3),
+            ),
+            (&[(4, from_ref(&third))], WatchViolation::Resumable(3)),
+            (
+                &[(1, &[first.clone(), Sight::Progress(3), third.clone()])],
+                WatchViolation::Bookmarkable(3),
+            ),
+            (&[(6, &[Sight::Progress(7)])], WatchViolation::Bookmarkable(7)),
+            (&[(1, &[first.clone(), delivered(&[(4, "a")])])], WatchViolation::Invented(4)),
         ];
-        for (sessions, broken) in cases {
-            assert_eq!(judge(sessions), Err(broken), "{sessions:?}");
+        for (sessions, violation) in cases {
+            assert_eq!(run_check(sessions), Err(violation), "{sessions:?}");
         }
-        let swapped = told(&[(7, "b"), (5, "a")]);
+        let swapped = delivered(&[(7, "b"), (5, "a")]);
         let sessions = [Session { start: 5, sights: vec![fifth.clone(), last, swapped] }];
-        assert_eq!(check_watch(&truth(), &sessions, None), Err(Broken::Unique(7)));
-        let backwards = [Session { start: 5, sights: vec![told(&[(5, "a"), (7, "b")]), fifth] }];
-        assert_eq!(check_watch(&truth(), &backwards, None), Err(Broken::Unique(5)));
+        assert_eq!(check_watch(&truth(), &sessions, None), Err(WatchViolation::Unique(7)));
+        let backwards =
+            [Session { start: 5, sights: vec![delivered(&[(5, "a"), (7, "b")]), fifth] }];
+        assert_eq!(check_watch(&truth(), &backwards, None), Err(WatchViolation::Unique(5)));
     }
 
     #[test]
-    fn events_are_compared_as_a_whole() {
+    fn every_event_field_is_compared() {
         let before =
             KeyValue { key: "a".into(), mod_revision: 2, version: 1, ..Default::default() };
         let now = KeyValue { value: "new".into(), mod_revision: 3, version: 2, ..before.clone() };
         let event = Event { kv: Some(now.clone()), prev_kv: Some(before), r#type: 0 };
-        let judge = |told: &Event, compacted| {
+        let run_check = |delivered: &Event, compacted| {
             let truth = Truth { events: vec![event.clone()], compacted };
-            let sights = vec![Sight::Changes(vec![Arc::new(told.clone())])];
+            let sights = vec![Sight::Changes(vec![Arc::new(delivered.clone())])];
             check_watch(&truth, &[Session { start: 3, sights }], Some(3))
         };
-        assert_eq!(judge(&event, 0), Ok(()));
+        assert_eq!(run_check(&event, 0), Ok(()));
         let altered = [
             Event { r#type: EventType::Delete.into(), ..event.clone() },
             Event { kv: Some(KeyValue { value: "old".into(), ..now.clone() }), ..event.clone() },
@@ -280,31 +313,40 @@ mod tests {
             Event { kv: Some(KeyValue { create_revision: 3, ..now.clone() }), ..event.clone() },
             Event { prev_kv: Some(now), ..event.clone() },
         ];
-        for told in altered {
-            // That much is compacted excuses nothing of this.
-            assert_eq!(judge(&told, 3), Err(Broken::Altered(Arc::new(told))));
+        for delivered in altered {
+            // Compaction does not excuse any of these differences.
+            assert_eq!(run_check(&delivered, 3), Err(WatchViolation::Altered(Arc::new(delivered))));
         }
         let lacking = Event { prev_kv: None, ..event.clone() };
-        assert_eq!(judge(&lacking, 2), Err(Broken::Altered(Arc::new(lacking.clone()))));
-        assert_eq!(judge(&lacking, 3), Ok(()));
+        assert_eq!(run_check(&lacking, 2), Err(WatchViolation::Altered(Arc::new(lacking.clone()))));
+        assert_eq!(run_check(&lacking, 3), Ok(()));
     }
 
     #[test]
-    fn what_is_compacted_need_not_be_told() {
+    fn compacted_events_may_be_skipped() {
         let truth = Truth { compacted: 6, ..truth() };
-        let judge = |told_first: &[Sight], start, told_then: &[Sight]| {
-            let first = Session { start: 1, sights: told_first.to_vec() };
-            let then = Session { start, sights: told_then.to_vec() };
+        let run_check = |first_responses: &[Sight], start, later_responses: &[Sight]| {
+            let first = Session { start: 1, sights: first_responses.to_vec() };
+            let then = Session { start, sights: later_responses.to_vec() };
             check_watch(&truth, &[first, then], Some(7))
         };
-        let (first, last) = (told(&[(2, "a")]), told(&[(7, "b")]));
+        let (first, last) = (delivered(&[(2, "a")]), delivered(&[(7, "b")]));
         let compacted = [first.clone(), Sight::Compacted(6)];
-        assert_eq!(judge(&compacted, 6, from_ref(&last)), Ok(()));
-        assert_eq!(judge(&compacted, 8, &[]), Err(Broken::Reliable(7)));
-        // The same gap without a word of it.
-        assert_eq!(judge(from_ref(&first), 6, from_ref(&last)), Err(Broken::Reliable(3)));
-        assert_eq!(judge(&[first, Sight::Compacted(7)], 7, &[]), Err(Broken::Invented(7)));
-        let all = told(&[(2, "a"), (3, "a"), (3, "b"), (5, "a")]);
-        assert_eq!(judge(&[all, Sight::Compacted(6)], 6, &[last]), Err(Broken::Resumable(6)));
+        assert_eq!(run_check(&compacted, 6, from_ref(&last)), Ok(()));
+        assert_eq!(run_check(&compacted, 8, &[]), Err(WatchViolation::Reliable(7)));
+        // The same gap, without a compaction notice.
+        assert_eq!(
+            run_check(from_ref(&first), 6, from_ref(&last)),
+            Err(WatchViolation::Reliable(3))
+        );
+        assert_eq!(
+            run_check(&[first, Sight::Compacted(7)], 7, &[]),
+            Err(WatchViolation::Invented(7))
+        );
+        let all = delivered(&[(2, "a"), (3, "a"), (3, "b"), (5, "a")]);
+        assert_eq!(
+            run_check(&[all, Sight::Compacted(6)], 6, &[last]),
+            Err(WatchViolation::Resumable(6))
+        );
     }
 }

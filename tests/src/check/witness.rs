@@ -1,51 +1,54 @@
-//! Checks a history with revisions as the witness of its order.
+//! A linearizability checker that uses revisions as the witness of the order.
 //!
-//! A write stands at its revision, a read directly after the revision its answer names. That order is
-//! right if each step follows from the one before it, each answer is what its place demands, each change
-//! of the store is some client's and happened once, and nothing stands before something that had been
-//! answered when it was asked for. Unknown outcomes are decided by the timeline.
+//! A write is ordered at its revision, and a read directly after the revision in its response. The
+//! timeline resolves writes with unknown outcomes. The order is valid if:
+//!
+//! - each state follows from the previous one,
+//! - each response matches the state at its position,
+//! - each revision was written by one client operation, applied once, and
+//! - no operation is ordered before one that had returned when it was invoked.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::history::{Action, History, Operation, Outcome, Timeline, Write};
 
-/// Why no order that agrees with the revisions explains a history. Operations are positions in it.
+/// Why no order that is consistent with the revisions explains a history. Operations are identified
+/// by their index in the history.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
-    #[error("operation {operation} names revision {revision}, which the timeline does not have")]
+    #[error("operation {operation} reports revision {revision}, which is not in the timeline")]
     NoSuchRevision { operation: usize, revision: i64 },
-    #[error("operations {first} and {second} were both told that they wrote revision {revision}")]
+    #[error("operations {first} and {second} were both acknowledged at revision {revision}")]
     SharedRevision { first: usize, second: usize, revision: i64 },
-    #[error(
-        "revision {revision} is no operation's, or that of one that wrote already or never asked"
-    )]
+    #[error("revision {revision} has no writer, repeats a write, or is attributed to a read")]
     Unexplained { revision: i64 },
-    #[error("revision {revision} is not what operation {operation} makes of the one before it")]
+    #[error("revision {revision} is not the result of applying operation {operation}")]
     WrongEffect { operation: usize, revision: i64 },
     #[error("operation {operation} wrote revision {revision} although its condition did not hold")]
     ConditionIgnored { operation: usize, revision: i64 },
-    #[error("operation {operation} was refused at revision {revision} although its condition held")]
+    #[error("operation {operation} failed at revision {revision} although its condition held")]
     ConditionHeld { operation: usize, revision: i64 },
-    #[error("operation {operation} saw what was not there at revision {revision}")]
+    #[error("operation {operation} read data that differs from revision {revision}")]
     WrongRead { operation: usize, revision: i64 },
-    #[error("operation {later} stands before operation {earlier}, which had been answered already")]
+    #[error("operation {later} is ordered before operation {earlier}, which had already returned")]
     OutOfOrder { earlier: usize, later: usize },
 }
 
-/// Checks a whole history; the first violation found.
+/// Checks a history and returns the first violation.
 pub fn check(history: &History) -> Result<(), Violation> {
     check_revisions(history, revisions_after_first(&history.timeline))
 }
 
-/// The same where other clients write other keys: a revision that changes none of the history's keys needs no writer.
+/// Like `check`, for a store where other clients write other keys. A revision that changes none of
+/// the history's keys needs no writer.
 pub fn check_among_other_writes(history: &History) -> Result<(), Violation> {
     let timeline = &history.timeline;
     let has_changes = |revision: &i64| timeline.at(*revision) != timeline.at(revision - 1);
     check_revisions(history, revisions_after_first(timeline).filter(has_changes))
 }
 
-/// `revisions` are those that an operation must have written.
+/// Each of `revisions` must have been written by an operation in the history.
 fn check_revisions(
     history: &History,
     revisions: impl Iterator<Item = i64>,
@@ -63,7 +66,7 @@ fn write_of(operation: &Operation) -> Option<&Write> {
     }
 }
 
-/// Which operation wrote each of `revisions`, and each revision that a response names.
+/// Maps each of `revisions`, and each acknowledged revision, to the operation that wrote it.
 fn writers(
     history: &History,
     revisions: impl Iterator<Item = i64>,
@@ -103,7 +106,7 @@ fn value_put_at(timeline: &Timeline, revision: i64) -> Option<&str> {
     rows.values().find(|row| row.mod_revision == revision).map(|row| row.value.as_str())
 }
 
-/// Every revision is what its writer makes of the one before it.
+/// Checks that each revision is the result of applying its write to the previous revision.
 fn check_effects(history: &History, writers: &BTreeMap<i64, usize>) -> Result<(), Violation> {
     for (&revision, &operation) in writers {
         let timeline = &history.timeline;
@@ -123,29 +126,29 @@ fn check_effects(history: &History, writers: &BTreeMap<i64, usize>) -> Result<()
     Ok(())
 }
 
-/// Every answer is what was there at the revision it names.
+/// Checks that each read matches the state at the revision in its response.
 fn check_reads(history: &History) -> Result<(), Violation> {
     for (at, operation) in history.operations.iter().enumerate() {
         let Outcome::Saw { revision, rows } = &operation.outcome else { continue };
         let (operation_at, revision) = (at, *revision);
-        let Some(there) = history.timeline.at(revision) else {
+        let Some(state) = history.timeline.at(revision) else {
             return Err(Violation::NoSuchRevision { operation: operation_at, revision });
         };
-        if operation.action.view(there) != *rows {
+        if operation.action.view(state) != *rows {
             return Err(Violation::WrongRead { operation: operation_at, revision });
         }
         let condition = write_of(operation).and_then(|write| write.condition.as_ref());
-        if condition.is_some_and(|condition| condition.holds(there)) {
+        if condition.is_some_and(|condition| condition.holds(state)) {
             return Err(Violation::ConditionHeld { operation: operation_at, revision });
         }
     }
     Ok(())
 }
 
-/// Nothing stands before what had been answered when it was asked for.
+/// Checks that no operation is ordered before one that had returned when it was invoked.
 fn check_real_time(history: &History, writers: &BTreeMap<i64, usize>) -> Result<(), Violation> {
     let places = places(history, writers);
-    // At equal times invocations come first: such operations overlap.
+    // At equal times, invocations sort first, so such operations count as overlapping.
     let mut moments = Vec::new();
     for (at, operation) in history.operations.iter().enumerate() {
         moments.push((operation.invoked_ns, 0, at));
@@ -170,7 +173,8 @@ fn check_real_time(history: &History, writers: &BTreeMap<i64, usize>) -> Result<
     Ok(())
 }
 
-/// Where each operation stands: a write at twice its revision, a read right after the revision it saw.
+/// Each operation's position in the order: `2 * revision` for a write, `2 * revision + 1` for a
+/// read.
 fn places(history: &History, writers: &BTreeMap<i64, usize>) -> Vec<Option<i64>> {
     let mut places = vec![None; history.operations.len()];
     for (&revision, &operation) in writers {

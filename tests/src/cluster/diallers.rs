@@ -1,7 +1,8 @@
-//! Finds out which member has opened a connection: /proc/net/tcp names the socket, and /proc/PID/fd its process.
+//! Identifies the member that opened a connection: /proc/net/tcp gives the socket, and /proc/PID/fd
+//! gives its process.
 //!
-//! This runs for every connection between members, so it must be cheap. If it delays a connection beyond the peers' timeouts,
-//! they reconnect, and the cluster never forms.
+//! This runs for every peer connection, so it must be cheap. If it delays connections beyond the
+//! peers' timeouts, they reconnect and the cluster never forms.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +12,8 @@ use std::time::Instant;
 
 /// The process ids of running members, by peer URL.
 static MEMBERS: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
-/// /proc/net/tcp, and when reading it began. That takes milliseconds, so connections that arrive together share one reading.
+/// A cached copy of /proc/net/tcp, and when the read started. A read takes milliseconds, so
+/// connections that arrive together share one.
 static SOCKETS: Mutex<Option<(Instant, String)>> = Mutex::new(None);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -30,14 +32,15 @@ pub(super) fn is_running(peer_url: &str) -> bool {
     lock(&MEMBERS).contains_key(peer_url)
 }
 
-/// The peer URL of the member that has the connection from one local port to another, which existed at `accepted`. It blocks.
+/// The peer URL of the member that owns the connection between these local ports. The connection
+/// must have existed at `accepted`. Blocks.
 pub(super) fn find(ports: (u16, u16), accepted: Instant) -> Option<String> {
     let socket = socket(ports, accepted)?;
     let members = lock(&MEMBERS).clone();
     members.into_iter().find_map(|(url, pid)| has_open(pid, &socket).then_some(url))
 }
 
-/// What the links in /proc/PID/fd say of the socket that connects these local ports.
+/// The /proc/PID/fd link target of the socket that connects these local ports.
 fn socket(ports: (u16, u16), accepted: Instant) -> Option<PathBuf> {
     let mut sockets = lock(&SOCKETS);
     if sockets.as_ref().is_none_or(|(read, _)| *read <= accepted) {

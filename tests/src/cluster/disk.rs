@@ -1,7 +1,8 @@
-//! Faults of a member's disk: slow or hung fsync, and flipped bits.
+//! Disk faults for a member: slow or hung fsync, and bit flips.
 //!
-//! Neither needs root or a hook in the server. fsync is delayed by a preloaded library (`slow_fsync.c`), built with the C
-//! compiler that the Rust toolchain links with. That has no effect on etcd, which makes its system calls without libc.
+//! Neither needs root or a hook in the server. fsync is delayed by a preloaded library
+//! (`slow_fsync.c`), built with the C compiler that the Rust toolchain links with. This has no
+//! effect on etcd, which makes its system calls without libc.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};
@@ -39,7 +40,7 @@ pub struct Flip {
 }
 
 impl Flip {
-    /// Inverts the bit in place, whether or not a process has the file open. A second call restores it.
+    /// Inverts the bit in place, even if a process has the file open. A second call restores it.
     pub fn apply(&self) -> Result<()> {
         let flip = || {
             let file = File::options().read(true).write(true).open(&self.path)?;
@@ -50,7 +51,7 @@ impl Flip {
         flip().with_context(|| format!("apply {self:?}"))
     }
 
-    /// The same, but returns false if a running member has removed or truncated the file meanwhile.
+    /// Like `apply`, but returns false if a running member has since removed or truncated the file.
     pub fn apply_if_present(&self) -> Result<bool> {
         match self.apply() {
             Err(_) if !fs::metadata(&self.path).is_ok_and(|file| file.len() > self.offset) => {
@@ -60,8 +61,8 @@ impl Flip {
         }
     }
 
-    /// A random bit of a file, in a sector that is not all zeros: most of a preallocated file is unused. `None` if there is no
-    /// such sector, or if the file is gone.
+    /// Picks a random bit in a sector that is not all zeros, since most of a preallocated file is
+    /// unused. `None` if there is no such sector, or if the file no longer exists.
     pub fn choose(path: &Path, random: &mut impl Rng) -> Result<Option<Self>> {
         let content = match fs::read(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -78,9 +79,10 @@ impl Flip {
 }
 
 impl Member {
-    /// Takes effect at once, also for calls that are waiting, and lasts over restarts. Requires `Plan::with_disks`.
+    /// Takes effect immediately, including for blocked calls, and persists across restarts.
+    /// Requires `ClusterSpec::with_disks`.
     pub fn set_fsync(&self, fsync: Fsync) -> Result<()> {
-        ensure!(self.has_disk_faults, "only what was planned `with_disks` can have a slow disk");
+        ensure!(self.has_disk_faults, "set_fsync requires a cluster created `with_disks`");
         let delay_ms = match fsync {
             Fsync::Normal => 0,
             Fsync::Slow(delay) => delay.as_millis(),
@@ -111,7 +113,7 @@ impl Member {
         let (mut files, mut open) = (Vec::new(), vec![self.data_directory.clone()]);
         while let Some(directory) = open.pop() {
             let entries = match fs::read_dir(&directory) {
-                // A running member removes directories.
+                // A running member may remove a directory during the walk.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 entries => entries.with_context(|| format!("list {}", directory.display()))?,
             };
@@ -124,7 +126,7 @@ impl Member {
         Ok(files)
     }
 
-    /// Flips a random bit in a random file of the data directory, whether the member runs or not.
+    /// Flips a random bit in a random file of the data directory. The member may be running.
     pub fn flip_random_bit(&self, random: &mut impl Rng) -> Result<Flip> {
         let mut files = self.files()?;
         while !files.is_empty() {
@@ -134,7 +136,7 @@ impl Member {
                 return Ok(flip);
             }
         }
-        Err(anyhow!("{} has no file with content", self.name))
+        Err(anyhow!("{} has no non-empty file", self.name))
     }
 }
 

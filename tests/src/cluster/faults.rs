@@ -1,4 +1,4 @@
-//! What may happen to a member for a while.
+//! Temporary process and network faults of a single member.
 
 use anyhow::Result;
 
@@ -6,25 +6,26 @@ use super::Cluster;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// kill -9, and it is started again.
+    /// SIGKILL. Recovery restarts the member.
     Dies,
-    /// SIGSTOP, and it wakes up.
+    /// SIGSTOP. Recovery resumes the member.
     Sleeps,
-    /// No word comes to its peers or from them. This and what follows takes `Plan::with_links`.
+    /// Blocks peer traffic in both directions. This and the following faults require
+    /// `ClusterSpec::with_links`.
     IsCutOff,
-    /// Its peers hear it, and it hears nobody.
+    /// Blocks traffic from the peers to the member.
     IsDeaf,
-    /// It hears its peers, and nobody hears it.
+    /// Blocks traffic from the member to its peers.
     IsMute,
 }
 
 impl Fault {
-    /// All that the network does.
+    /// All network faults.
     pub const PARTITIONS: [Self; 3] = [Self::IsCutOff, Self::IsDeaf, Self::IsMute];
 }
 
 impl Cluster {
-    /// Lets a fault begin.
+    /// Injects a fault into the member at index `at`.
     pub fn strike(&mut self, at: usize, fault: Fault) -> Result<()> {
         match fault {
             Fault::Dies => {
@@ -33,12 +34,13 @@ impl Cluster {
             }
             Fault::Sleeps => self.members[at].pause(),
             Fault::IsCutOff => self.isolate(at),
-            Fault::IsDeaf => self.deafen(at),
-            Fault::IsMute => self.silence(at),
+            Fault::IsDeaf => self.block_inbound(at),
+            Fault::IsMute => self.block_outbound(at),
         }
     }
 
-    /// Ends it, and waits until the member serves if it had to be started. (A partition ends everywhere.)
+    /// Ends a fault. After a kill, waits until the restarted member is ready. After a partition,
+    /// heals all links in the cluster.
     pub async fn recover(&mut self, at: usize, fault: Fault) -> Result<()> {
         match fault {
             Fault::Dies => self.members[at].start().await,

@@ -1,11 +1,12 @@
-//! The network between members, which tests can cut, delay and throttle: a relay before the peer port of each.
+//! A simulated peer network that tests can cut, delay and throttle, using a relay in front of each
+//! member's peer port.
 //!
-//! A member listens behind its relay and tells its peers the relay's address. Who dials a relay, /proc knows, so this
-//! takes no right that a test does not have.
+//! A member listens behind its relay and advertises the relay's address. The relay identifies the
+//! dialling member through /proc, so no privileges are needed.
 //!
-//! A cut says nothing, as a real one does. Connections stay open; what is under way on them arrives when the way is
-//! whole again, for TCP sends it until then, even if its sender has long given up; and who dials meanwhile is kept
-//! waiting, also if only one way is cut.
+//! A cut is silent, like a real partition. Connections stay open. Data in flight arrives once the
+//! link heals, even if the sender timed out long ago, because TCP keeps retransmitting. New
+//! connections hang while either direction is cut.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,10 +20,11 @@ use tokio::task::JoinSet;
 use super::wire::{self, Shape, Wire};
 use super::{Cluster, Member, diallers, free_port};
 
-/// From one member to another; both by the peer URLs that they tell.
-type Way = (String, String);
+/// A directed link between two members, identified by their advertised peer URLs.
+type Link = (String, String);
 
-/// Where a member listens for its peers, and where it tells them to find it: a relay, or the same.
+/// The peer port that a member listens on, and the one that it advertises: its relay's port, or the
+/// same port if it has no relay.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerPort {
     pub listened: u16,
@@ -30,20 +32,20 @@ pub struct PeerPort {
 }
 
 impl PeerPort {
-    /// A free one, behind a relay if there are links.
+    /// Allocates a free port, behind a relay if `links` is given.
     pub fn free(links: Option<&mut Links>) -> Result<Self> {
         let listened = free_port();
         let advertised = links.map_or(Ok(listened), |links| links.relay(listened))?;
         Ok(Self { listened, advertised })
     }
 
-    /// What peers are told.
+    /// The advertised peer URL.
     pub fn url(self) -> String {
         format!("http://127.0.0.1:{}", self.advertised)
     }
 }
 
-/// All relays of a cluster. They end with this value.
+/// All relays of a cluster. Dropping this stops them.
 #[derive(Debug, Default)]
 pub struct Links {
     wires: Arc<Mutex<Wires>>,
@@ -52,14 +54,14 @@ pub struct Links {
 
 #[derive(Debug, Default)]
 struct Wires {
-    known: BTreeMap<Way, Arc<Wire>>,
-    /// For ways that have not been used yet, such as those of a new member.
+    known: BTreeMap<Link, Arc<Wire>>,
+    /// The shape of links that have not been used yet, such as those of a new member.
     shape: Shape,
 }
 
 impl Wires {
-    fn get(&mut self, way: Way) -> Arc<Wire> {
-        self.known.entry(way).or_insert_with(|| Arc::new(Wire::new(self.shape))).clone()
+    fn get(&mut self, link: Link) -> Arc<Wire> {
+        self.known.entry(link).or_insert_with(|| Arc::new(Wire::new(self.shape))).clone()
     }
 }
 
@@ -68,7 +70,7 @@ fn lock(wires: &Mutex<Wires>) -> MutexGuard<'_, Wires> {
 }
 
 impl Links {
-    /// Starts a relay to the member that listens for its peers on `port`. Gives the relay's own port.
+    /// Starts a relay to the peer port `port`, and returns the relay's port.
     fn relay(&mut self, port: u16) -> Result<u16> {
         let listener = wire::listen().context("start a relay")?;
         let relay = listener.local_addr()?.port();
@@ -78,14 +80,15 @@ impl Links {
 }
 
 impl Cluster {
-    /// A member that is to join this cluster, with a name that nobody has had: see `Member::joins`.
-    pub fn newcomer(&mut self, name: &str) -> Result<Member> {
+    /// Creates a member that will join this cluster. `name` must never have been used. See
+    /// `Member::set_initial_cluster`.
+    pub fn new_member(&mut self, name: &str) -> Result<Member> {
         Ok(self.members[0].sibling(name, PeerPort::free(self.links.as_mut())?))
     }
 
     fn wires(&self) -> Result<MutexGuard<'_, Wires>> {
         let links = self.links.as_ref();
-        Ok(lock(&links.context("only what was planned `with_links` can be cut or shaped")?.wires))
+        Ok(lock(&links.context("network faults require a cluster created `with_links`")?.wires))
     }
 
     fn wire(&self, from: usize, to: usize) -> Result<Arc<Wire>> {
@@ -102,35 +105,35 @@ impl Cluster {
         Ok(())
     }
 
-    /// Cuts the ways to a member, from all others.
-    pub fn deafen(&self, at: usize) -> Result<()> {
+    /// Cuts the links from all other members to this one.
+    pub fn block_inbound(&self, at: usize) -> Result<()> {
         self.others(at).try_for_each(|other| self.set_cut(other, at, true))
     }
 
-    /// Cuts the ways from a member, to all others.
-    pub fn silence(&self, at: usize) -> Result<()> {
+    /// Cuts the links from this member to all others.
+    pub fn block_outbound(&self, at: usize) -> Result<()> {
         self.others(at).try_for_each(|other| self.set_cut(at, other, true))
     }
 
-    /// Cuts all ways to and from a member.
+    /// Cuts all links to and from a member.
     pub fn isolate(&self, at: usize) -> Result<()> {
-        self.deafen(at)?;
-        self.silence(at)
+        self.block_inbound(at)?;
+        self.block_outbound(at)
     }
 
-    /// Makes all ways whole again. They keep their shapes.
+    /// Restores all cut links. Their shapes are unchanged.
     pub fn heal(&self) -> Result<()> {
         self.wires()?.known.values().for_each(|wire| wire.set_cut(false));
         Ok(())
     }
 
-    /// Delays or throttles one direction between two members, open connections included.
+    /// Delays or throttles one direction between two members, including open connections.
     pub fn shape_link(&self, from: usize, to: usize, shape: Shape) -> Result<()> {
         self.wire(from, to)?.set_shape(shape);
         Ok(())
     }
 
-    /// The same for both directions between a member and each of the others.
+    /// Shapes both directions between a member and each of its peers.
     pub fn shape_member(&self, at: usize, shape: Shape) -> Result<()> {
         self.others(at).try_for_each(|other| {
             self.shape_link(at, other, shape)?;
@@ -138,7 +141,7 @@ impl Cluster {
         })
     }
 
-    /// The same for all links, those of members that join later included.
+    /// Shapes all links, including those of members that join later.
     pub fn shape_all(&self, shape: Shape) -> Result<()> {
         let mut wires = self.wires()?;
         wires.shape = shape;
@@ -149,35 +152,39 @@ impl Cluster {
 
 async fn serve(listener: TcpListener, port: u16, wires: Arc<Mutex<Wires>>) {
     let mut connections = JoinSet::new();
-    // Accepting fails only where the process has no file descriptors left; then no test can go on.
+    // `accept` fails only if the process is out of file descriptors, and then no test can continue.
     while let Ok((dialler, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
         connections.spawn(connect(dialler, port, wires.clone()));
     }
 }
 
-/// Carries one connection, until both sides are done with it.
+/// Relays one connection until both sides have closed it.
 async fn connect(dialler: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
-    // A dialler that is not found has gone already.
-    let Some((from, to)) = way_of(&dialler, &wires).await else { return };
-    let [there, back] = [(from.clone(), to.clone()), (to, from)].map(|way| lock(&wires).get(way));
-    // TCP needs both ways to begin, and who has given up by then has never been connected.
-    while there.is_cut() || back.is_cut() {
-        tokio::join!(there.connected(), back.connected());
+    // If the dialler cannot be identified, it has already disconnected.
+    let Some((from, to)) = link_of(&dialler, &wires).await else { return };
+    let [forward, back] =
+        [(from.clone(), to.clone()), (to, from)].map(|link| lock(&wires).get(link));
+    // The TCP handshake needs both directions. A dialler that gives up before then must never reach
+    // the server.
+    while forward.is_cut() || back.is_cut() {
+        tokio::join!(forward.connected(), back.connected());
     }
     let given_up = dialler.ready(Interest::READABLE | Interest::WRITABLE).await;
     if !given_up.is_ok_and(|ready| ready.is_read_closed()) {
-        wire::relay(dialler, &format!("127.0.0.1:{port}"), &there, &back).await;
+        wire::relay(dialler, &format!("127.0.0.1:{port}"), &forward, &back).await;
     }
 }
 
-/// Which member has dialled which, by the peer URLs that they tell. None if the connection is to be closed at once.
-async fn way_of(connection: &TcpStream, wires: &Mutex<Wires>) -> Option<Way> {
+/// The link that a connection belongs to, or `None` if the connection should be closed immediately.
+async fn link_of(connection: &TcpStream, wires: &Mutex<Wires>) -> Option<Link> {
     let accepted = Instant::now();
     let (dialler, relay) = (connection.peer_addr().ok()?, connection.local_addr().ok()?);
     let to = format!("http://{relay}");
-    // Peers dial a dead member many times a second. Unless one of its ways is cut, it does not matter which peer.
-    let is_cut = |(way, wire): (&Way, &Arc<Wire>)| (way.0 == to || way.1 == to) && wire.is_cut();
+    // Peers dial a dead member many times per second. Skip identifying the peer unless one of that
+    // member's links is cut.
+    let is_cut =
+        |(link, wire): (&Link, &Arc<Wire>)| (link.0 == to || link.1 == to) && wire.is_cut();
     if !diallers::is_running(&to) && !lock(wires).known.iter().any(is_cut) {
         return None;
     }

@@ -1,4 +1,4 @@
-//! One member: a process, its data directory, its log.
+//! A cluster member: its process, data directory and log file.
 
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
@@ -14,10 +14,10 @@ use super::links::PeerPort;
 use super::{POLL_EVERY, READY_WITHIN, diallers, free_port};
 use crate::client::{Client, within};
 
-/// The line that a member logs when it serves, etcd's own.
+/// The line that a member logs when it is ready. The text is etcd's.
 pub const READY: &str = "ready to serve client requests";
-/// How long one attempt to be answered may take.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(2);
+/// The timeout of one attempt in `retry_until_ok`.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member, running or not.
 #[derive(Debug)]
@@ -27,20 +27,20 @@ pub struct Member {
     pub address: String,
     pub data_directory: PathBuf,
     pub log_path: PathBuf,
-    /// The command line; changes count from the next start on.
+    /// The command-line flags. Changes take effect at the next start.
     pub flags: Vec<String>,
-    /// What clients of it show, where authentication is on.
+    /// The token that this member's clients present, if authentication is on.
     pub token: Option<String>,
-    /// A change counts from the next start on.
+    /// A change takes effect at the next start.
     pub binary: PathBuf,
     pub(super) has_disk_faults: bool,
     child: Option<Child>,
     paused: bool,
-    /// Where in the log the running process began to write.
+    /// The offset in the log file at which the current process started writing.
     log_start: usize,
 }
 
-/// How a process ended.
+/// How a process exited.
 #[derive(Debug)]
 pub struct Exit {
     pub status: ExitStatus,
@@ -50,7 +50,7 @@ pub struct Exit {
 impl Member {
     pub const PEER_URL_FLAG: &str = "--initial-advertise-peer-urls=";
 
-    /// A member that has not been started: `name` below `directory`, with a client port of its own.
+    /// Creates a member under `directory`, with its own client port. Does not start it.
     pub(super) fn new(
         binary: &Path,
         name: &str,
@@ -84,8 +84,8 @@ impl Member {
         }
     }
 
-    /// A member of the same program with the same flags, below the same directory, that is to join a running cluster:
-    /// with which members, `joins` says later.
+    /// Creates a member with the same binary, flags and parent directory, to join a running
+    /// cluster. Call `set_initial_cluster` before starting it.
     pub(super) fn sibling(&self, name: &str, peer_port: PeerPort) -> Self {
         let directory = self.data_directory.parent().unwrap_or(&self.data_directory);
         let own = ["name", "data-dir", "listen-", "advertise-", "initial-", "force-new-cluster"];
@@ -98,7 +98,7 @@ impl Member {
         sibling
     }
 
-    /// Sets what the member is told of the cluster that it joins.
+    /// Sets the `--initial-cluster` flags for joining an existing cluster of `members`.
     pub fn joins(&mut self, members: &[proto::etcdserverpb::Member]) {
         let own = self.peer_url();
         let pairs = members.iter().flat_map(|member| {
@@ -112,15 +112,15 @@ impl Member {
         self.flags.push("--initial-cluster-state=existing".into());
     }
 
-    /// Where its peers find it.
+    /// The advertised peer URL.
     pub fn peer_url(&self) -> String {
         let url = self.flags.iter().find_map(|each| each.strip_prefix(Self::PEER_URL_FLAG));
         url.unwrap_or_default().to_owned()
     }
 
-    /// Starts the process without waiting until it serves.
+    /// Starts the process without waiting until it is ready.
     pub fn spawn(&mut self) -> Result<()> {
-        ensure!(self.child.is_none(), "{} runs already", self.name);
+        ensure!(self.child.is_none(), "{} is already running", self.name);
         let log = File::options().create(true).append(true).open(&self.log_path);
         let log = log.with_context(|| format!("open {}", self.log_path.display()))?;
         self.log_start = usize::try_from(log.metadata()?.len())?;
@@ -136,82 +136,83 @@ impl Member {
         Ok(())
     }
 
-    /// Starts the process and waits until it serves.
+    /// Starts the process and waits until it is ready.
     pub async fn start(&mut self) -> Result<()> {
         self.spawn()?;
         self.wait_ready().await
     }
 
-    /// Stops the process if it runs (SIGTERM), starts `binary` on the same data, and waits until it serves.
+    /// Stops the process with SIGTERM if it is running, starts `binary` on the same data, and waits
+    /// until it is ready.
     pub async fn restart_with(&mut self, binary: &Path) -> Result<()> {
         if self.is_started() {
             let status = self.terminate().await?.status;
-            // etcd ends by raising the signal again.
+            // etcd exits by re-raising the signal.
             let is_clean = status.success() || status.signal() == Some(Signal::SIGTERM as i32);
-            ensure!(is_clean, "{} ended with {status} when it was stopped", self.name);
+            ensure!(is_clean, "{} exited with {status} after SIGTERM", self.name);
         }
         binary.clone_into(&mut self.binary);
         self.start().await
     }
 
-    /// Waits until the process has logged that it serves; fails when it ends before.
+    /// Waits until the process logs that it is ready. Fails if it exits first.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let started = Instant::now();
         while !self.log().contains(READY) {
             if let Some(status) = self.ended()? {
-                bail!("{} ended before it served: {status}", self.name);
+                bail!("{} exited before it was ready: {status}", self.name);
             }
             let waited = started.elapsed();
-            ensure!(waited < READY_WITHIN, "{} does not serve after {waited:?}", self.name);
+            ensure!(waited < READY_WITHIN, "{} is not ready after {waited:?}", self.name);
             tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     }
 
-    /// What the running (or last) process has logged.
+    /// The log of the current or most recent process.
     pub fn log(&self) -> String {
         let log = fs::read(&self.log_path).unwrap_or_default();
         String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default()).into_owned()
     }
 
-    /// kill -9, and the corpse is waited for.
+    /// Sends SIGKILL and reaps the process.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             diallers::unregister(child.id());
-            // An error means that the process has ended by itself.
+            // An error means that the process has already exited.
             drop(child.kill());
             drop(child.wait());
         }
         self.paused = false;
     }
 
-    /// Asks the process to end (SIGTERM) and waits for it.
+    /// Sends SIGTERM and waits for the process to exit.
     pub async fn terminate(&mut self) -> Result<Exit> {
         self.signal(Signal::SIGTERM)?;
         self.wait_exit(READY_WITHIN).await
     }
 
-    /// Waits until the process ends by itself.
-    pub async fn wait_exit(&mut self, longest: Duration) -> Result<Exit> {
+    /// Waits up to `timeout` for the process to exit on its own.
+    pub async fn wait_exit(&mut self, timeout: Duration) -> Result<Exit> {
         let started = Instant::now();
         loop {
             if let Some(status) = self.ended()? {
                 self.kill();
                 return Ok(Exit { status, took: started.elapsed() });
             }
-            ensure!(started.elapsed() < longest, "{} still runs after {longest:?}", self.name);
+            ensure!(started.elapsed() < timeout, "{} has not exited after {timeout:?}", self.name);
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 
-    /// Stops the process without ending it (SIGSTOP).
+    /// Pauses the process (SIGSTOP).
     pub fn pause(&mut self) -> Result<()> {
         self.signal(Signal::SIGSTOP)?;
         self.paused = true;
         Ok(())
     }
 
-    /// Lets a paused process go on (SIGCONT).
+    /// Resumes a paused process (SIGCONT).
     pub fn resume(&mut self) -> Result<()> {
         self.signal(Signal::SIGCONT)?;
         self.paused = false;
@@ -219,26 +220,28 @@ impl Member {
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self.pid().with_context(|| format!("{} does not run", self.name))?;
+        let pid = self.pid().with_context(|| format!("{} is not running", self.name))?;
         kill(Pid::from_raw(i32::try_from(pid)?), signal).context("send a signal")
     }
 
-    /// The process's id; `None` when none was started.
+    /// The process ID, or `None` if the member is not started.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether a process was started that nobody has ended.
+    /// Whether the process was started and the test has not stopped it. It may have exited on its
+    /// own.
     pub fn is_started(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Whether a process was started that nobody has ended or paused.
+    /// Whether the process is started and not paused.
     pub fn is_serving(&self) -> bool {
         self.child.is_some() && !self.paused
     }
 
-    /// How the process ended, if it has by itself; `None` also when none was started.
+    /// The exit status, if the process has exited on its own. `None` if it is running or not
+    /// started.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         self.child.as_mut().map_or(Ok(None), |child| child.try_wait().context("wait"))
     }
@@ -252,34 +255,34 @@ impl Member {
         }
     }
 
-    /// Repeats a request until it succeeds.
+    /// Retries a request until it succeeds, for up to `READY_TIMEOUT`.
     pub async fn wait_answer<T>(
         &self,
-        mut ask: impl AsyncFnMut() -> Result<T, tonic::Status>,
+        mut request: impl AsyncFnMut() -> Result<T, tonic::Status>,
     ) -> Result<T> {
         let started = Instant::now();
         loop {
-            match within(ATTEMPT_WITHIN, ask()).await {
-                Ok(answer) => return Ok(answer),
+            match within(ATTEMPT_TIMEOUT, request()).await {
+                Ok(response) => return Ok(response),
                 Err(status) if started.elapsed() > READY_WITHIN => {
-                    bail!("{} does not answer: {status}", self.name)
+                    bail!("request to {} kept failing: {status}", self.name)
                 }
                 Err(_) => tokio::time::sleep(POLL_EVERY).await,
             }
         }
     }
 
-    /// The memory that the process occupies, in bytes.
+    /// The resident memory of the process, in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
         self.memory_bytes("VmRSS:")
     }
 
-    /// The most memory that the process has occupied so far, in bytes.
+    /// The peak resident memory of the process, in bytes.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
         self.memory_bytes("VmHWM:")
     }
 
-    /// The addresses whose memory is not swapped, in bytes.
+    /// The size of the locked (unswappable) address space, in bytes.
     pub fn locked_bytes(&self) -> Result<u64> {
         self.memory_bytes("VmLck:")
     }
@@ -288,7 +291,9 @@ impl Member {
         let pid = self.pid().context("not running")?;
         let status = fs::read_to_string(format!("/proc/{pid}/status")).context("read /proc")?;
         let line = status.lines().find_map(|line| line.strip_prefix(kind));
-        let kib = line.and_then(|line| line.split_whitespace().next()).context("no such line")?;
+        let kib = line
+            .and_then(|line| line.split_whitespace().next())
+            .context("field missing from /proc/PID/status")?;
         Ok(kib.parse::<u64>()? * 1024)
     }
 }

@@ -1,7 +1,7 @@
-//! Ports for members.
+//! Port allocation for test members.
 //!
-//! Several processes may run tests at the same time. Each claims ports in blocks: it listens on the first port of a
-//! block for as long as it lives, and gives out the others.
+//! Several test processes may run at once. Each claims ports in blocks: it listens on the first
+//! port of a block until it exits, and hands out the rest.
 
 use std::net::TcpListener;
 use std::ops::Range;
@@ -9,23 +9,23 @@ use std::sync::Mutex;
 
 use rand::Rng;
 
-/// Below the range that the kernel takes ports for outgoing connections from: a member that is down
-/// must find its port free when it is started again.
+/// Below the kernel's ephemeral port range, so that a stopped member's port is still free when it
+/// restarts.
 const PORTS: Range<u16> = 11_000..32_000;
 const BLOCK_PORTS: u16 = 100;
 
 struct Blocks {
     claims: Vec<TcpListener>,
-    /// What is left of the last one.
+    /// The unused ports of the most recent block.
     left: Range<u16>,
 }
 
 static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks { claims: Vec::new(), left: 0..0 });
 
-/// A port that nothing listens on and that is never given out again. A program that is no test may
-/// still take it, which whoever starts a member has to expect.
+/// Returns a free port that will not be handed out again. An unrelated process may still bind it,
+/// so code that starts a member must handle a conflict.
 pub fn free_port() -> u16 {
-    let mut blocks = BLOCKS.lock().expect("nothing panics while it holds this lock");
+    let mut blocks = BLOCKS.lock().expect("no panic while the lock is held");
     loop {
         match blocks.left.next() {
             Some(port) if listen(port).is_some() => return port,

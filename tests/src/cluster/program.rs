@@ -1,4 +1,4 @@
-//! The two programs that a member may be, and where their binaries are.
+//! The servers that a member can run, Instar and etcd, and their binaries.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -16,16 +16,16 @@ pub enum Program {
 }
 
 impl Program {
-    /// The program that the environment variable `INSTAR_TEST_SUBJECT` names; Instar without it.
+    /// The server named by the environment variable `INSTAR_TEST_SUBJECT`. Defaults to Instar.
     pub fn under_test() -> Result<Self> {
         match std::env::var("INSTAR_TEST_SUBJECT").as_deref() {
             Err(_) | Ok("instar") => Ok(Self::Instar),
             Ok("etcd") => Ok(Self::Etcd),
-            Ok(other) => bail!("INSTAR_TEST_SUBJECT is {other:?}; it may be instar or etcd"),
+            Ok(other) => bail!("invalid INSTAR_TEST_SUBJECT {other:?}; use instar or etcd"),
         }
     }
 
-    /// The program's binary, built if need be.
+    /// The path of the server's binary. Builds it if needed.
     pub fn binary(self) -> Result<PathBuf> {
         match self {
             Self::Instar => built_instar(),
@@ -33,13 +33,14 @@ impl Program {
         }
     }
 
-    /// Has members find the machine compiled: for each new one that would take a processor more than a second.
+    /// The flag that makes members share a cache of compiled state machines. Without it, each new
+    /// member would spend over a second of CPU time compiling.
     pub(super) fn cache_flag(self) -> Option<String> {
         static CACHE: OnceLock<Option<PathBuf>> = OnceLock::new();
         let cache = CACHE.get_or_init(|| {
             let program = std::env::current_exe().ok()?;
             let cache = program.parent()?.parent()?.join("machine-cache");
-            // What an earlier run has left is of machines that there are no more.
+            // Entries from an earlier run belong to state machines that no longer exist.
             drop(std::fs::remove_dir_all(&cache));
             Some(cache)
         });
@@ -48,14 +49,14 @@ impl Program {
     }
 }
 
-/// etcd's programs, built once a run; otherwise why there are none.
+/// etcd's binaries, built once per run, or the build error.
 pub fn etcd_programs() -> Result<&'static Programs, String> {
     static BUILT: OnceLock<Result<Programs, String>> = OnceLock::new();
     let built = BUILT.get_or_init(|| etcd::programs().map_err(|error| error.to_string()));
     built.as_ref().map_err(String::clone)
 }
 
-/// `INSTAR_BINARY`, or the binary in this test's own target directory, which cargo brings up to date.
+/// `INSTAR_BINARY` if set. Otherwise the binary in this test's target directory, rebuilt if stale.
 fn built_instar() -> Result<PathBuf> {
     match std::env::var_os("INSTAR_BINARY") {
         Some(binary) => Ok(binary.into()),
@@ -74,16 +75,15 @@ fn built(binary: &str) -> Result<PathBuf> {
     directory.as_ref().map(|directory| directory.join(binary)).map_err(|error| anyhow!("{error}"))
 }
 
-/// Builds our programs, once a run, with the whole workspace and its tests: for less cargo would choose other features of
-/// what they share, and build that twice.
+/// Builds the binaries once per run. It builds the whole workspace with its tests: a smaller
+/// selection would make cargo resolve different features and compile shared dependencies twice.
 fn build() -> Result<PathBuf> {
-    let this = std::env::current_exe().context("find this program")?;
-    let profile =
-        this.parent().and_then(Path::parent).context("this program's profile directory")?;
+    let this = std::env::current_exe().context("locate the test binary")?;
+    let profile = this.parent().and_then(Path::parent).context("locate the profile directory")?;
     let mut build = cargo();
     build.current_dir(env!("CARGO_MANIFEST_DIR"));
     build.args(["build", "--quiet", "--workspace", "--bins", "--tests"]);
-    build.arg("--target-dir").arg(profile.parent().context("the target directory")?);
+    build.arg("--target-dir").arg(profile.parent().context("locate the target directory")?);
     if profile.ends_with("release") {
         build.arg("--release");
     }
@@ -93,8 +93,8 @@ fn build() -> Result<PathBuf> {
     Ok(profile.to_owned())
 }
 
-/// Heartbeats and elections quick enough that a killed leader costs a test half a second, slow enough
-/// that a busy machine is not taken for a dead leader.
+/// Raft timing that is fast enough for a failover to take half a second, and slow enough that a
+/// busy host does not trigger elections.
 pub fn timing_flags() -> [String; 2] {
     ["--heartbeat-interval=50".into(), "--election-timeout=500".into()]
 }

@@ -1,4 +1,4 @@
-//! A proxy in front of a member's client port, for a client that is far away or on a slow link.
+//! A proxy in front of a member's client port that simulates a distant client or a slow link.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use super::wire::{self, Shape, Wire};
 
-/// It stops, and closes its connections, when this is dropped.
+/// Dropping the proxy stops it and closes its connections.
 #[derive(Debug)]
 pub struct Proxy {
     /// `host:port` for clients.
@@ -26,7 +26,8 @@ impl Proxy {
         let mut accepting = JoinSet::new();
         accepting.spawn(async move {
             let mut connections = JoinSet::new();
-            // Accepting fails only where the process has no file descriptors left; then no test can go on.
+            // `accept` fails only if the process is out of file descriptors, and then no test can
+            // continue.
             while let Ok((client, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
                 let (target, wires) = (target.clone(), shared.clone());
@@ -52,7 +53,8 @@ mod tests {
 
     use super::*;
 
-    /// How long it takes until so many bytes have come back from an echo server, unchanged and followed by the end.
+    /// Sends `length` bytes through the proxy to an echo server, checks that they return unchanged
+    /// and followed by EOF, and returns the elapsed time.
     async fn echo(shape: Shape, length: usize) -> Duration {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = Proxy::start(&server.local_addr().unwrap().to_string(), shape).unwrap();
@@ -73,7 +75,7 @@ mod tests {
         started.elapsed()
     }
 
-    /// Lower bounds only: they hold on a busy machine too.
+    /// Checks only lower bounds, which also hold on a busy host.
     #[tokio::test]
     async fn bytes_are_delayed_and_throttled_and_stay_in_order() {
         let round_trip = Duration::from_millis(60);

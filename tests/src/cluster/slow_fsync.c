@@ -1,7 +1,7 @@
 /* Preloaded into a member (LD_PRELOAD) to delay its fsync and fdatasync calls; see disk.rs.
  *
- * SLOW_FSYNC_CONTROL names a symbolic link whose target is the delay in milliseconds. A waiting call reads it again and
- * again, so that a test can end a hang. Without the link there is no delay. */
+ * SLOW_FSYNC_CONTROL names a symbolic link whose target is the delay in milliseconds.
+ * A waiting call polls it, so that a test can end a hang. Without the link there is no delay. */
 
 #define _GNU_SOURCE
 #include <stdlib.h>

@@ -11,22 +11,25 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// The most that is read from a socket at once.
+/// The maximum size of one socket read.
 const CHUNK_BYTES: usize = 64 << 10;
-/// On a throttled path a chunk takes this long at most, so that other connections get their turn.
+/// The maximum transmission time of a chunk on a throttled path, so that connections share it
+/// fairly.
 const CHUNK_TIME: Duration = Duration::from_millis(5);
-/// What one connection may have in flight in one direction: Linux's default limit for a TCP send buffer.
+/// The limit on one connection's bytes in flight per direction: Linux's default maximum TCP send
+/// buffer.
 const IN_FLIGHT_BYTES: usize = 4 << 20;
-/// The kernel's receive buffer of a relay. It would grow to megabytes, and hide throttling from the sender.
+/// The size of a relay's kernel receive buffer. Autotuning would grow it to megabytes and hide
+/// throttling from the sender.
 const RECEIVE_BUFFER_BYTES: u32 = 256 << 10;
 const LISTEN_BACKLOG: u32 = 1_024;
 
-/// How slow one direction of a path is. The default is as fast as loopback.
+/// The latency and bandwidth of one direction of a path. The default is as fast as loopback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// One way: half of the round trip.
+    /// The one-way delay: half of the round trip.
     pub delay: Duration,
-    /// A random time of up to this is added to the delay of each chunk.
+    /// The maximum random delay that is added to each chunk.
     pub jitter: Duration,
     /// `None`: unlimited.
     pub bytes_per_second: Option<u64>,
@@ -81,7 +84,7 @@ impl Wire {
 
     /// Returns once the wire is not cut.
     pub(super) async fn connected(&self) {
-        // It fails only without a sender, which is `self`.
+        // `wait_for` fails only if the sender is dropped, and `self` owns the sender.
         drop(self.is_cut.subscribe().wait_for(|is_cut| !is_cut).await);
     }
 
@@ -97,23 +100,23 @@ impl Wire {
         (sent, sent + shape.delay + shape.jitter.mul_f64(rand::random()))
     }
 
-    /// Carries one direction of a connection. Its end is delayed like its bytes.
-    async fn carry(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
-        let room = Semaphore::new(IN_FLIGHT_BYTES);
-        // Bounded by `room`. An empty chunk is the end.
+    /// Relays one direction of a connection. EOF is delayed like data.
+    async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+        let window = Semaphore::new(IN_FLIGHT_BYTES);
+        // Bounded by `window`. An empty chunk marks EOF.
         let (sender, mut in_flight) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
         let read = async {
             let mut buffer = vec![0; CHUNK_BYTES];
             loop {
                 let most = self.shape().chunk_bytes();
-                // A reset ends the connection as a close does.
+                // Treat a reset as EOF.
                 let length = from.read(&mut buffer[..most]).await.unwrap_or(0);
-                room.acquire_many(length as u32).await.expect("it is never closed").forget();
+                window.acquire_many(length as u32).await.expect("never closed").forget();
                 let (sent, arrives) = self.schedule(length);
                 if sender.send((arrives, buffer[..length].to_vec())).is_err() || length == 0 {
                     return std::future::pending().await;
                 }
-                // One chunk ahead: timers fire late, and the wire must not go idle for that.
+                // Read one chunk ahead, so that the wire does not go idle when a timer fires late.
                 wait_until(sent - CHUNK_TIME).await;
             }
         };
@@ -124,7 +127,7 @@ impl Wire {
                 if chunk.is_empty() || to.write_all(&chunk).await.is_err() {
                     return;
                 }
-                room.add_permits(chunk.len());
+                window.add_permits(chunk.len());
             }
         };
         tokio::select! {
@@ -135,7 +138,8 @@ impl Wire {
     }
 }
 
-/// A timer would round a time that has passed up to the next millisecond.
+/// Sleeps until `time`. Skips the timer for a past deadline, which it would round up to the next
+/// millisecond.
 async fn wait_until(time: Instant) {
     if time > Instant::now() {
         sleep_until(time).await;
@@ -150,16 +154,16 @@ pub(super) fn listen() -> std::io::Result<TcpListener> {
     socket.listen(LISTEN_BACKLOG)
 }
 
-/// Connects an accepted connection to `target`, and carries both directions until both have ended.
-pub(super) async fn relay(dialler: TcpStream, target: &str, there: &Wire, back: &Wire) {
-    // TCP's handshake, which the kernel has completed at once.
-    wait_until(Instant::now() + there.shape().delay + back.shape().delay).await;
-    // A server that is down refuses. The dialler is not told so, but sees its connection end at once.
+/// Connects an accepted connection to `target`, and relays both directions until both are closed.
+pub(super) async fn relay(dialler: TcpStream, target: &str, forward: &Wire, back: &Wire) {
+    // Simulate the latency of the TCP handshake, which the kernel completed immediately.
+    wait_until(Instant::now() + forward.shape().delay + back.shape().delay).await;
+    // If the server is down, the dialler sees its connection close instead of a refusal.
     let Ok(server) = TcpStream::connect(target).await else { return };
     if dialler.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
         return;
     }
     let ((from_dialler, to_dialler), (from_server, to_server)) =
         (dialler.into_split(), server.into_split());
-    tokio::join!(there.carry(from_dialler, to_server), back.carry(from_server, to_dialler));
+    tokio::join!(forward.pump(from_dialler, to_server), back.pump(from_server, to_dialler));
 }

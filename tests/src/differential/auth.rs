@@ -1,4 +1,4 @@
-//! Requests that are about users, or that users may not make: the Auth service, and what only is allowed or not.
+//! Auth service requests, and admin requests for which only the authorisation result is compared.
 
 use proto::authpb::Permission;
 use proto::etcdserverpb as pb;
@@ -67,14 +67,14 @@ service! {
 }
 
 impl AuthMessage {
-    /// Levels what two servers may differ in: tokens, and the order of permissions for one key, which the sort in Go's
-    /// library leaves open.
-    pub fn settle(&mut self) {
+    /// Normalises the fields in which two servers may differ: tokens, and the order of permissions
+    /// on the same key, which Go's sort leaves unspecified.
+    pub fn normalise(&mut self) {
         match self {
-            Self::Authenticate(answer) => answer.token = (!answer.token.is_empty()).to_string(),
-            Self::RoleGet(answer) => {
+            Self::Authenticate(reply) => reply.token = (!reply.token.is_empty()).to_string(),
+            Self::RoleGet(reply) => {
                 let is_same = |a: &Permission, b: &Permission| a.key == b.key;
-                for same in answer.perm.chunk_by_mut(is_same) {
+                for same in reply.perm.chunk_by_mut(is_same) {
                     same.sort_by(|a, b| {
                         (&a.range_end, a.perm_type).cmp(&(&b.range_end, b.perm_type))
                     });
@@ -85,10 +85,10 @@ impl AuthMessage {
     }
 }
 
-/// Requests whose answers tell of one server alone: it is compared whether they are served, and how they are refused. Those
-/// that would change the cluster name a member that there is not.
+/// Requests whose responses are specific to one server. Only success or the error is compared.
+/// Those that would change the cluster target a nonexistent member.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Duty {
+pub enum AdminCall {
     Status,
     Hash,
     Defragment,
@@ -101,7 +101,7 @@ pub enum Duty {
     MoveLeader,
 }
 
-impl Duty {
+impl AdminCall {
     pub const ALL: [Self; 10] = [
         Self::Status,
         Self::Hash,
@@ -116,7 +116,7 @@ impl Duty {
     ];
 
     pub async fn send(self, client: &Client) -> Result<(), Status> {
-        const NOBODY: u64 = 9;
+        const UNKNOWN_MEMBER_ID: u64 = 9;
         let mut maintenance = client.maintenance.clone();
         let alarm = |action| pb::AlarmRequest { action, member_id: 0, alarm: 1 };
         match self {
@@ -130,9 +130,9 @@ impl Duty {
             Self::ListAlarms => maintenance.alarm(alarm(0)).await.map(drop),
             Self::DisarmAlarm => maintenance.alarm(alarm(2)).await.map(drop),
             Self::ListMembers => client.members().await.map(drop),
-            Self::RemoveMember => client.member_remove(NOBODY).await.map(drop),
-            Self::PromoteMember => client.member_promote(NOBODY).await.map(drop),
-            Self::MoveLeader => client.move_leader(NOBODY).await,
+            Self::RemoveMember => client.member_remove(UNKNOWN_MEMBER_ID).await.map(drop),
+            Self::PromoteMember => client.member_promote(UNKNOWN_MEMBER_ID).await.map(drop),
+            Self::MoveLeader => client.move_leader(UNKNOWN_MEMBER_ID).await,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that are sent to both servers, and their answers in a form that can be compared.
+//! The requests that are sent to both servers, and their normalised responses.
 
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::ResponseHeader;
@@ -7,7 +7,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::codegen::tokio_stream::{self, StreamExt};
 use tonic::{Code, Status};
 
-use super::auth::{AuthCall, AuthMessage, Duty};
+use super::auth::{AdminCall, AuthCall, AuthMessage};
 use super::ties;
 use crate::client::Client;
 
@@ -26,15 +26,16 @@ pub enum Call {
     LeaseKeepAlive(i64),
     LeaseTimeToLive(pb::LeaseTimeToLiveRequest),
     LeaseLeases,
-    /// The first answer to a watch.
+    /// Creates a watch and reads its first response.
     Watch(pb::WatchCreateRequest),
     Auth(AuthCall),
-    Duty(Duty),
-    /// A request of the user with this name, with the token that they were given last; without one if there was none.
+    Admin(AdminCall),
+    /// Sends a request as the named user, with that user's latest token, or unauthenticated if
+    /// there is none.
     As(&'static str, Box<Call>),
 }
 
-/// One message of an answer.
+/// One response message.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Message {
     Range(pb::RangeResponse),
@@ -53,11 +54,11 @@ pub enum Message {
     Served,
 }
 
-/// How much less than all of its time a lease may have left in a comparison: two servers are never asked at the same
-/// moment.
+/// How far a lease's remaining TTL may be below its granted TTL and still compare as equal. The two
+/// servers never handle a request at the same instant.
 const LEASE_TOLERANCE_S: i64 = 200;
 
-/// An answer: its messages (a stream has several), then an error or none.
+/// A response: its messages (several for a stream), then an optional error.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Reply {
     pub messages: Vec<Message>,
@@ -65,33 +66,33 @@ pub struct Reply {
 }
 
 impl Call {
-    /// Sends the request. What two servers may differ in is settled in the answer: ids and the term only
-    /// say whether they are there, and rows that a sort finds equal are in the order of their keys.
+    /// Sends the request and normalises the response. IDs and the term are reduced to present or
+    /// absent, and rows that tie in a sort are ordered by key.
     pub async fn send(&self, client: &Client) -> Reply {
-        let mut reply = self.ask(client).await;
-        self.settle(&mut reply);
+        let mut reply = self.send_raw(client).await;
+        self.normalise(&mut reply);
         reply
     }
 
-    /// Sends the request, and returns the answer as it is.
-    pub async fn ask(&self, client: &Client) -> Reply {
+    /// Sends the request and returns the raw response.
+    pub async fn send_raw(&self, client: &Client) -> Reply {
         let mut messages = Vec::new();
-        let error = match self.bare().send_into(client, &mut messages).await {
+        let error = match self.inner().send_into(client, &mut messages).await {
             Ok(()) => None,
             Err(status) => Some((status.code(), status.message().to_owned())),
         };
         Reply { messages, error }
     }
 
-    pub fn settle(&self, reply: &mut Reply) {
+    pub fn normalise(&self, reply: &mut Reply) {
         reply.messages.iter_mut().for_each(Message::anonymise);
-        ties::settle(self.bare(), &mut reply.messages);
+        ties::normalise(self.inner(), &mut reply.messages);
     }
 
-    /// The request itself, whoever makes it.
-    pub fn bare(&self) -> &Self {
+    /// The request without its `As` wrapper.
+    pub fn inner(&self) -> &Self {
         match self {
-            Self::As(_, call) => call.bare(),
+            Self::As(_, call) => call.inner(),
             call => call,
         }
     }
@@ -107,8 +108,8 @@ impl Call {
             Self::Txn(request) => Message::Txn(kv.txn(request).await?.into_inner()),
             Self::Compact(request) => Message::Compact(kv.compact(request).await?.into_inner()),
             Self::HashKv(request) => {
-                let answer = client.maintenance.clone().hash_kv(request).await?;
-                Message::HashKv(answer.into_inner())
+                let response = client.maintenance.clone().hash_kv(request).await?;
+                Message::HashKv(response.into_inner())
             }
             Self::LeaseGrant(request) => {
                 Message::LeaseGrant(client.grant(request.id, request.ttl).await?)
@@ -116,28 +117,29 @@ impl Call {
             Self::LeaseRevoke(id) => Message::LeaseRevoke(client.revoke(id).await?),
             Self::LeaseKeepAlive(id) => Message::LeaseKeepAlive(client.keep_alive(id).await?),
             Self::LeaseTimeToLive(request) => {
-                let answer = client.lease.clone().lease_time_to_live(request).await?;
-                Message::LeaseTimeToLive(answer.into_inner())
+                let response = client.lease.clone().lease_time_to_live(request).await?;
+                Message::LeaseTimeToLive(response.into_inner())
             }
             Self::LeaseLeases => {
-                let answer = client.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await?;
-                Message::LeaseLeases(answer.into_inner())
+                let response = client.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await?;
+                Message::LeaseLeases(response.into_inner())
             }
             Self::Watch(request) => {
                 let request = Some(RequestUnion::CreateRequest(request));
                 let request = pb::WatchRequest { request_union: request };
-                // It stays open: who ends it need not be answered.
+                // Keep the request stream open: a server need not respond once the client closes
+                // it.
                 let requests = tokio_stream::iter([request]).chain(tokio_stream::pending());
-                let mut answers = client.watch.clone().watch(requests).await?.into_inner();
-                let first = answers.message().await?;
-                Message::Watch(first.ok_or_else(|| Status::unknown("the stream ended"))?)
+                let mut responses = client.watch.clone().watch(requests).await?.into_inner();
+                let first = responses.message().await?;
+                Message::Watch(first.ok_or_else(|| Status::unknown("stream closed early"))?)
             }
             Self::Auth(call) => Message::Auth(call.send(client).await?),
-            Self::Duty(duty) => {
-                duty.send(client).await?;
+            Self::Admin(admin) => {
+                admin.send(client).await?;
                 Message::Served
             }
-            Self::As(..) => return Err(Status::internal("a request of somebody within another")),
+            Self::As(..) => return Err(Status::internal("nested Call::As")),
             Self::RangeStream(request) => {
                 let mut stream = kv.range_stream(request).await?.into_inner();
                 while let Some(part) = stream.message().await? {
@@ -151,15 +153,15 @@ impl Call {
 }
 
 impl Reply {
-    /// The revision in the answer's header, if it has one.
+    /// The revision in the response header, if any.
     pub fn revision(&self) -> Option<i64> {
         self.messages.iter().rev().find_map(Message::header).map(|header| header.revision)
     }
 
-    /// The token that the answer gives.
+    /// The token in an Authenticate response.
     pub fn token(&self) -> Option<&str> {
         self.messages.iter().find_map(|message| match message {
-            Message::Auth(AuthMessage::Authenticate(answer)) => Some(answer.token.as_str()),
+            Message::Auth(AuthMessage::Authenticate(response)) => Some(response.token.as_str()),
             _ => None,
         })
     }
@@ -210,15 +212,15 @@ impl Message {
             Self::Watch(message) => anonymise(&mut message.header),
             Self::Auth(message) => {
                 anonymise(message.header_mut());
-                message.settle();
+                message.normalise();
             }
             Self::Served => {}
         }
     }
 }
 
-/// Marks ids that are there without telling which: a header that lacks them differs from one that has
-/// them, also where an inner answer has a header of its own.
+/// Reduces the IDs and the term to 0 or 1. A header that lacks them still differs from one that has
+/// them, including the headers of nested responses.
 fn anonymise(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         header.cluster_id = u64::from(header.cluster_id != 0);

@@ -1,5 +1,5 @@
-//! Draws requests: a small key space with keys that are prefixes of one another, every field of every
-//! request, and a share of requests that a server must refuse.
+//! Generates random requests. It uses a small key space in which keys are prefixes of one another,
+//! covers every field of every request, and includes some invalid requests.
 
 use std::collections::HashSet;
 
@@ -12,13 +12,13 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::Call;
-use super::position::{COMPACTED, LATEST};
+use super::revisions::{COMPACTED, LATEST};
 
-/// What the servers are started with; small, so that requests beyond the limits are cheap.
+/// The limits that the servers are started with. They are small, so that exceeding them is cheap.
 pub const MAX_REQUEST_BYTES: usize = 16 * 1024;
 pub const MAX_TXN_OPS: usize = 16;
 
-/// What a put or a transaction with one put has beside key and value.
+/// The maximum encoded size of a put, or of a transaction with one put, excluding key and value.
 const ENVELOPE_BYTES_MAX: usize = 64;
 
 const KEYS: [&[u8]; 24] = [
@@ -50,24 +50,24 @@ const KEYS: [&[u8]; 24] = [
 const KEY_BYTES: [u8; 5] = [0, 1, b'a', 0xfe, 0xff];
 const DEPTH_MAX: usize = 3;
 
-/// A source of requests: the same seed gives the same ones.
+/// A deterministic request generator: the same seed gives the same requests.
 #[derive(Debug)]
 pub struct Generator {
     random: StdRng,
-    /// For values that differ from all before.
+    /// Used to make unique values.
     counter: u64,
-    /// Whether requests are about leases, half of them.
+    /// Whether half of the requests are lease requests.
     leases: bool,
-    /// A lease that has little time, and must be gone before it is over.
+    /// A lease with a short TTL, which must be revoked before it expires.
     short_lease: Option<i64>,
-    /// Whether ranges may end where they begin, or before.
+    /// Whether ranges may be empty or inverted (`range_end <= key`).
     inverts_ranges: bool,
 }
 
-/// Ids that leases are given, by request.
+/// The lease IDs that requests use.
 const LEASES: [i64; 8] = [1, 2, 3, 7, -1, 0x7fff, i64::MAX, i64::MIN];
 
-/// Keys a transaction writes already; `None` where it may clash.
+/// The keys that a transaction already writes, or `None` if duplicate keys are allowed.
 type Written = Option<HashSet<Bytes>>;
 
 impl Generator {
@@ -76,13 +76,13 @@ impl Generator {
         Self { random, counter: 0, leases: false, short_lease: None, inverts_ranges: true }
     }
 
-    /// The same, with ranges that end behind their beginning: who may read others depends in etcd on how its tree of
-    /// permissions is balanced.
+    /// Generates only ranges with `range_end > key`. In etcd, the permission check for other ranges
+    /// depends on how its interval tree is balanced.
     pub fn without_inverted_ranges(self) -> Self {
         Self { inverts_ranges: false, ..self }
     }
 
-    /// One that draws requests about leases as well.
+    /// A generator that also produces lease requests.
     pub fn with_leases(seed: u64) -> Self {
         Self { leases: true, ..Self::new(seed) }
     }
@@ -107,7 +107,7 @@ impl Generator {
                 let mut written = (!self.chance(0.15)).then(HashSet::new);
                 let mut txn = self.txn(DEPTH_MAX, &mut written);
                 if deletes_range(&txn) {
-                    never_ignore(&mut txn);
+                    clear_ignore_flags(&mut txn);
                 }
                 Call::Txn(txn)
             }
@@ -119,7 +119,7 @@ impl Generator {
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        *from.choose(&mut self.random).expect("a table with rows")
+        *from.choose(&mut self.random).expect("a non-empty table")
     }
 
     fn key(&mut self) -> Bytes {
@@ -168,7 +168,7 @@ impl Generator {
         }
     }
 
-    /// Off most of the time.
+    /// A revision filter, usually unset.
     fn bound(&mut self) -> i64 {
         match self.random.random_range(0..100) {
             0..92 => 0,
@@ -177,7 +177,8 @@ impl Generator {
         }
     }
 
-    /// A request about leases. Times are so long that none is over before the test is.
+    /// A lease request. TTLs outlast the test, except for short leases, which the next request
+    /// revokes.
     fn lease_call(&mut self) -> Call {
         let id = self.pick(&LEASES);
         match self.random.random_range(0..100) {
@@ -236,18 +237,19 @@ impl Generator {
             min_create_revision: self.bound(),
             max_create_revision: self.bound(),
         }
-        .but_sometimes(self.chance(0.02), |range| {
+        .modify_if(self.chance(0.02), |range| {
             range.sort_order = self.pick(&[3, -1, 0, 77]);
             range.sort_target = self.pick(&[5, -1, 0, 99]);
         })
     }
 
-    /// A range that a stream takes, most of the time; whole key spaces, so that there are several parts.
+    /// A range that is usually valid for RangeStream. It often covers the whole key space, so that
+    /// the response has several chunks.
     fn stream(&mut self) -> pb::RangeRequest {
         if self.chance(0.15) {
             let mut range = self.range();
-            // etcd 3.7.1 takes another target without an order, sorts each part for itself, goes on
-            // after whatever key came last, and so leaves keys out.
+            // etcd 3.7.1 accepts a non-key sort target without a sort order. It then sorts each
+            // chunk separately and continues after the chunk's last key, which skips keys.
             if range.sort_order == 0 && (0..5).contains(&range.sort_target) {
                 range.sort_target = 0;
             }
@@ -282,7 +284,7 @@ impl Generator {
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let key = self.key();
-        // Wiping everything is rare: most requests should find keys.
+        // Range deletes are rare, so that most requests find keys.
         let range_end = match self.chance(0.75) {
             true => Bytes::new(),
             false => self.range_end(&key),
@@ -301,8 +303,8 @@ impl Generator {
         pb::CompactionRequest { revision, physical: self.chance(0.4) }
     }
 
-    /// A request just below or above the limit on its size. Not closer: etcd counts a request id of its
-    /// own, whose encoding may be a byte longer in one server than in another.
+    /// A request just below or just above the size limit. It keeps a margin, because etcd also
+    /// counts its own request ID, whose encoded length may differ by a byte between servers.
     fn oversized(&mut self) -> Call {
         let mut put = pb::PutRequest { key: self.key(), ..Default::default() };
         let near = self.random.random_range(0..160);
@@ -358,7 +360,8 @@ impl Generator {
         }
     }
 
-    /// Mostly without a revision: one that cannot be read fails the whole transaction.
+    /// Usually reads the latest revision, because an unreadable revision fails the whole
+    /// transaction.
     fn range_in_txn(&mut self) -> pb::RangeRequest {
         let mut range = self.range();
         if self.chance(0.7) {
@@ -425,14 +428,15 @@ pub(super) fn deletes_range(txn: &pb::TxnRequest) -> bool {
     })
 }
 
-/// etcd 3.7.1 ends, and ends again at every start, when a transaction deletes a key and then puts it
-/// with `ignore_value` or `ignore_lease`; it refuses that only when the deleted range does not reach to
-/// the end of all keys. `surviving::what_ends_etcd` sends such a transaction to Instar.
-fn never_ignore(txn: &mut pb::TxnRequest) {
+/// Clears `ignore_value` and `ignore_lease` on all puts. etcd 3.7.1 crashes, and crashes again on
+/// every restart, if a transaction deletes a key and then puts it with either flag. It rejects such
+/// a transaction only if the deleted range does not extend to the end of the key space. A separate
+/// end-to-end test sends one to Instar.
+fn clear_ignore_flags(txn: &mut pb::TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
             Some(Request::RequestPut(put)) => (put.ignore_value, put.ignore_lease) = (false, false),
-            Some(Request::RequestTxn(inner)) => never_ignore(inner),
+            Some(Request::RequestTxn(inner)) => clear_ignore_flags(inner),
             _ => {}
         }
     }
@@ -454,24 +458,24 @@ fn prefix_end(key: &Bytes) -> Bytes {
     Bytes::from_static(b"\0")
 }
 
-/// A change that is made or not.
-trait ButSometimes: Sized {
-    fn but_sometimes(mut self, really: bool, change: impl FnOnce(&mut Self)) -> Self {
-        if really {
+/// Applies a change conditionally.
+trait ModifyIf: Sized {
+    fn modify_if(mut self, condition: bool, change: impl FnOnce(&mut Self)) -> Self {
+        if condition {
             change(&mut self);
         }
         self
     }
 }
 
-impl ButSometimes for pb::RangeRequest {}
+impl ModifyIf for pb::RangeRequest {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_the_same_requests_and_another_seed_others() {
+    fn requests_are_determined_by_the_seed() {
         let calls = |seed| {
             let mut generator = Generator::new(seed);
             (0..500).map(|_| generator.call()).collect::<Vec<_>>()
@@ -481,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_request_and_of_operation_occurs() {
+    fn every_request_and_operation_type_is_generated() {
         let mut generator = Generator::new(3);
         let calls: Vec<String> = (0..5000).map(|_| format!("{:?}", generator.call())).collect();
         let kinds =

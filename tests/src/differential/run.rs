@@ -1,4 +1,4 @@
-//! Two fresh servers, and requests sent to both until their answers differ.
+//! Starts two fresh servers and sends requests to both until their responses differ.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,52 +10,52 @@ use tempfile::TempDir;
 
 use super::auth::AuthCall;
 use super::generator::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
-use super::position::Known;
+use super::revisions::RevisionState;
 use super::{Call, Reply};
 use tonic::Code;
 
 use crate::client::Client;
 use crate::cluster::{Cluster, Plan, Program};
 
-/// How many differing lines of two answers are shown.
+/// How many differing lines of two responses to print.
 const LINES_SHOWN: usize = 12;
-/// How many lines of the subject's log are shown beside them.
+/// How many lines of the subject's log to print with them.
 const LOG_LINES_SHOWN: usize = 5;
-/// What a client sees of a server that ended.
-const MAYBE_ENDED: [Code; 3] = [Code::Unavailable, Code::Unknown, Code::Cancelled];
+/// The status codes that a client may see when the server has exited.
+const DISCONNECT_CODES: [Code; 3] = [Code::Unavailable, Code::Unknown, Code::Cancelled];
 
-/// The same, of a connection that was cut off.
-const CUT_OFF: &str = "transport error";
-/// How long after that the process may still be seen.
-const ENDED_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// The error message for a dropped connection.
+const TRANSPORT_ERROR: &str = "transport error";
+/// How long the process may still appear to run after its connection dropped.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The least that there is.
+/// The minimum bcrypt cost.
 const BCRYPT_COST: u32 = 4;
 
-/// A request that ended etcd itself: there is nothing to compare with.
+/// A request crashed etcd, so there is no reference response.
 #[derive(Debug, thiserror::Error)]
-#[error("etcd itself ended at request {at}: {call}")]
+#[error("etcd exited at request {at}: {call}")]
 pub struct EtcdEnded {
     at: usize,
     call: String,
 }
 
-/// A fault added to the subject's answers, to see whether it is found.
-pub type Planted = fn(&Call, &mut Reply);
+/// A bug that is injected into the subject's responses, to check that the comparison detects it.
+pub type InjectedBug = fn(&Call, &mut Reply);
 
 /// How to start the two servers.
 #[derive(Clone, Debug)]
 pub struct Pair {
     pub subject: Program,
     pub directory: PathBuf,
-    pub planted: Option<Planted>,
+    pub planted: Option<InjectedBug>,
 }
 
-/// The first request that was answered differently.
+/// The first request whose responses differed.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// Its position among the requests sent.
+    /// The index of the request.
     pub at: usize,
     /// The request with absolute revisions.
     pub call: Call,
@@ -63,11 +63,11 @@ pub struct Difference {
     pub subject: Reply,
 }
 
-/// A server, and what its users have to show.
+/// A server and its users' tokens.
 struct Side {
     cluster: Cluster,
     client: Client,
-    /// The last token of each.
+    /// The latest token of each user.
     tokens: BTreeMap<String, String>,
 }
 
@@ -75,8 +75,8 @@ struct Side {
 pub struct Running {
     etcd: Side,
     subject: Side,
-    planted: Option<Planted>,
-    known: Known,
+    planted: Option<InjectedBug>,
+    revision_state: RevisionState,
     sent: usize,
     // Dropped last: the processes write to it.
     _directory: TempDir,
@@ -86,7 +86,7 @@ impl Pair {
     /// Starts both servers with empty data.
     pub async fn start(&self) -> Result<Running> {
         let fresh = tempfile::Builder::new().prefix("pair-").tempdir_in(&self.directory);
-        let directory = fresh.context("make the pair's directory")?;
+        let directory = fresh.context("create the pair's directory")?;
         let etcd = plan(Program::Etcd, &directory.path().join("etcd")).start();
         let subject = plan(self.subject, &directory.path().join("subject")).start();
         let (etcd, subject) = tokio::try_join!(etcd, subject)?;
@@ -98,7 +98,7 @@ impl Pair {
             etcd: side(etcd),
             subject: side(subject),
             planted: self.planted,
-            known: Known { latest: 1, ..Default::default() },
+            revision_state: RevisionState { latest: 1, ..Default::default() },
             sent: 0,
             _directory: directory,
         })
@@ -117,16 +117,16 @@ impl Pair {
 }
 
 fn plan(program: Program, directory: &Path) -> Plan {
-    // A single member need not wait for others before it leads; shrinking starts many of them.
+    // A single member needs no votes, so short timeouts are safe. Shrinking starts many servers.
     let plan = Plan::new(program, 1, directory)
         .flag("heartbeat-interval", 10)
         .flag("election-timeout", 50)
         .flag("max-request-bytes", MAX_REQUEST_BYTES)
         .flag("max-txn-ops", MAX_TXN_OPS)
-        // What a password costs is not compared.
+        // The cost of password hashing is not compared.
         .flag("bcrypt-cost", BCRYPT_COST);
     match program {
-        // Nothing here asks whether etcd keeps its word over a crash.
+        // These tests do not check etcd's durability.
         Program::Etcd => plan.flag("unsafe-no-fsync", true),
         Program::Instar => plan,
     }
@@ -139,45 +139,47 @@ impl Side {
             _ => None,
         };
         let client = token.map(|token| self.client.with_token(token));
-        let mut reply = call.ask(client.as_ref().unwrap_or(&self.client)).await;
+        let mut reply = call.send_raw(client.as_ref().unwrap_or(&self.client)).await;
         if let (Call::Auth(AuthCall::Authenticate(request)), Some(token)) =
-            (call.bare(), reply.token())
+            (call.inner(), reply.token())
         {
             self.tokens.insert(request.name.clone(), token.to_owned());
         }
-        call.settle(&mut reply);
+        call.normalise(&mut reply);
         reply
     }
 }
 
 impl Running {
-    /// Sends one request to both; what differs, if anything does. Fails when etcd itself ends.
+    /// Sends a request to both servers and returns the difference, if any. Fails if etcd exits.
     pub async fn send(&mut self, call: &Call) -> Result<Option<Difference>> {
-        let call = self.known.resolve(call);
+        let call = self.revision_state.resolve(call);
         let (etcd, mut subject) = tokio::join!(self.etcd.send(&call), self.subject.send(&call));
         if let Some(planted) = self.planted {
             planted(&call, &mut subject);
         }
-        if etcd.error.as_ref().is_some_and(|(code, _)| MAYBE_ENDED.contains(code)) {
-            let is_cut = etcd.error.as_ref().is_some_and(|(_, message)| message == CUT_OFF);
-            if self.etcd_has_ended(is_cut).await? {
+        if etcd.error.as_ref().is_some_and(|(code, _)| DISCONNECT_CODES.contains(code)) {
+            let is_disconnected =
+                etcd.error.as_ref().is_some_and(|(_, message)| message == TRANSPORT_ERROR);
+            if self.etcd_has_exited(is_disconnected).await? {
                 return Err(EtcdEnded { at: self.sent, call: format!("{call:?}") }.into());
             }
         }
-        self.known.learn(&call, etcd.revision());
+        self.revision_state.update(&call, etcd.revision());
         self.sent += 1;
         let at = self.sent - 1;
         Ok((etcd != subject).then_some(Difference { at, call, etcd, subject }))
     }
 
-    /// Whether etcd's process is gone. A connection that was cut off tells of it before the system does.
-    async fn etcd_has_ended(&mut self, is_cut: bool) -> Result<bool> {
-        let deadline = Instant::now() + ENDED_WITHIN;
+    /// Whether etcd has exited. After a dropped connection this waits, because the client notices
+    /// before the exit status is available.
+    async fn etcd_has_exited(&mut self, is_disconnected: bool) -> Result<bool> {
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while self.etcd.cluster.members[0].ended()?.is_none() {
-            if !is_cut || Instant::now() >= deadline {
+            if !is_disconnected || Instant::now() >= deadline {
                 return Ok(false);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
         Ok(true)
     }
@@ -187,7 +189,7 @@ impl Running {
         [&self.etcd.client, &self.subject.client]
     }
 
-    /// The end of what the subject logged.
+    /// The tail of the subject's log.
     pub fn subject_log_end(&self) -> String {
         let log = self.subject.cluster.members[0].log();
         let lines: Vec<&str> = log.lines().collect();
@@ -197,7 +199,7 @@ impl Running {
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "request {} was answered differently: {:?}", self.at, self.call)?;
+        writeln!(f, "request {} got different responses: {:?}", self.at, self.call)?;
         let (etcd, subject) = (format!("{:#?}", self.etcd), format!("{:#?}", self.subject));
         let (etcd, subject): (Vec<&str>, Vec<&str>) =
             (etcd.lines().collect(), subject.lines().collect());

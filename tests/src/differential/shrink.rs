@@ -1,4 +1,4 @@
-//! Finds few and simple requests that still make two servers differ.
+//! Shrinks a failing request sequence to a minimal reproduction.
 
 use std::time::{Duration, Instant};
 
@@ -9,20 +9,20 @@ use proto::etcdserverpb::request_op::Request;
 
 use super::{Call, Difference, Pair};
 
-/// How many requests before the failing one are tried first, growing.
+/// How many requests before the failing one to replay first, in increasing order.
 const TAILS: [usize; 7] = [0, 3, 10, 30, 100, 300, 1000];
 
-/// A reproduction: the requests, of which the last is answered differently.
+/// A reproduction. The responses to its last request differ.
 #[derive(Debug)]
 pub struct Shrunk {
     pub calls: Vec<Call>,
     pub difference: Difference,
 }
 
-/// Shrinks `calls`, whose last one made the servers differ; gives back the best found within `time`, or
-/// `None` when the difference does not show again on fresh servers.
+/// Shrinks `calls`, whose last request produced a difference. Returns the smallest reproduction
+/// found within `time`, or `None` if the difference does not reproduce on fresh servers.
 pub async fn shrink(pair: &Pair, calls: &[Call], time: Duration) -> Result<Option<Shrunk>> {
-    let mut search = Search { pair, until: Instant::now() + time, best: None };
+    let mut search = Search { pair, deadline: Instant::now() + time, best: None };
     let tails = TAILS.into_iter().filter(|tail| tail + 1 < calls.len()).map(|tail| tail + 1);
     for length in tails.chain([calls.len()]) {
         if search.attempt(calls[calls.len() - length..].to_vec()).await? {
@@ -30,29 +30,29 @@ pub async fn shrink(pair: &Pair, calls: &[Call], time: Duration) -> Result<Optio
         }
     }
     if search.best.is_some() {
-        search.leave_out().await?;
+        search.remove_requests().await?;
         search.simplify().await?;
-        search.leave_out().await?;
+        search.remove_requests().await?;
     }
     Ok(search.best)
 }
 
 struct Search<'a> {
     pair: &'a Pair,
-    until: Instant,
+    deadline: Instant,
     best: Option<Shrunk>,
 }
 
 impl Search<'_> {
-    fn is_over(&self) -> bool {
-        Instant::now() > self.until
+    fn is_timed_out(&self) -> bool {
+        Instant::now() > self.deadline
     }
 
     fn calls(&self) -> Vec<Call> {
         self.best.as_ref().map(|best| best.calls.clone()).unwrap_or_default()
     }
 
-    /// Keeps `calls` (up to the difference) as the best if they show one.
+    /// If `calls` produce a difference, keeps them up to that request as the best reproduction.
     async fn attempt(&mut self, mut calls: Vec<Call>) -> Result<bool> {
         let Some(difference) = self.pair.first_difference(&calls).await? else {
             return Ok(false);
@@ -62,12 +62,12 @@ impl Search<'_> {
         Ok(true)
     }
 
-    /// Leaves out runs of requests, long runs first, then shorter ones.
-    async fn leave_out(&mut self) -> Result<()> {
+    /// Removes runs of requests, halving the run length on each pass.
+    async fn remove_requests(&mut self) -> Result<()> {
         let mut run = self.calls().len().div_ceil(2);
-        while run > 0 && !self.is_over() {
+        while run > 0 && !self.is_timed_out() {
             let mut at = 0;
-            while at < self.calls().len() && !self.is_over() {
+            while at < self.calls().len() && !self.is_timed_out() {
                 let mut fewer = self.calls();
                 let end = (at + run).min(fewer.len());
                 fewer.drain(at..end);
@@ -80,16 +80,16 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Makes each request simpler as long as the difference stays.
+    /// Simplifies each request for as long as the difference persists.
     async fn simplify(&mut self) -> Result<()> {
         let mut at = 0;
-        while at < self.calls().len() && !self.is_over() {
+        while at < self.calls().len() && !self.is_timed_out() {
             let calls = self.calls();
             let mut simpler = false;
             for candidate in simpler_than(&calls[at]) {
                 let mut changed = calls.clone();
                 changed[at] = candidate;
-                if self.is_over() {
+                if self.is_timed_out() {
                     break;
                 }
                 if self.attempt(changed).await? {
@@ -103,7 +103,7 @@ impl Search<'_> {
     }
 }
 
-/// Requests that are simpler than this one by one step.
+/// Variants of `call` that are one step simpler.
 fn simpler_than(call: &Call) -> Vec<Call> {
     match call {
         Call::As(user, call) => {
@@ -123,7 +123,7 @@ fn simpler_than(call: &Call) -> Vec<Call> {
     }
 }
 
-/// Those of `simpler` that differ from what they were made of.
+/// The candidates in `simpler` that differ from the original.
 fn changed<T: PartialEq>(from: &T, simpler: impl IntoIterator<Item = T>) -> Vec<T> {
     simpler.into_iter().filter(|simpler| simpler != from).collect()
 }

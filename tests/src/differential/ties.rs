@@ -1,9 +1,9 @@
-//! Rows that a sort finds equal.
+//! Normalises the order of rows that tie in a sorted range.
 //!
-//! Nothing says in which order they come. etcd's is that of the sort in Go's library, which keeps the
-//! order of keys for up to twelve rows and moves equal rows about for more. So for more, equal rows are
-//! put into the order of their keys before answers are compared; and where a limit cuts off a run of
-//! equal rows, any of them will do.
+//! The API leaves their order unspecified. etcd uses Go's sort, which keeps ties in key order for
+//! up to twelve rows and is unstable for more. For larger results, ties are therefore sorted by key
+//! before responses are compared. If a limit cuts through a run of ties, any rows of that run are
+//! accepted.
 
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -13,38 +13,38 @@ use proto::mvccpb::KeyValue;
 
 use super::{Call, Message};
 
-/// Up to this many rows Go sorts by insertion, which keeps equal rows in order.
+/// Up to this many rows, Go uses insertion sort, which is stable.
 const STABLE_ROWS_MAX: i64 = 12;
 
-/// Makes answers to the same request comparable where a sort leaves their order open.
-pub fn settle(call: &Call, messages: &mut [Message]) {
+/// Makes responses to the same request comparable where the sort order is unspecified.
+pub fn normalise(call: &Call, messages: &mut [Message]) {
     for message in messages {
         match (call, message) {
-            (Call::Range(request), Message::Range(answer)) => settle_range(request, answer),
-            (Call::Txn(request), Message::Txn(answer)) => settle_txn(request, answer),
+            (Call::Range(request), Message::Range(response)) => normalise_range(request, response),
+            (Call::Txn(request), Message::Txn(response)) => normalise_txn(request, response),
             _ => {}
         }
     }
 }
 
-fn settle_txn(request: &pb::TxnRequest, answer: &mut pb::TxnResponse) {
-    let ops = if answer.succeeded { &request.success } else { &request.failure };
-    for (op, answer) in ops.iter().zip(&mut answer.responses) {
-        match (&op.request, &mut answer.response) {
-            (Some(Request::RequestRange(op)), Some(Response::ResponseRange(answer))) => {
-                settle_range(op, answer);
+fn normalise_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse) {
+    let ops = if response.succeeded { &request.success } else { &request.failure };
+    for (op, result) in ops.iter().zip(&mut response.responses) {
+        match (&op.request, &mut result.response) {
+            (Some(Request::RequestRange(op)), Some(Response::ResponseRange(response))) => {
+                normalise_range(op, response);
             }
-            (Some(Request::RequestTxn(op)), Some(Response::ResponseTxn(answer))) => {
-                settle_txn(op, answer);
+            (Some(Request::RequestTxn(op)), Some(Response::ResponseTxn(response))) => {
+                normalise_txn(op, response);
             }
             _ => {}
         }
     }
 }
 
-fn settle_range(request: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
+fn normalise_range(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     let by_key = request.sort_target() == SortTarget::Key;
-    if answer.count <= STABLE_ROWS_MAX || by_key && request.sort_order() != SortOrder::None {
+    if response.count <= STABLE_ROWS_MAX || by_key && request.sort_order() != SortOrder::None {
         return;
     }
     let equal = |a: &KeyValue, b: &KeyValue| match request.sort_target() {
@@ -52,12 +52,12 @@ fn settle_range(request: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
         SortTarget::Version => a.version == b.version,
         SortTarget::Create => a.create_revision == b.create_revision,
         SortTarget::Mod => a.mod_revision == b.mod_revision,
-        // Without values there is no telling which are equal.
+        // Without values, ties cannot be identified, so treat all rows as tied.
         SortTarget::Value => request.keys_only || a.value == b.value,
     };
-    let mut runs: Vec<&mut [KeyValue]> = answer.kvs.chunk_by_mut(equal).collect();
+    let mut runs: Vec<&mut [KeyValue]> = response.kvs.chunk_by_mut(equal).collect();
     runs.iter_mut().for_each(|run| run.sort_by(|a, b| a.key.cmp(&b.key)));
-    if answer.more
+    if response.more
         && let Some(last) = runs.last_mut()
     {
         last.fill(KeyValue::default());
@@ -68,7 +68,7 @@ fn settle_range(request: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
 mod tests {
     use super::*;
 
-    fn answer(keys: &[(&'static str, i64)], more: bool) -> pb::RangeResponse {
+    fn response(keys: &[(&'static str, i64)], more: bool) -> pb::RangeResponse {
         let kvs = keys.iter().map(|&(key, mod_revision)| KeyValue {
             key: key.into(),
             mod_revision,
@@ -77,28 +77,32 @@ mod tests {
         pb::RangeResponse { kvs: kvs.collect(), count: 20, more, ..Default::default() }
     }
 
-    fn settled(request: &pb::RangeRequest, mut answer: pb::RangeResponse) -> pb::RangeResponse {
-        settle_range(request, &mut answer);
-        answer
+    fn normalised(
+        request: &pb::RangeRequest,
+        mut response: pb::RangeResponse,
+    ) -> pb::RangeResponse {
+        normalise_range(request, &mut response);
+        response
     }
 
     #[test]
-    fn equal_rows_may_come_in_any_order_and_others_may_not() {
+    fn only_tied_rows_may_be_reordered() {
         let request =
             pb::RangeRequest { sort_target: SortTarget::Mod.into(), ..Default::default() };
-        let one = settled(&request, answer(&[("a", 1), ("c", 2), ("b", 2), ("d", 3)], false));
-        let same = settled(&request, answer(&[("a", 1), ("b", 2), ("c", 2), ("d", 3)], false));
-        let other = settled(&request, answer(&[("b", 2), ("a", 1), ("c", 2), ("d", 3)], false));
+        let one = normalised(&request, response(&[("a", 1), ("c", 2), ("b", 2), ("d", 3)], false));
+        let same = normalised(&request, response(&[("a", 1), ("b", 2), ("c", 2), ("d", 3)], false));
+        let other =
+            normalised(&request, response(&[("b", 2), ("a", 1), ("c", 2), ("d", 3)], false));
         assert_eq!(one, same);
         assert_ne!(one, other);
     }
 
     #[test]
-    fn where_a_limit_cuts_a_run_any_of_it_will_do() {
+    fn ties_cut_by_a_limit_are_interchangeable() {
         let request =
             pb::RangeRequest { sort_target: SortTarget::Mod.into(), ..Default::default() };
-        let one = settled(&request, answer(&[("a", 1), ("c", 2)], true));
-        assert_eq!(one, settled(&request, answer(&[("a", 1), ("b", 2)], true)));
-        assert_ne!(one, settled(&request, answer(&[("a", 1)], true)));
+        let one = normalised(&request, response(&[("a", 1), ("c", 2)], true));
+        assert_eq!(one, normalised(&request, response(&[("a", 1), ("b", 2)], true)));
+        assert_ne!(one, normalised(&request, response(&[("a", 1)], true)));
     }
 }

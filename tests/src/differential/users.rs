@@ -1,7 +1,9 @@
-//! Draws requests of users, and of those who say what users may do. Most are allowed to some and refused to others.
+//! Generates requests from different users, along with changes to their permissions. Most requests
+//! are allowed for some users and denied for others.
 //!
-//! Authentication is on most of the time: what locks everybody out, or turns it off, is followed by what mends that. So root
-//! has one password for good, whatever happens to the others'.
+//! Authentication stays on most of the time: the generator regularly restores root and re-enables
+//! authentication, in case a request disabled it or locked everyone out. For that reason root's
+//! password never changes.
 
 use std::collections::VecDeque;
 
@@ -12,18 +14,18 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{AuthCall, Call, Duty, Generator};
+use super::{AdminCall, AuthCall, Call, Generator};
 
 const ROOT: &str = "root";
 const USERS: [&str; 5] = [ROOT, "alice", "bob", "carol", "dave"];
 const ROLES: [&str; 4] = [ROOT, "readers", "writers", "guests"];
 const ROOT_PASSWORD: &str = "root's";
 const PASSWORDS: [&str; 2] = ["one", "two"];
-/// One byte more than bcrypt takes.
+/// One byte more than bcrypt accepts.
 const LONG_PASSWORD_BYTES: usize = 73;
-/// Longer than a test takes.
-const LEASE_TTL_LEAST_S: i64 = 1_000;
-/// What permissions are about: parts of the keys that `Generator` draws, everything, and ranges that are refused.
+/// Longer than any test runs.
+const LEASE_TTL_MIN_S: i64 = 1_000;
+/// Ranges for permissions: parts of `Generator`'s key space, all keys, and invalid ranges.
 const RANGES: [(&[u8], &[u8]); 12] = [
     (b"a", b""),
     (b"a", b"b"),
@@ -38,15 +40,15 @@ const RANGES: [(&[u8], &[u8]); 12] = [
     (b"", b""),
     (b"", b"\0"),
 ];
-/// Read, write, both, and a kind that there is not.
+/// Permission types: read, write, read-write, and an invalid one.
 const KINDS: [i32; 7] = [0, 0, 1, 1, 2, 2, 3];
 
-/// A source of requests: the same seed gives the same ones.
+/// A deterministic request generator: the same seed gives the same requests.
 #[derive(Debug)]
 pub struct Users {
     random: StdRng,
     requests: Generator,
-    /// What comes before anything else is drawn.
+    /// Queued requests, which are returned before new ones are generated.
     next: VecDeque<Call>,
 }
 
@@ -55,7 +57,7 @@ impl Users {
         let requests = Generator::with_leases(seed).without_inverted_ranges();
         let mut users =
             Self { random: StdRng::seed_from_u64(seed), requests, next: VecDeque::new() };
-        users.begin();
+        users.create_initial_users();
         users
     }
 
@@ -66,7 +68,7 @@ impl Users {
         }
         match self.random.random_range(0..1000) {
             0..20 => {
-                self.mend();
+                self.restore_auth();
                 self.call()
             }
             20..90 => {
@@ -75,11 +77,11 @@ impl Users {
             }
             90..330 => {
                 let call = self.auth_call();
-                self.by(call, &[ROOT, ROOT, ROOT, ROOT, "alice", "bob", ""])
+                self.as_one_of(call, &[ROOT, ROOT, ROOT, ROOT, "alice", "bob", ""])
             }
             330..370 => {
-                let duty = self.pick(&Duty::ALL);
-                self.by(Call::Duty(duty), &[ROOT, "alice", "bob", ""])
+                let admin = self.pick(&AdminCall::ALL);
+                self.as_one_of(Call::Admin(admin), &[ROOT, "alice", "bob", ""])
             }
             370..430 => {
                 let (key, mut range_end) = self.range();
@@ -88,43 +90,44 @@ impl Users {
                     range_end.clear();
                 }
                 let request = pb::WatchCreateRequest { key, range_end, ..Default::default() };
-                self.by(Call::Watch(request), &[ROOT, "alice", "bob", "carol", ""])
+                self.as_one_of(Call::Watch(request), &[ROOT, "alice", "bob", "carol", ""])
             }
             _ => {
                 let mut call = self.requests.call();
-                // Nobody might be permitted to revoke it in time, and then each server ends it when it does.
+                // The revoke request might be denied, and then the lease would expire at a
+                // different time on each server.
                 if let Call::LeaseGrant(request) = &mut call
-                    && request.ttl < LEASE_TTL_LEAST_S
+                    && request.ttl < LEASE_TTL_MIN_S
                 {
-                    request.ttl = LEASE_TTL_LEAST_S;
+                    request.ttl = LEASE_TTL_MIN_S;
                 }
                 let users = ["alice", "alice", "alice", "bob", "bob", "carol", "dave", ROOT, ROOT];
-                let nobody = self.random.random_bool(0.03);
-                if nobody { call } else { self.by(call, &users) }
+                let is_anonymous = self.random.random_bool(0.03);
+                if is_anonymous { call } else { self.as_one_of(call, &users) }
             }
         }
     }
 
-    /// Leaves both servers open to everybody.
+    /// The requests that disable authentication at the end of a run.
     pub fn end() -> [Call; 2] {
         let disable = Call::Auth(AuthCall::Disable(pb::AuthDisableRequest {}));
         [authenticate(ROOT, ROOT_PASSWORD), Call::As(ROOT, Box::new(disable))]
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        *from.choose(&mut self.random).expect("a table with rows")
+        *from.choose(&mut self.random).expect("a non-empty table")
     }
 
-    /// The request of one of these; "" is somebody who does not say who they are.
-    fn by(&mut self, call: Call, users: &[&'static str]) -> Call {
+    /// Sends `call` as a random one of `users`. The empty name means unauthenticated.
+    fn as_one_of(&mut self, call: Call, users: &[&'static str]) -> Call {
         match self.pick(users) {
             "" => call,
             user => Call::As(user, Box::new(call)),
         }
     }
 
-    /// Roles for some, so that the first requests are not all refused.
-    fn begin(&mut self) {
+    /// Creates initial users and roles, so that the first requests are not all denied.
+    fn create_initial_users(&mut self) {
         for (role, (key, range_end), perm_type) in [
             ("readers", (&b"\0"[..], &b"\0"[..]), 0),
             ("writers", (b"a", b"c"), 2),
@@ -140,12 +143,12 @@ impl Users {
             self.add(user_add(user, PASSWORDS[0]));
             self.add(user_grant_role(user, role));
         }
-        self.mend();
+        self.restore_auth();
         self.next.extend(["alice", "bob"].map(|user| authenticate(user, PASSWORDS[0])));
     }
 
-    /// Turns authentication on, if it is off, whatever became of root.
-    fn mend(&mut self) {
+    /// Recreates root if needed and enables authentication.
+    fn restore_auth(&mut self) {
         self.next.push_back(authenticate(ROOT, ROOT_PASSWORD));
         self.add(user_add(ROOT, ROOT_PASSWORD));
         self.add(user_grant_role(ROOT, ROOT));
@@ -162,7 +165,7 @@ impl Users {
         (Bytes::from_static(key), Bytes::from_static(range_end))
     }
 
-    /// A name of nobody, and none at all, are among them.
+    /// Picks a name, occasionally an unknown or empty one.
     fn name(&mut self, from: &[&'static str]) -> String {
         match self.random.random_range(0..40) {
             0 => String::new(),
@@ -171,7 +174,7 @@ impl Users {
         }
     }
 
-    /// For a user who is mostly given a token with it afterwards.
+    /// Picks a password for `user`, and usually queues an Authenticate request with it.
     fn password(&mut self, user: &str) -> String {
         if user == ROOT {
             return ROOT_PASSWORD.to_owned();
@@ -211,7 +214,7 @@ impl Users {
         let name = self.name(&USERS);
         match self.random.random_range(0..100) {
             0..35 => {
-                // Root needs a password, for the others' sake.
+                // Root always needs a password, because it manages the other users.
                 let no_password = name != ROOT && self.random.random_bool(0.15);
                 let password = if no_password { String::new() } else { self.password(&name) };
                 let options =
@@ -277,20 +280,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_occurs_and_a_seed_gives_the_same() {
+    fn every_request_type_is_generated_deterministically() {
         let calls = |seed| {
             let mut users = Users::new(seed);
             (0..8_000).map(|_| format!("{:?}", users.call())).collect::<Vec<String>>()
         };
-        let drawn = calls(1);
-        assert_eq!(drawn, calls(1));
-        assert_ne!(drawn, calls(2));
+        let generated = calls(1);
+        assert_eq!(generated, calls(1));
+        assert_ne!(generated, calls(2));
         let requests = ["Enable", "Disable", "Status", "Authenticate", "UserAdd", "UserGet"];
         let more = ["UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "RoleAdd"];
         let rest = ["UserRevokeRole", "RoleGet", "RoleList", "RoleDelete", "RoleGrantPermission"];
-        let others = ["RoleRevokePermission", "Watch", "Duty", "Txn", "LeaseRevoke", "Snapshot"];
+        let others = ["RoleRevokePermission", "Watch", "Admin", "Txn", "LeaseRevoke", "Snapshot"];
         for wanted in requests.iter().chain(&more).chain(&rest).chain(&others) {
-            assert!(drawn.iter().any(|call| call.contains(wanted)), "no {wanted}");
+            assert!(generated.iter().any(|call| call.contains(wanted)), "no {wanted}");
         }
     }
 }

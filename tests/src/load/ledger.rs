@@ -1,4 +1,4 @@
-//! Puts of keys that are each written once, and what became of every one of them.
+//! A write load that puts each key once and audits the result of every put.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 use proto::mvccpb::KeyValue;
 use tokio::task::JoinSet;
 
-use super::{AFTER_ERROR, Control};
+use super::{Control, RETRY_DELAY};
 use crate::client::{Client, prefix, within};
 
-/// A request that has no answer after this is of unknown outcome.
-const REQUEST_WITHIN: Duration = Duration::from_secs(2);
+/// A put that times out has an unknown outcome.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const PREFIX: &str = "ledger/";
 
 /// Running writers.
@@ -21,21 +21,21 @@ pub struct Ledger {
     writers: JoinSet<Account>,
 }
 
-/// What one writer, or all of them, were told: each key's revision, or `None` where nobody said.
+/// Each key's acknowledged revision, or `None` if the outcome is unknown.
 type Account = BTreeMap<String, Option<i64>>;
 
-/// How a check went.
+/// The result of an audit.
 #[derive(Clone, Copy, Debug)]
 pub struct Tally {
     pub acknowledged: usize,
     pub unknown: usize,
-    /// Of the unknown ones, those that happened.
+    /// The number of puts with an unknown outcome that were applied.
     pub happened: usize,
 }
 
 impl Ledger {
-    /// Starts `writers` clients that spread over the members at `addresses`. The name keeps the keys of
-    /// several ledgers apart.
+    /// Starts `writers` clients, spread over the members at `addresses`. `name` separates the keys
+    /// of different ledgers.
     pub fn start(name: &str, addresses: &[String], writers: usize) -> Self {
         let control = Control::default();
         let mut tasks = JoinSet::new();
@@ -52,13 +52,13 @@ impl Ledger {
         self.control.wait_progress(more).await
     }
 
-    /// Stops the writers and compares what they were told with what a member holds: every acknowledged
-    /// put is there at its revision, nothing was written twice, nothing is there that nobody wrote.
+    /// Stops the writers and compares their responses with a member's data. Every acknowledged put
+    /// must exist at its revision, no key may be written twice, and no unexpected key may exist.
     pub async fn settle(mut self, client: &Client) -> Result<Tally> {
         self.control.stop.store(true, std::sync::atomic::Ordering::Relaxed);
         let mut account = Account::new();
         while let Some(part) = self.writers.join_next().await {
-            account.extend(part.context("a writer")?);
+            account.extend(part.context("a writer task failed")?);
         }
         let rows = client.range(prefix(PREFIX)).await.context("read the ledger")?.kvs;
         audit(&account, &rows)
@@ -67,18 +67,18 @@ impl Ledger {
 
 async fn write(control: Control, clients: Vec<Client>, keys: String, mut at: usize) -> Account {
     let mut account = Account::new();
-    while control.goes_on() {
+    while control.is_running() {
         let key = format!("{keys}/{:06}", account.len());
-        let answer = clients[at % clients.len()].put(&key, &key);
-        match within(REQUEST_WITHIN, answer).await {
-            Ok(answer) => {
-                account.insert(key, Some(answer.header.unwrap_or_default().revision));
+        let response = clients[at % clients.len()].put(&key, &key);
+        match within(REQUEST_TIMEOUT, response).await {
+            Ok(response) => {
+                account.insert(key, Some(response.header.unwrap_or_default().revision));
                 control.count();
             }
             Err(_) => {
                 account.insert(key, None);
                 at += 1;
-                tokio::time::sleep(AFTER_ERROR).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -90,23 +90,23 @@ fn audit(account: &Account, rows: &[KeyValue]) -> Result<Tally> {
     let mut happened = 0;
     for row in rows {
         let key = String::from_utf8_lossy(&row.key).into_owned();
-        let told = left.remove(&key).with_context(|| format!("nobody of this run wrote {key}"))?;
+        let acked = left.remove(&key).with_context(|| format!("unexpected key {key}"))?;
         ensure!(row.version == 1, "{key} was written {} times", row.version);
-        ensure!(row.mod_revision == row.create_revision, "{key} has moved: {row:?}");
-        ensure!(row.value == row.key, "{key} has another value");
-        match told {
+        ensure!(row.mod_revision == row.create_revision, "{key} was modified: {row:?}");
+        ensure!(row.value == row.key, "{key} has the wrong value");
+        match acked {
             Some(revision) => ensure!(
                 revision == row.mod_revision,
-                "{key} was acknowledged at revision {revision} and is at {}",
+                "{key} was acknowledged at revision {revision} but is stored at {}",
                 row.mod_revision
             ),
             None => happened += 1,
         }
     }
     let lost: Vec<&String> =
-        left.iter().filter(|(_, told)| told.is_some()).map(|(key, _)| key).collect();
-    ensure!(lost.is_empty(), "{} acknowledged puts are lost, {:?} first", lost.len(), lost[0]);
-    let acknowledged = account.values().filter(|told| told.is_some()).count();
+        left.iter().filter(|(_, acked)| acked.is_some()).map(|(key, _)| key).collect();
+    ensure!(lost.is_empty(), "{} acknowledged puts are lost, first {:?}", lost.len(), lost[0]);
+    let acknowledged = account.values().filter(|acked| acked.is_some()).count();
     Ok(Tally { acknowledged, unknown: account.len() - acknowledged, happened })
 }
 
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_audit_finds_what_is_lost_repeated_or_foreign() {
+    fn audit_detects_lost_repeated_and_unexpected_writes() {
         let account: Account = [("a".to_owned(), Some(2)), ("b".to_owned(), None)].into();
         let tally = audit(&account, &[row("a", 2, 1), row("b", 3, 1)]).unwrap();
         assert_eq!((tally.acknowledged, tally.unknown, tally.happened), (1, 1, 1));
@@ -137,6 +137,6 @@ mod tests {
         assert!(wrong(&[row("b", 3, 1)]).contains("lost"));
         assert!(wrong(&[row("a", 2, 2)]).contains("2 times"));
         assert!(wrong(&[row("a", 4, 1)]).contains("acknowledged at revision 2"));
-        assert!(wrong(&[row("a", 2, 1), row("c", 3, 1)]).contains("nobody"));
+        assert!(wrong(&[row("a", 2, 1), row("c", 3, 1)]).contains("unexpected key"));
     }
 }

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::{AFTER_ERROR, Control};
+use super::{Control, RETRY_DELAY};
 use crate::check::{
     Action, Condition, Effect, History, Operation, Outcome, Row, Rows, Timeline, Write,
 };
@@ -25,25 +25,26 @@ use crate::client::{Client, prefix, within};
 const PREFIX: &str = "history/";
 const KEYS: [&str; 6] =
     ["history/a", "history/b", "history/c", "history/d", "history/e", "history/f"];
-/// Short, so that clients find another member soon after theirs was paused.
-const REQUEST_WITHIN: Duration = Duration::from_millis(700);
-/// The longest pause between two requests of a client: the whole history is read back afterwards,
-/// revision by revision.
+/// Short, so that a client soon fails over from a paused member.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(700);
+/// The maximum think time between a client's requests. It limits the size of the history, which is
+/// read back revision by revision.
 const THINK_MAX: Duration = Duration::from_millis(15);
-/// How many revisions are read back at once.
-const READ_BACK_AT_ONCE: usize = 16;
+/// How many revisions are read back concurrently.
+const READ_BACK_CONCURRENCY: usize = 16;
 
 /// Running clients.
 #[derive(Debug)]
 pub struct Recorder {
     control: Control,
     clients: JoinSet<Vec<Operation>>,
-    /// The store's revision when the clients began.
+    /// The store's revision when the clients started.
     first: i64,
 }
 
 impl Recorder {
-    /// Starts `count` clients over the members at `addresses`, whose keys below `history/` must be empty.
+    /// Starts `count` clients, spread over the members at `addresses`. The prefix `history/` must
+    /// be empty.
     pub async fn start(addresses: &[String], count: usize, seed: u64) -> Result<Self> {
         let any = Client::new(addresses.first().context("no member")?);
         let first = any.get("any").await.context("read the first revision")?;
@@ -67,38 +68,38 @@ impl Recorder {
         Ok(Self { control, clients, first })
     }
 
-    /// Waits until this many more requests have been answered.
+    /// Waits until this many more requests have completed.
     pub async fn wait_progress(&self, more: u64) -> Result<()> {
         self.control.wait_progress(more).await
     }
 
-    /// Stops the clients and reads back what a member knows of every revision.
+    /// Stops the clients and reads back every revision through `client`.
     pub async fn finish(mut self, client: &Client) -> Result<History> {
         self.control.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
         while let Some(part) = self.clients.join_next().await {
-            operations.extend(part.context("a client")?);
+            operations.extend(part.context("a client task failed")?);
         }
         Ok(History { operations, timeline: timeline(client, self.first).await? })
     }
 }
 
-/// The keys below `history/` after every revision from `first` to the latest.
+/// The keys under `history/` at every revision from `first` to the latest.
 pub async fn timeline(client: &Client, first: i64) -> Result<Timeline> {
     let latest = client.get("any").await.context("read the last revision")?;
     let latest = latest.header.unwrap_or_default().revision;
     let mut states = Vec::new();
     let revisions: Vec<i64> = (first..=latest).collect();
-    for part in revisions.chunks(READ_BACK_AT_ONCE) {
+    for part in revisions.chunks(READ_BACK_CONCURRENCY) {
         let mut reads = JoinSet::new();
         for &revision in part {
             let client = client.clone();
             let range = pb::RangeRequest { revision, ..prefix(PREFIX) };
-            reads.spawn(async move { client.range(range).await.map(|answer| (revision, answer)) });
+            reads.spawn(async move { client.range(range).await.map(|reply| (revision, reply)) });
         }
-        let mut answers = reads.join_all().await.into_iter().collect::<Result<Vec<_>, Status>>()?;
-        answers.sort_by_key(|&(revision, _)| revision);
-        states.extend(answers.into_iter().map(|(_, answer)| rows(&answer.kvs)));
+        let mut replies = reads.join_all().await.into_iter().collect::<Result<Vec<_>, Status>>()?;
+        replies.sort_by_key(|&(revision, _)| revision);
+        states.extend(replies.into_iter().map(|(_, reply)| rows(&reply.kvs)));
     }
     Ok(Timeline { first, states })
 }
@@ -123,10 +124,10 @@ struct Session {
     number: usize,
     random: StdRng,
     members: Arc<[Client]>,
-    /// Which member it talks to.
+    /// The index of the member that it currently uses.
     member: usize,
     epoch: Instant,
-    /// A key as the client last saw it, for a condition that has a chance.
+    /// The last key that the client read, so that its conditional writes have a chance to succeed.
     seen: Option<(String, Option<Row>)>,
     writes: u64,
 }
@@ -134,18 +135,18 @@ struct Session {
 impl Session {
     async fn run(mut self, control: Control) -> Vec<Operation> {
         let mut operations = Vec::new();
-        while control.goes_on() {
+        while control.is_running() {
             let action = self.action();
             let invoked_ns = self.now();
-            let answer = within(REQUEST_WITHIN, self.perform(&action)).await;
+            let reply = within(REQUEST_TIMEOUT, self.perform(&action)).await;
             let returned_ns = self.now();
             let is_read = matches!(action, Action::Read { .. });
-            let outcome = match answer {
+            let outcome = match reply {
                 Ok(outcome) => outcome,
                 Err(_) => {
                     self.member += 1;
-                    tokio::time::sleep(AFTER_ERROR).await;
-                    // A read without an answer says nothing.
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    // A failed read adds nothing to the history.
                     if is_read {
                         continue;
                     }
@@ -212,29 +213,29 @@ impl Session {
                     Some(key) => pb::RangeRequest { key: key.clone().into(), ..Default::default() },
                 };
                 range.serializable = *serializable;
-                let answer = client.range(range).await?;
-                let revision = answer.header.unwrap_or_default().revision;
-                Ok(Outcome::Saw { revision, rows: rows(&answer.kvs) })
+                let reply = client.range(range).await?;
+                let revision = reply.header.unwrap_or_default().revision;
+                Ok(Outcome::Saw { revision, rows: rows(&reply.kvs) })
             }
             Action::Write(write) => {
-                let answer = client.txn(self.txn(write)).await?;
-                let revision = answer.header.unwrap_or_default().revision;
-                if answer.succeeded {
+                let reply = client.txn(self.txn(write)).await?;
+                let revision = reply.header.unwrap_or_default().revision;
+                if reply.succeeded {
                     return Ok(Outcome::Wrote { revision });
                 }
-                let first = answer.responses.into_iter().next().and_then(|op| op.response);
+                let first = reply.responses.into_iter().next().and_then(|op| op.response);
                 match first {
                     Some(Response::ResponseRange(seen)) => {
                         Ok(Outcome::Saw { revision, rows: rows(&seen.kvs) })
                     }
-                    other => Err(Status::internal(format!("the else branch answered {other:?}"))),
+                    other => Err(Status::internal(format!("unexpected else branch: {other:?}"))),
                 }
             }
         }
     }
 
-    /// The write as etcd's transaction. What was seen is compared by mod revision, what was never seen
-    /// by value.
+    /// Encodes a write as an etcd transaction. The condition compares the mod revision that the
+    /// client last saw, or 0 if it saw no value.
     fn txn(&self, write: &Write) -> pb::TxnRequest {
         let mut txn = pb::TxnRequest::default();
         if let Some(condition) = &write.condition {

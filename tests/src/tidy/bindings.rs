@@ -1,4 +1,5 @@
-//! The bindings that guests in Rust have of the contracts: what wit-bindgen makes of `wit/`, kept among the sources.
+//! Generates the checked-in Rust guest bindings from the WIT interfaces in `wit/`, using
+//! wit-bindgen.
 
 use std::path::Path;
 
@@ -6,14 +7,14 @@ use wit_bindgen_core::wit_parser::Resolve;
 use wit_bindgen_core::{Files, WorldGenerator};
 use wit_bindgen_rust::Opts;
 
-/// A file that nobody edits.
+/// A generated bindings file.
 pub struct Bindings {
-    /// Where it is, from the root.
+    /// The file's path, relative to the workspace root.
     pub path: &'static str,
-    /// The folder of the contract, from the root.
+    /// The directory of the WIT interface, relative to the workspace root.
     pub contract: &'static str,
     world: &'static str,
-    /// The module that has the bindings as `bindings`, and as `runtime` what they call.
+    /// The parent module of `bindings` and of the `runtime` module that they call.
     owner: &'static str,
 }
 
@@ -33,10 +34,10 @@ pub const FILES: [Bindings; 2] = [
 ];
 
 impl Bindings {
-    /// What the file must hold.
+    /// The expected content of the file.
     pub fn generated(&self, root: &Path) -> String {
         let mut resolve = Resolve::default();
-        let (package, _) = resolve.push_path(root.join(self.contract)).expect("the contract");
+        let (package, _) = resolve.push_path(root.join(self.contract)).expect("valid WIT");
         let world = resolve.select_world(&[package], Some(self.world)).expect("the world");
         let options = Opts {
             format: true,

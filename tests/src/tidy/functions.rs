@@ -1,4 +1,4 @@
-//! Functions and their lengths.
+//! Finds the functions in a source file and measures their length.
 
 use super::source::Source;
 
@@ -6,11 +6,11 @@ use super::source::Source;
 #[derive(PartialEq, Eq, Debug)]
 pub struct Function {
     pub name: String,
-    /// From its first line to its last brace.
+    /// The number of lines from the signature to the closing brace.
     pub lines: usize,
 }
 
-/// All functions of a file, nested ones too.
+/// All functions in a file, including nested ones.
 pub fn functions(source: &Source) -> Vec<Function> {
     let code = &source.code;
     let starts = code.match_indices("fn ").filter(|(at, _)| {
@@ -19,7 +19,8 @@ pub fn functions(source: &Source) -> Vec<Function> {
     starts.filter_map(|(at, _)| function_at(&code[at + "fn ".len()..])).collect()
 }
 
-/// The function whose name begins here; `None` for a type (`fn (`) or a declaration without a body.
+/// Parses the function whose name starts `code`. `None` for a function pointer type (`fn (`) or a
+/// declaration without a body.
 fn function_at(code: &str) -> Option<Function> {
     let name: String = code.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     if name.is_empty() {

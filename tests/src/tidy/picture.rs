@@ -1,8 +1,9 @@
-//! The picture in README.md: what docs/tutorial.md has in its terminals, as a drawing without foreign fonts.
+//! Renders terminal sessions from docs/tutorial.md as the SVG image in README.md. The image needs
+//! no external fonts.
 
 use std::fmt::Write as _;
 
-/// What of the tutorial is shown: the commands that begin so, in its order.
+/// Prefixes of the tutorial commands to show, in tutorial order.
 const SHOWN: [&str; 6] = [
     "docker exec etcd1 etcdctl endpoint health",
     "docker stop etcd2",
@@ -11,11 +12,11 @@ const SHOWN: [&str; 6] = [
     "docker stop etcd2 etcd3",
     "docker exec etcd1 etcdctl put \"/test/split-brain\"",
 ];
-/// A character's cell, the margin, and the size of the letters.
+/// The size of a character cell, the margin and the font size, in pixels.
 const CELL: (usize, usize) = (8, 19);
 const MARGIN: usize = 16;
 const FONT: usize = 13;
-/// Colours for who likes it light, and for who likes it dark.
+/// Colours for the light and dark themes.
 const STYLE: &str = "\
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, 'DejaVu Sans Mono', monospace; fill: #24292f }
   rect { fill: #f6f8fa; stroke: #d0d7de }
@@ -29,7 +30,7 @@ const STYLE: &str = "\
   }
 ";
 
-/// The lines of the page that are shown, each with its class.
+/// The tutorial lines to show, each with its CSS class.
 fn lines(page: &str) -> Vec<(&'static str, &str)> {
     let mut lines = Vec::new();
     let mut next = SHOWN.iter().peekable();
@@ -48,11 +49,12 @@ fn lines(page: &str) -> Vec<(&'static str, &str)> {
             lines.push(("output", line));
         }
     }
-    assert!(next.next().is_none(), "the tutorial lacks a command that is shown");
+    assert!(next.next().is_none(), "a command in SHOWN is missing from the tutorial");
     lines
 }
 
-/// The drawing. Every line has its length written down, so that tables stay whole in any font.
+/// Renders the SVG. Every line has an explicit `textLength`, so that tables stay aligned in any
+/// font.
 pub fn drawn(page: &str) -> String {
     let lines = lines(page);
     let columns = lines.iter().map(|(_, line)| line.chars().count()).max().unwrap_or_default();

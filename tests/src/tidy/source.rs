@@ -1,13 +1,12 @@
-//! A source file, with comments and literals told apart from code.
+//! A Rust source file, with comments and literals separated from code.
 
-/// A file of Rust.
 #[derive(Debug)]
 pub struct Source {
-    /// From the workspace's root, with `/`.
+    /// Relative to the workspace root, with `/` as the separator.
     pub path: String,
     pub text: String,
-    /// The text with every character of a comment, a string or a character literal turned into a blank;
-    /// lines stay where they are.
+    /// The text with every character of a comment, string or character literal replaced by a space.
+    /// Line numbers are preserved.
     pub code: String,
 }
 
@@ -22,7 +21,7 @@ impl Source {
         self.code.lines().nth(number).unwrap_or_default()
     }
 
-    /// Whether a word occurs in the code by itself.
+    /// Whether `word` occurs in the code as a whole word.
     pub fn has_word(&self, word: &str) -> bool {
         words(&self.code).any(|found| found == word)
     }
@@ -33,12 +32,12 @@ pub fn words(code: &str) -> impl Iterator<Item = &str> {
     code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
-/// Turns what is no code into blanks.
+/// Replaces comments and literals with spaces.
 fn blank(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut rest = text;
     while !rest.is_empty() {
-        let length = not_code(rest, code.chars().last());
+        let length = non_code_length(rest, code.chars().last());
         let (skipped, after) = rest.split_at(length);
         code.extend(skipped.chars().map(|c| if c == '\n' { '\n' } else { ' ' }));
         let mut characters = after.chars();
@@ -48,8 +47,8 @@ fn blank(text: &str) -> String {
     code
 }
 
-/// How many bytes at the start of `rest` are a comment or a literal.
-fn not_code(rest: &str, before: Option<char>) -> usize {
+/// The length in bytes of the comment or literal at the start of `rest`, or 0.
+fn non_code_length(rest: &str, before: Option<char>) -> usize {
     let in_word = before.is_some_and(|c| c.is_alphanumeric() || c == '_');
     if rest.starts_with("//") {
         return rest.find('\n').unwrap_or(rest.len());
@@ -127,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_and_literals_are_no_code() {
+    fn comments_and_literals_are_blanked() {
         let code = |text: &str| words(&blank(text)).map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(code("a // b\nc"), ["a", "c"]);
         assert_eq!(code("a /* b /* c */ d */ e"), ["a", "e"]);

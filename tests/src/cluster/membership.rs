@@ -1,4 +1,4 @@
-//! Clusters that change while they run.
+//! Membership changes in a running cluster.
 
 use std::time::{Duration, Instant};
 
@@ -7,74 +7,78 @@ use anyhow::{Context, Result, bail, ensure};
 use super::{Cluster, POLL_EVERY, READY_WITHIN};
 use crate::client::within;
 
-/// How long one attempt to change the membership may take.
-const CHANGE_WITHIN: Duration = Duration::from_secs(15);
-/// A member that was removed stops within this; etcd waits for a second.
-const STOPS_WITHIN: Duration = Duration::from_secs(20);
+/// The timeout of one attempt to change the membership.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a removed member may take to exit. etcd waits one second first.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Adds a member through the one at `through`, and does not start it. Returns its position.
+    /// Adds a member via the member at index `through`, without starting it. Returns its index.
     pub async fn add(&mut self, through: usize, is_learner: bool) -> Result<usize> {
         let name = (0..).map(|at| format!("m{at}"));
         let is_free = |name: &String| {
             let directory = self.members[0].data_directory.with_file_name(name);
             !directory.exists() && self.members.iter().all(|member| member.name != *name)
         };
-        let name = name.into_iter().find(is_free).context("a name")?;
-        let mut newcomer = self.newcomer(&name)?;
-        let url = newcomer.peer_url();
+        let name = name.into_iter().find(is_free).context("no unused member name")?;
+        let mut new_member = self.new_member(&name)?;
+        let url = new_member.peer_url();
         let client = self.client(through);
         let started = Instant::now();
         let members = loop {
-            match within(CHANGE_WITHIN, client.member_add(&url, is_learner)).await {
+            match within(CHANGE_TIMEOUT, client.member_add(&url, is_learner)).await {
                 Ok(added) => break added.members,
                 Err(status) => {
                     ensure!(started.elapsed() < READY_WITHIN, "cannot add a member: {status}");
                 }
             }
-            // It may have been added all the same.
-            if let Ok(members) = within(CHANGE_WITHIN, client.members()).await
+            // The request may have succeeded despite the error.
+            if let Ok(members) = within(CHANGE_TIMEOUT, client.members()).await
                 && members.iter().any(|member| member.peer_ur_ls.contains(&url))
             {
                 break members;
             }
             tokio::time::sleep(POLL_EVERY).await;
         };
-        newcomer.joins(&members);
-        self.members.push(newcomer);
+        new_member.joins(&members);
+        self.members.push(new_member);
         Ok(self.members.len() - 1)
     }
 
-    /// Adds a member, starts it, and waits until it serves.
+    /// Adds a member, starts it, and waits until it is ready.
     pub async fn grow(&mut self, through: usize, is_learner: bool) -> Result<usize> {
         let at = self.add(through, is_learner).await?;
         self.members[at].start().await?;
         Ok(at)
     }
 
-    /// Removes a member through another one, and waits until its process has ended by itself.
+    /// Removes the member at index `at` via the member at `through`, and waits until its process
+    /// exits.
     pub async fn shrink(&mut self, through: usize, at: usize) -> Result<()> {
         let id = self.id(through, at).await?;
         self.remove(through, id).await?;
-        let mut gone = self.members.remove(at);
-        if gone.is_started() {
-            let exit = gone.wait_exit(STOPS_WITHIN).await?;
-            ensure!(exit.status.success(), "a removed member ended with {}", exit.status);
-            let told = "the member has been permanently removed from the cluster";
-            ensure!(gone.log().contains(told), "a removed member does not say why it stops");
+        let mut removed = self.members.remove(at);
+        if removed.is_started() {
+            let exit = removed.wait_exit(EXIT_TIMEOUT).await?;
+            ensure!(exit.status.success(), "the removed member exited with {}", exit.status);
+            let message = "the member has been permanently removed from the cluster";
+            ensure!(
+                removed.log().contains(message),
+                "the removed member did not log why it exited"
+            );
         }
         Ok(())
     }
 
-    /// Removes the member with this id, if it takes more than one attempt.
+    /// Removes the member with this ID, retrying on errors.
     pub async fn remove(&self, through: usize, id: u64) -> Result<()> {
         let client = self.client(through);
         let started = Instant::now();
         loop {
-            let Err(status) = within(CHANGE_WITHIN, client.member_remove(id)).await else {
+            let Err(status) = within(CHANGE_TIMEOUT, client.member_remove(id)).await else {
                 return Ok(());
             };
-            if let Ok(members) = within(CHANGE_WITHIN, client.members()).await
+            if let Ok(members) = within(CHANGE_TIMEOUT, client.members()).await
                 && members.iter().all(|member| member.id != id)
             {
                 return Ok(());
@@ -86,7 +90,7 @@ impl Cluster {
         }
     }
 
-    /// The id of the member at a position, as the others know it by its peer URL.
+    /// Looks up the ID of the member at index `at` by its peer URL, via the member at `through`.
     pub async fn id(&self, through: usize, at: usize) -> Result<u64> {
         let (client, url) = (self.client(through), self.members[at].peer_url());
         let members = self.members[through].wait_answer(async || client.members().await).await?;

@@ -1,6 +1,6 @@
 //! Revisions relative to a server's latest or compacted revision.
 //!
-//! A request that has not been sent holds them as numbers around two bases that no server reaches.
+//! Until a request is sent, it encodes them as offsets from two base values that no server reaches.
 
 use std::collections::BTreeSet;
 
@@ -13,27 +13,27 @@ use super::generator::deletes_range;
 
 /// A revision of `LATEST + n` means n after (or before, if negative) the latest revision.
 pub const LATEST: i64 = 1 << 40;
-/// The same around the revision of the last compaction.
+/// Like `LATEST`, relative to the revision of the last compaction.
 pub const COMPACTED: i64 = 1 << 41;
-/// How far from its base a relative revision may be.
-const REACH: i64 = 1 << 20;
+/// The maximum offset from a base.
+const OFFSET_MAX: i64 = 1 << 20;
 
-/// What relative revisions are relative to.
+/// The server state that relative revisions are resolved against.
 #[derive(Clone, Default, Debug)]
-pub struct Known {
+pub struct RevisionState {
     pub latest: i64,
     pub compacted: i64,
     /// The revisions of all compactions.
     pub compactions: BTreeSet<i64>,
-    /// Revisions that may have deleted a key and put it again.
-    pub rebirths: BTreeSet<i64>,
+    /// Revisions that may have deleted and recreated a key.
+    pub recreations: BTreeSet<i64>,
 }
 
-impl Known {
+impl RevisionState {
     fn absolute(&self, revision: &mut i64) {
         for (base, known) in [(LATEST, self.latest), (COMPACTED, self.compacted)] {
             let offset = revision.wrapping_sub(base);
-            if (-REACH..=REACH).contains(&offset) {
+            if (-OFFSET_MAX..=OFFSET_MAX).contains(&offset) {
                 *revision = known + offset;
                 return;
             }
@@ -49,24 +49,26 @@ impl Known {
             Call::Txn(txn) => self.txn(txn),
             Call::Compact(compact) => {
                 self.absolute(&mut compact.revision);
-                // Revision 0 would get a remembered hash, see below, and 0 is how one asks for the latest.
+                // A compaction at 0 would make etcd cache a hash for revision 0 (see below), but
+                // HashKV uses 0 to mean the latest revision.
                 compact.revision -= i64::from(compact.revision == 0);
-                // A compaction up to there would take away in etcd what is alive, see below.
-                while self.rebirths.contains(&compact.revision) {
+                // Compacting at such a revision would remove a live key in etcd (see below).
+                while self.recreations.contains(&compact.revision) {
                     compact.revision -= 1;
                 }
             }
             Call::HashKv(hash) => {
                 self.absolute(&mut hash.revision);
-                // etcd remembers the hashes that it took during its last ten compactions, until it ends,
-                // and answers with them even where the revision is compacted.
+                // Until it restarts, etcd caches the hashes from its last ten compactions, and
+                // returns them even for a compacted revision.
                 if self.compactions.contains(&hash.revision) {
                     hash.revision = 0;
                 }
-                // A key that was deleted and put again at the hashed revision it takes for one that is gone, and by that
-                // decides which rows count that are as old as the last compaction. Such transactions it means to refuse.
+                // etcd treats a key that was deleted and recreated at the hashed revision as
+                // deleted. That affects which rows from before the last compaction it hashes. etcd
+                // intends to reject such transactions.
                 let hashed = if hash.revision == 0 { self.latest } else { hash.revision };
-                if self.rebirths.contains(&hashed) {
+                if self.recreations.contains(&hashed) {
                     hash.revision = self.latest + 1;
                 }
             }
@@ -103,16 +105,16 @@ impl Known {
         }
     }
 
-    /// Takes over what an answer tells.
-    pub fn learn(&mut self, sent: &Call, revision: Option<i64>) {
+    /// Updates the state from a request and the revision in its response.
+    pub fn update(&mut self, sent: &Call, revision: Option<i64>) {
         let Some(revision) = revision else { return };
         self.latest = self.latest.max(revision);
-        match sent.bare() {
+        match sent.inner() {
             Call::Compact(compact) => {
                 self.compacted = compact.revision;
                 self.compactions.insert(compact.revision);
             }
-            Call::Txn(txn) if deletes_range(txn) => drop(self.rebirths.insert(revision)),
+            Call::Txn(txn) if deletes_range(txn) => drop(self.recreations.insert(revision)),
             _ => {}
         }
     }
@@ -123,11 +125,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn relative_revisions_become_absolute_and_others_stay() {
-        let known = Known { latest: 70, compacted: 30, ..Default::default() };
+    fn only_relative_revisions_are_resolved() {
+        let known = RevisionState { latest: 70, compacted: 30, ..Default::default() };
         let resolved = |revision| {
             let call = Call::HashKv(pb::HashKvRequest { revision });
-            let Call::HashKv(hash) = known.resolve(&call) else { panic!("another kind") };
+            let Call::HashKv(hash) = known.resolve(&call) else { panic!("expected HashKv") };
             hash.revision
         };
         assert_eq!(resolved(LATEST - 5), 65);

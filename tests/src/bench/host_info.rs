@@ -1,4 +1,4 @@
-//! Where figures were measured: they mean nothing without it.
+//! Describes the host that the benchmark runs on. Results are meaningless without it.
 
 use std::fs;
 use std::path::Path;
@@ -10,9 +10,9 @@ use super::error::BenchError;
 /// File systems that keep everything in memory, where an fsync costs nothing.
 const NO_DISK: [&str; 2] = ["tmpfs", "ramfs"];
 
-/// One line about processor, kernel, file system of the data directory, and the programs' versions.
+/// One line with the CPU, the kernel, the data directory's file system, and the servers' versions.
 ///
-/// Refuses a data directory that is not on a disk.
+/// Fails if the data directory is not on a disk.
 pub fn describe(directory: &Path, subjects: &[Subject]) -> Result<String, BenchError> {
     fs::create_dir_all(directory).map_err(BenchError::io("create the data directory"))?;
     let directory = directory.canonicalize().map_err(BenchError::io("find the data directory"))?;
@@ -22,27 +22,26 @@ pub fn describe(directory: &Path, subjects: &[Subject]) -> Result<String, BenchE
         let kind = file_system.to_owned();
         return Err(BenchError::NoDisk { path: directory, kind });
     }
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name"));
-    let model =
-        model.map_or("unknown processor", |model| model.trim_start_matches(['\t', ' ', ':']));
+    let model = model.map_or("unknown CPU", |model| model.trim_start_matches(['\t', ' ', ':']));
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let mut line = format!("{processors} x {model}, Linux {}, {file_system}", kernel.trim());
+    let mut line = format!("{cpus} x {model}, Linux {}, {file_system}", kernel.trim());
     for subject in subjects {
         line += &format!("; {} {}", subject.label, version(subject)?);
     }
     Ok(line)
 }
 
-/// The type of the file system whose mount point is the longest that holds the path.
+/// The file system type of the longest mount point that contains `path`.
 fn file_system_of<'a>(path: &Path, mounts: &'a str) -> &'a str {
     let mount = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         let (point, kind) = (fields.next()?, fields.next()?);
         path.starts_with(point).then_some((point.len(), kind))
     });
-    // The later of two mounts on one point hides the earlier.
+    // Of two mounts on the same point, the later one hides the earlier.
     mount.max_by_key(|(length, _)| *length).map_or("unknown", |(_, kind)| kind)
 }
 
@@ -66,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_system_is_that_of_the_nearest_mount() {
+    fn nearest_mount_determines_the_file_system() {
         let mounts = "/dev/a / ext4 rw 0 0\ntmpfs /tmp tmpfs rw 0 0\n/dev/b /tmp/disk xfs rw 0 0\n";
         let kind = |path: &str| file_system_of(Path::new(path), mounts);
         assert_eq!(
