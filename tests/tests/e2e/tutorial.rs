@@ -1,12 +1,21 @@
-//! Our tutorial, `docs/tutorial.md`, and the page about users, `docs/authentication.md`: every command of them is typed into
-//! a terminal, in order, and prints what the page has below it; once with `instarctl`, once with the real etcdctl, which
-//! therefore print the same.
+//! Runs the commands of the documentation. This file covers `docs/tutorial.md` and
+//! `docs/authentication.md`; `manual` covers the pages that start their own servers.
 //!
-//! A block ```` ```console ```` has commands behind `$ ` and below each its output. Lines behind `> ` are typed when all
-//! before them was printed, and `^C` is that key. A line behind `! ` is an error: the command fails, and any other command
-//! must not. A block `background` has a terminal of its own and goes on while the next ones run; with `first` those wait
-//! until it has printed all of its own. `docker` stands for the members of a cluster of processes. Nothing sleeps: after a
-//! `sleep` the next command is repeated until it prints what it should.
+//! Each command is typed into a terminal and must print what the page shows below it. Both pages
+//! run once with `instarctl` and once with the real etcdctl. In a `console` block:
+//!
+//! - `$ ` starts a command.
+//! - `> ` starts a line of input, which is typed once the output above it has appeared. `^C` is
+//!   Ctrl-C.
+//! - `! ` starts an expected error. That command must fail; all others must succeed.
+//!
+//! A `console background` block runs in its own terminal, while the following commands run. With
+//! `first`, those wait until it has printed all its output. `docker` is emulated on a cluster of
+//! processes. `sleep` is skipped: the next command is retried until its output matches.
+
+mod manual;
+mod page;
+mod servers;
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
@@ -18,54 +27,55 @@ use tests::case::{Scene, Verdict};
 use tests::client::Client;
 use tests::cluster::{Cluster, POLL_EVERY, Plan, etcd_programs, instarctl};
 
+pub use self::manual::{manual_commands_run, migration_commands_run};
 use super::terminal::{PROMPTS, Terminal};
 
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
-/// How many commands the tutorial has at least; so that one that is not found is missed.
-const COMMANDS_LEAST: usize = 74;
-const USERS_PAGE: &str = include_str!("../../../docs/authentication.md");
-const COMMANDS_OF_USERS_LEAST: usize = 19;
-/// The longest until a command prints what it should: a lease of a minute is to end.
-const PRINTED_WITHIN: Duration = Duration::from_secs(90);
-/// Where the tutorial's leader is among the members.
+/// Lower bound on the number of commands, so that a parser that finds none cannot pass.
+const MIN_TUTORIAL_COMMANDS: usize = 74;
+const AUTH_PAGE: &str = include_str!("../../../docs/authentication.md");
+const MIN_AUTH_COMMANDS: usize = 19;
+/// Timeout for a command's expected output. It covers the expiry of a 60 s lease.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Index of the member that is the leader in the tutorial.
 const LEADER: usize = 1;
-/// Commands whose output has times, ids and sizes.
-const WITH_NUMBERS: [&str; 3] = ["endpoint", "member", "lease"];
+/// Commands whose output contains times, IDs and sizes.
+const VARYING_COMMANDS: [&str; 3] = ["endpoint", "member", "lease"];
 const UNITS: [&str; 3] = ["kB", "MB", "GB"];
 const INTERRUPT: &str = "\u{3}";
-/// What a terminal shows of it.
-const INTERRUPTED: &str = "^C";
-/// etcdctl's own log, which goes to the terminal as well.
-const LOGGED: &str = "{\"level\":";
-/// What instarctl adds to an error, and etcdctl does not.
-const HINT: &str = "Hint: ";
-/// The page was written at this time.
-const CLOCK: &str = "date() { echo 2025-07-14-10-30-00; }";
-/// A column of a table, and what stands between two of them.
-const LEADS: &str = "IS LEADER";
-const BETWEEN_CELLS: &str = " │ ";
+/// How a terminal echoes `INTERRUPT`.
+const INTERRUPT_ECHO: &str = "^C";
+/// Starts a line of etcdctl's own log, which also goes to the terminal.
+const JSON_LOG_PREFIX: &str = "{\"level\":";
+/// Starts the line that instarctl, unlike etcdctl, adds to an error.
+const HINT_PREFIX: &str = "Hint: ";
+/// Makes `date` print the time that the page shows.
+const FIXED_DATE: &str = "date() { echo 2025-07-14-10-30-00; }";
+/// The header of the leader column in `endpoint status -w table`.
+const LEADER_COLUMN: &str = "IS LEADER";
+const CELL_SEPARATOR: &str = " │ ";
 
-/// A command of the page.
+/// A command on the page.
 #[derive(Debug, Default)]
 struct Step {
     command: String,
-    /// With what is typed, as a terminal shows both.
+    /// The expected output, including the echo of the input.
     printed: String,
-    typed: Vec<Typed>,
+    typed: Vec<Input>,
     errors: Vec<String>,
     is_background: bool,
-    /// Whether the next one waits until it has printed everything.
+    /// Whether the next command waits until this one has printed all its output.
     is_first: bool,
 }
 
 #[derive(Debug)]
-struct Typed {
-    /// What is printed by then.
+struct Input {
+    /// The output that must appear before `text` is typed.
     after: String,
     text: String,
 }
 
-fn steps(page: &str) -> Vec<Step> {
+fn parse_steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut block: Option<&str> = None;
     for line in page.lines() {
@@ -89,33 +99,33 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 impl Step {
-    /// Takes a line from below the command.
+    /// Adds a line that follows the command on the page.
     fn add(&mut self, line: &str) {
         if let Some(error) = line.strip_prefix("! ") {
             self.errors.push(error.to_owned());
             return;
         }
         let typed = line.strip_prefix('>').map(|text| format!("{}\n", text.trim_start()));
-        let is_interrupt = line == INTERRUPTED;
+        let is_interrupt = line == INTERRUPT_ECHO;
         if let Some(text) = typed.clone().or_else(|| is_interrupt.then(|| INTERRUPT.to_owned())) {
-            self.typed.push(Typed { after: self.printed.clone(), text });
+            self.typed.push(Input { after: self.printed.clone(), text });
         }
         if !is_interrupt {
             self.printed += &typed.unwrap_or_else(|| format!("{line}\n"));
         }
     }
 
-    /// Whether this is what the page has, but for what differs each time.
-    fn is_as(&self, printed: &str, page: &str) -> bool {
-        match WITH_NUMBERS.iter().any(|word| self.command.contains(&format!(" {word} "))) {
-            true => shape(printed) == shape(page),
+    /// Compares output with the page's, ignoring values that differ from run to run.
+    fn output_matches(&self, printed: &str, page: &str) -> bool {
+        match VARYING_COMMANDS.iter().any(|word| self.command.contains(&format!(" {word} "))) {
+            true => normalize(printed) == normalize(page),
             false => printed == page,
         }
     }
 
-    /// Whether the command has printed, and ended, as the page says.
-    fn is_done(&self, printed: &str, exit: i32) -> bool {
-        // What a shell says at its end differs.
+    /// Whether the output and the exit status match the page.
+    fn result_matches(&self, printed: &str, exit: i32) -> bool {
+        // Shells differ in what they print on exit.
         if self.command == "exit" || self.opens_shell() {
             return true;
         }
@@ -123,15 +133,16 @@ impl Step {
         let rest = printed.split_inclusive('\n');
         let rest: String = rest
             .filter(|line| {
-                ![LOGGED, HINT].iter().any(|own| line.starts_with(own)) && !is_error(line)
+                ![JSON_LOG_PREFIX, HINT_PREFIX].iter().any(|own| line.starts_with(own))
+                    && !is_error(line)
             })
             .collect();
-        let rest = rest.replace(&format!("{INTERRUPTED}\n"), "").replace(INTERRUPTED, "");
+        let rest = rest.replace(&format!("{INTERRUPT_ECHO}\n"), "").replace(INTERRUPT_ECHO, "");
         let is_interrupted = self.typed.iter().any(|typed| typed.text == INTERRUPT);
-        let is_ended_so = is_interrupted || (exit == 0) == self.errors.is_empty();
-        is_ended_so
+        let exit_matches = is_interrupted || (exit == 0) == self.errors.is_empty();
+        exit_matches
             && self.errors.iter().all(|error| printed.contains(error))
-            && self.is_as(&rest, &self.printed)
+            && self.output_matches(&rest, &self.printed)
     }
 
     fn opens_shell(&self) -> bool {
@@ -139,13 +150,13 @@ impl Step {
     }
 }
 
-/// The rows of an output without what differs each time: numbers and ids, borders, the order of members, and who of them
-/// leads.
-fn shape(text: &str) -> Vec<String> {
+/// Removes what differs from run to run: numbers, IDs, table borders, the order of the members, and
+/// which of them is the leader.
+fn normalize(text: &str) -> Vec<String> {
     let mut rows = Vec::new();
     for line in text.lines() {
-        // Without its first cell, the endpoint, a row does not say who leads.
-        let cells = line.split_once(BETWEEN_CELLS).filter(|_| text.contains(LEADS));
+        // Separate the endpoint from the rest of its row, so that any member may be the leader.
+        let cells = line.split_once(CELL_SEPARATOR).filter(|_| text.contains(LEADER_COLUMN));
         let (endpoint, row) = cells.unwrap_or(("", line));
         rows.extend([endpoint, row].map(words));
     }
@@ -154,7 +165,7 @@ fn shape(text: &str) -> Vec<String> {
     rows
 }
 
-/// The words of a row in their order, and the lines between its cells.
+/// The words and cell separators of a row, with numbers and units masked.
 fn words(row: &str) -> String {
     let is_part = |c: char| c.is_alphanumeric() || ".│".contains(c);
     let words = row.split(|c: char| !is_part(c)).filter(|word| !word.is_empty());
@@ -169,24 +180,25 @@ fn words(row: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// The members that a page is played on.
+/// The cluster that a page runs against.
 pub(super) trait Members {
-    /// What a shell runs first, so that `docker` does what it means here.
+    /// The startup script of each shell. It defines `docker`.
     fn script(&self) -> String;
-    /// Where a terminal is at home.
+    /// The home directory of each terminal.
     fn directory(&self) -> &Path;
-    /// A line with the names that files and members have here, and an output with those of the page.
+    /// Replaces the page's file and member names in a command with the real ones.
     fn named_here(&self, line: &str) -> String;
+    /// Replaces the real names in an output with the page's.
     fn named_as_there(&self, text: &str) -> String;
     async fn stop(&mut self, name: &str) -> Result<()>;
     async fn start(&mut self, name: &str) -> Result<()>;
     fn client(&self) -> Client;
 }
 
-/// Members that are processes, and a program that is called with the address of one of them.
+/// A cluster of local processes, with one client binary linked as `etcdctl`.
 struct Processes {
     cluster: Cluster,
-    /// Where files go that the tutorial has in `/tmp`, and where `etcdctl` is.
+    /// Stands in for `/tmp`, and holds the `etcdctl` link.
     directory: PathBuf,
 }
 
@@ -205,7 +217,7 @@ impl Processes {
 }
 
 impl Members for Processes {
-    /// `docker exec NAME` runs what follows with this member as its endpoint.
+    /// `docker exec NAME COMMAND` runs the command with that member as its endpoint.
     fn script(&self) -> String {
         let mut script = format!("export PATH='{}':$PATH\n", self.directory.display());
         for (at, member) in self.cluster.members.iter().enumerate() {
@@ -240,11 +252,11 @@ impl Members for Processes {
     }
 
     async fn stop(&mut self, name: &str) -> Result<()> {
-        self.cluster.members[member_named(name)?].terminate().await.map(drop)
+        self.cluster.members[member_index(name)?].terminate().await.map(drop)
     }
 
     async fn start(&mut self, name: &str) -> Result<()> {
-        self.cluster.members[member_named(name)?].spawn()
+        self.cluster.members[member_index(name)?].spawn()
     }
 
     fn client(&self) -> Client {
@@ -252,97 +264,104 @@ impl Members for Processes {
     }
 }
 
-/// The tutorial while it is played.
-struct Play<'a, M> {
+/// The state of a page while it runs.
+struct Runner<'a, M> {
     members: &'a mut M,
     terminal: Terminal,
-    /// Terminals in which something goes on, and how.
+    /// The running background commands.
     background: Vec<(Terminal, &'a Step)>,
 }
 
-/// Plays the whole tutorial; says how many commands it has.
+/// Runs the whole tutorial, and returns the number of commands.
 pub(super) async fn play(members: &mut impl Members) -> Result<usize> {
-    play_page(members, TUTORIAL, COMMANDS_LEAST).await
+    run_page(members, TUTORIAL, MIN_TUTORIAL_COMMANDS).await
 }
 
-async fn play_page(members: &mut impl Members, page: &str, least: usize) -> Result<usize> {
-    let steps = steps(page);
-    ensure!(steps.len() >= least, "only {} commands were found", steps.len());
-    let script = format!("{}\n{CLOCK}", members.script());
+async fn run_page(members: &mut impl Members, page: &str, min_commands: usize) -> Result<usize> {
+    let steps = parse_steps(page);
+    ensure!(steps.len() >= min_commands, "only {} commands were found", steps.len());
+    let script = format!("{}\n{FIXED_DATE}", members.script());
     let terminal = Terminal::open(&script, members.directory()).await?;
-    let mut play = Play { members, terminal, background: Vec::new() };
-    let mut is_repeated = false;
+    let mut runner = Runner { members, terminal, background: Vec::new() };
+    let mut retry = false;
     for step in &steps {
         if step.command.starts_with("sleep ") {
-            is_repeated = true;
+            retry = true;
             continue;
         }
-        play.step(step, is_repeated).await.with_context(|| format!("$ {}", step.command))?;
-        is_repeated = false;
+        runner.step(step, retry).await.with_context(|| format!("$ {}", step.command))?;
+        retry = false;
     }
-    play.end_background().await?;
+    runner.finish_background().await?;
     Ok(steps.len())
 }
 
-impl<'a, M: Members> Play<'a, M> {
-    /// Plays a step. One that may take its time is repeated until it prints what it should.
-    async fn step(&mut self, step: &'a Step, is_repeated: bool) -> Result<()> {
+impl<'a, M: Members> Runner<'a, M> {
+    /// Runs a step. With `retry`, repeats it until its result matches the page.
+    async fn step(&mut self, step: &'a Step, retry: bool) -> Result<()> {
         let words: Vec<&str> = step.command.split(' ').collect();
         match words.as_slice() {
             ["docker", "stop", names @ ..] => {
-                ensure!(step.printed.lines().eq(names.iter().copied()), "it prints their names");
-                // Without a leader, a watch ends with an error.
-                self.end_background().await?;
+                ensure!(
+                    step.printed.lines().eq(names.iter().copied()),
+                    "the page must show the stopped members' names"
+                );
+                // Finish watches first: they fail once there is no leader.
+                self.finish_background().await?;
                 for name in names {
                     self.members.stop(name).await?;
                 }
                 return Ok(());
             }
             ["docker", "start", name] => {
-                ensure!(step.printed.trim_end() == *name, "it prints its name");
+                ensure!(
+                    step.printed.trim_end() == *name,
+                    "the page must show the started member's name"
+                );
                 return self.members.start(name).await;
             }
             _ if step.is_background => return self.start_background(step).await,
             _ => {}
         }
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let (printed, exit) = self.run(step).await?;
-            if step.is_done(&printed, exit) {
+            if step.result_matches(&printed, exit) {
                 return Ok(());
             }
             let (expected, errors) = (&step.printed, &step.errors);
             ensure!(
-                is_repeated && began.elapsed() < PRINTED_WITHIN,
-                "{printed}and ends with {exit}, instead of\n{expected}{errors:?}"
+                retry && started.elapsed() < OUTPUT_TIMEOUT,
+                "exited with {exit} and printed:\n{printed}the page has:\n{expected}{errors:?}"
             );
             tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
-    /// Types a command and what it asks for; returns what it has printed, and how it ended.
+    /// Types a command and its input. Returns its output and exit status.
     async fn run(&mut self, step: &Step) -> Result<(String, i32)> {
         let Self { members, terminal, .. } = self;
         terminal.enter(&members.named_here(&step.command)).await?;
         if step.opens_shell() {
-            terminal.read_until(PRINTED_WITHIN, |printed, _| !printed.is_empty()).await?;
+            terminal.read_until(OUTPUT_TIMEOUT, |printed, _| !printed.is_empty()).await?;
             terminal.enter(PROMPTS).await?;
         }
         for typed in &step.typed {
-            let is_there =
-                |printed: &str, _| step.is_as(&members.named_as_there(printed), &typed.after);
-            terminal.read_until(PRINTED_WITHIN, is_there).await?;
+            let is_complete = |printed: &str, _| {
+                step.output_matches(&members.named_as_there(printed), &typed.after)
+            };
+            terminal.read_until(OUTPUT_TIMEOUT, is_complete).await?;
             terminal.type_in(&typed.text).await?;
         }
-        let (printed, exit) = terminal.read_until(PRINTED_WITHIN, |_, exit| exit.is_some()).await?;
-        Ok((members.named_as_there(&printed), exit.context("it has ended")?))
+        let (printed, exit) = terminal.read_until(OUTPUT_TIMEOUT, |_, exit| exit.is_some()).await?;
+        Ok((members.named_as_there(&printed), exit.context("the command has no exit status")?))
     }
 
-    /// Waits until all that goes on has printed what it should, and ends it.
-    async fn end_background(&mut self) -> Result<()> {
+    /// Waits for the expected output of each background command, then ends it.
+    async fn finish_background(&mut self) -> Result<()> {
         for (mut terminal, step) in std::mem::take(&mut self.background) {
-            let is_there = |printed: &str, _| step.is_as(printed, &step.printed);
-            let read = terminal.read_until(PRINTED_WITHIN, is_there).await;
+            let is_complete = |printed: &str, _| step.output_matches(printed, &step.printed);
+            let read = terminal.read_until(OUTPUT_TIMEOUT, is_complete).await;
             read.with_context(|| format!("in the background: $ {}", step.command))?;
         }
         Ok(())
@@ -351,42 +370,42 @@ impl<'a, M: Members> Play<'a, M> {
     async fn start_background(&mut self, step: &'a Step) -> Result<()> {
         let mut line = step.command.clone();
         if line.contains(" watch ") {
-            // From the next revision on, so that it does not matter when the watch is there.
+            // Watch from the next revision, so that a late start misses no event.
             let revision = self.members.client().status().await?.header.unwrap_or_default();
             _ = write!(line, " --rev={}", revision.revision + 1);
         }
         let mut terminal = Terminal::open(&self.members.script(), self.members.directory()).await?;
         terminal.enter(&line).await?;
         if step.is_first {
-            let is_there = |printed: &str, _| step.is_as(printed, &step.printed);
-            terminal.read_until(PRINTED_WITHIN, is_there).await?;
+            let is_complete = |printed: &str, _| step.output_matches(printed, &step.printed);
+            terminal.read_until(OUTPUT_TIMEOUT, is_complete).await?;
         }
         self.background.push((terminal, step));
         Ok(())
     }
 }
 
-fn member_named(name: &str) -> Result<usize> {
+fn member_index(name: &str) -> Result<usize> {
     let number: Option<usize> = name.strip_prefix("etcd").and_then(|number| number.parse().ok());
     number.and_then(|number| number.checked_sub(1)).with_context(|| format!("no member {name}"))
 }
 
-/// Every command of the page prints what the page says, with either program.
+/// Every command of the tutorial prints what the page shows, with instarctl and with etcdctl.
 pub async fn every_command_prints_what_it_says(scene: Scene) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
     let instarctl = instarctl()?;
-    // Most of the time is waited, for a lease that ends.
+    // Run both at once: most of the time goes into waiting for a lease to expire.
     tokio::try_join!(
-        play_with(&scene, "instarctl", &instarctl),
-        play_with(&scene, "etcdctl", &etcdctl)
+        run_tutorial_with(&scene, "instarctl", &instarctl),
+        run_tutorial_with(&scene, "etcdctl", &etcdctl)
     )?;
     Ok(Verdict::Passed)
 }
 
-/// The same of the page about users.
+/// The same for `docs/authentication.md`.
 pub async fn users_are_as_the_page_says(scene: Scene) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
@@ -397,13 +416,13 @@ pub async fn users_are_as_the_page_says(scene: Scene) -> Result<Verdict> {
     }
     for (name, program) in [("instarctl", instarctl()?), ("etcdctl", etcdctl)] {
         let mut members = Processes::start(&scene, name, &program).await?;
-        let played = play_page(&mut members, USERS_PAGE, COMMANDS_OF_USERS_LEAST).await;
-        played.with_context(|| format!("with {name}"))?;
+        let result = run_page(&mut members, AUTH_PAGE, MIN_AUTH_COMMANDS).await;
+        result.with_context(|| format!("with {name}"))?;
     }
     Ok(Verdict::Passed)
 }
 
-async fn play_with(scene: &Scene, name: &str, program: &Path) -> Result<()> {
+async fn run_tutorial_with(scene: &Scene, name: &str, program: &Path) -> Result<()> {
     let mut members = Processes::start(scene, name, program).await?;
     let commands = play(&mut members).await.with_context(|| format!("with {name}"))?;
     scene.note(format!("{commands} commands with {name}"));
