@@ -1,27 +1,28 @@
-//! What can be refused without looking at the state: etcd's checks, in its order (server/etcdserver/api/v3rpc/key.go);
-//! and how a request that passes is to be served.
+//! Stateless request validation and routing.
+//!
+//! The checks match etcd's and run in the same order (server/etcdserver/api/v3rpc/key.go).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::auth::NAME_BYTES_MAX;
-use crate::auth_request::{AuthChange, AuthQuestion, Wish};
+use crate::auth_request::{AuthChange, AuthCheck, AuthQuery};
 use crate::lease_request::LeaseGrant;
 use crate::rejection::Rejection;
 use crate::request::{AlarmAction, DeleteRange, Op, Put, Range, Request, Txns};
 use crate::txn;
 
-/// The longest time to live, in seconds.
+/// The maximum lease TTL, in seconds.
 const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
-/// How a request is to be served.
+/// How the host must serve a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// Through the log.
+    /// Propose it to the Raft log.
     Write,
-    /// By `query`, on a state as new as the cluster's.
+    /// Linearizable read: call `query` once the member has caught up with the cluster.
     Read,
-    /// By `query`, on the member's own state.
+    /// Serializable read: call `query` on the member's local state.
     LocalRead,
 }
 
@@ -32,8 +33,8 @@ pub struct Admission {
     pub heavy: bool,
 }
 
-/// Refuses a request that no state could make valid. `operations` is the most that a transaction may have in one
-/// list, with every level of nesting taking from it.
+/// Rejects a request that is invalid in every state. `operations` limits the length of each list in
+/// a transaction; nested transactions get what their parents leave of the limit.
 pub fn check(request: &Request<'_>, operations: u32) -> Result<(), Rejection> {
     match request {
         Request::Range(range) => check_range(range),
@@ -61,18 +62,18 @@ pub fn check(request: &Request<'_>, operations: u32) -> Result<(), Rejection> {
         | Request::LeaseLeases
         | Request::Alarm(_)
         | Request::WatchStep(_)
-        | Request::AuthQuestion(_)
+        | Request::AuthQuery(_)
         | Request::AuthCheck(_)
         | Request::AuthUser(_) => Ok(()),
     }
 }
 
-/// How a request that passed `check` is to be served.
+/// Routes a request that has passed `check`.
 pub fn admission(request: &Request<'_>) -> Admission {
     let read = |serializable| if serializable { Route::LocalRead } else { Route::Read };
     let (route, heavy) = match request {
         Request::Range(range) => (read(range.serializable), !range.range_end.is_empty()),
-        // Later steps read at a revision that this member has already read at.
+        // Later steps read at a revision that this member has already served.
         Request::RangeStream(step) => {
             (read(step.range.serializable || step.pinned_revision != 0), true)
         }
@@ -80,15 +81,15 @@ pub fn admission(request: &Request<'_>) -> Admission {
             (read(txn::is_serializable(txns)), txn::is_heavy(txns))
         }
         Request::HashKv(_) | Request::Hash | Request::WatchStep(_) => (Route::LocalRead, true),
-        // Whether the leader knows the lease was asked before.
-        Request::LeaseTimeToLive(ask) => (Route::LocalRead, ask.keys),
+        // The host has already asked the leader about the lease.
+        Request::LeaseTimeToLive(ttl) => (Route::LocalRead, ttl.keys),
         Request::LeaseLeases => (Route::LocalRead, true),
         Request::Alarm(alarm) if alarm.action == AlarmAction::Get => (Route::Read, false),
-        Request::AuthQuestion(question) => {
-            (Route::Read, matches!(question, AuthQuestion::Users | AuthQuestion::Roles))
+        Request::AuthQuery(query) => {
+            (Route::Read, matches!(query, AuthQuery::Users | AuthQuery::Roles))
         }
-        // The member that is asked has found out who the asker is.
-        Request::AuthCheck(wish) => (Route::LocalRead, matches!(wish, Wish::RenewLease(_))),
+        // The member that received the request has already authenticated the caller.
+        Request::AuthCheck(check) => (Route::LocalRead, matches!(check, AuthCheck::RenewLease(_))),
         Request::AuthUser(_) => (Route::LocalRead, false),
         Request::Put(_)
         | Request::DeleteRange(_)
@@ -142,12 +143,12 @@ fn check_put(put: &Put<'_>) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The shortest time to live is the host's to raise: it depends on how long elections take.
+/// The host enforces the minimum TTL, because it depends on the election timeout.
 fn check_lease_grant(grant: &LeaseGrant) -> Result<(), Rejection> {
     if grant.ttl > LEASE_TTL_MAX { Err(Rejection::lease_ttl_too_large()) } else { Ok(()) }
 }
 
-/// All that etcd refuses itself comes behind the asker's right to change something: see `auth`.
+/// Only Instar's own checks. etcd's checks must follow the permission check, so they are in `auth`.
 fn check_auth_change(change: &AuthChange<'_>) -> Result<(), Rejection> {
     match change {
         AuthChange::AddUser { password, .. } | AuthChange::ChangePassword { password, .. }
@@ -168,8 +169,8 @@ fn check_delete_range(delete: &DeleteRange<'_>) -> Result<(), Rejection> {
     if delete.key.is_empty() { Err(Rejection::empty_key()) } else { Ok(()) }
 }
 
-fn check_txn(txns: &Txns<'_>, place: usize, operations: i64) -> Result<(), Rejection> {
-    let txn = txns.get(place);
+fn check_txn(txns: &Txns<'_>, position: usize, operations: i64) -> Result<(), Rejection> {
+    let txn = txns.get(position);
     let longest = txn.compares.len().max(txn.success.len()).max(txn.failure.len()) as i64;
     if longest > operations {
         return Err(Rejection::too_many_ops());
@@ -182,7 +183,7 @@ fn check_txn(txns: &Txns<'_>, place: usize, operations: i64) -> Result<(), Rejec
             Op::Range(range) => check_range(range)?,
             Op::Put(put) => check_put(put)?,
             Op::DeleteRange(delete) => check_delete_range(delete)?,
-            Op::Txn(place) => check_txn(txns, *place, operations - longest)?,
+            Op::Txn(position) => check_txn(txns, *position, operations - longest)?,
             Op::TooDeep => return Err(Rejection::too_many_ops()),
             Op::Empty => return Err(Rejection::key_not_found()),
         }
@@ -197,11 +198,11 @@ struct Writes<'a> {
     deletes: Intervals<'a>,
 }
 
-/// Refuses a list of operations that puts a key twice, or puts and deletes it. Branches of one transaction may write
-/// the same keys, as only one of them is taken.
+/// Rejects a list of operations that puts a key twice, or both puts and deletes it. The two
+/// branches of a transaction may write the same keys, because only one of them runs.
 ///
-/// As in etcd, deletions of an earlier nested transaction count against the puts of a later one, but not the other way
-/// round.
+/// As in etcd, deletes in an earlier nested transaction conflict with puts in a later one, but not
+/// vice versa.
 fn check_overlaps<'a>(txns: &Txns<'a>, ops: &[Op<'a>]) -> Result<Writes<'a>, Rejection> {
     let mut writes = Writes::default();
     for op in ops {
@@ -210,8 +211,8 @@ fn check_overlaps<'a>(txns: &Txns<'a>, ops: &[Op<'a>]) -> Result<Writes<'a>, Rej
         }
     }
     for op in ops {
-        if let Op::Txn(place) = op {
-            let txn = txns.get(*place);
+        if let Op::Txn(position) = op {
+            let txn = txns.get(*position);
             let then = check_overlaps(txns, &txn.success)?;
             let otherwise = check_overlaps(txns, &txn.failure)?;
             writes.add_branches(then, otherwise)?;
@@ -249,17 +250,17 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// The last key of an interval of keys.
+/// The upper bound of a key interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End<'a> {
-    /// The first key behind it.
+    /// An exclusive bound.
     Before(&'a [u8]),
-    /// Its only key.
+    /// An inclusive bound, from a single-key delete.
     At(&'a [u8]),
 }
 
 impl<'a> End<'a> {
-    /// Whether a key, not before the interval's begin, is in it.
+    /// Whether `key` is within the bound.
     fn covers(self, key: &[u8]) -> bool {
         match self {
             End::Before(end) => key < end,
@@ -267,7 +268,7 @@ impl<'a> End<'a> {
         }
     }
 
-    /// The bytes of the first key behind the interval, in two parts.
+    /// The exclusive bound, as two slices to concatenate.
     fn limit(self) -> (&'a [u8], &'static [u8]) {
         match self {
             End::Before(end) => (end, &[]),
@@ -284,12 +285,13 @@ impl<'a> End<'a> {
     }
 }
 
-/// A set of keys as intervals that do not overlap: begin -> end.
+/// A set of keys, stored as disjoint intervals: begin -> end.
 #[derive(Debug, Default)]
 struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
 
 impl<'a> Intervals<'a> {
-    /// A range end of one zero byte is taken literally here, as etcd does, and makes an interval without keys.
+    /// As in etcd, a `range_end` of one zero byte is taken literally here, which gives an empty
+    /// interval.
     fn insert(&mut self, delete: &DeleteRange<'a>) {
         let end = match delete.range_end {
             [] => End::At(delete.key),
@@ -302,13 +304,13 @@ impl<'a> Intervals<'a> {
         if !end.covers(begin) {
             return;
         }
-        if let Some((before, before_end)) = self.last_until(begin)
+        if let Some((before, before_end)) = self.last_at_or_before(begin)
             && before_end.covers(begin)
         {
             begin = before;
             end = end.max(before_end);
         }
-        while let Some((after, after_end)) = self.first_from(begin)
+        while let Some((after, after_end)) = self.first_at_or_after(begin)
             && end.covers(after)
         {
             end = end.max(after_end);
@@ -327,15 +329,15 @@ impl<'a> Intervals<'a> {
     }
 
     fn contains(&self, key: &[u8]) -> bool {
-        self.last_until(key).is_some_and(|(_, end)| end.covers(key))
+        self.last_at_or_before(key).is_some_and(|(_, end)| end.covers(key))
     }
 
-    fn last_until(&self, key: &[u8]) -> Option<(&'a [u8], End<'a>)> {
+    fn last_at_or_before(&self, key: &[u8]) -> Option<(&'a [u8], End<'a>)> {
         let range = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         range.map(|(begin, end)| (*begin, *end)).next_back()
     }
 
-    fn first_from(&self, key: &[u8]) -> Option<(&'a [u8], End<'a>)> {
+    fn first_at_or_after(&self, key: &[u8]) -> Option<(&'a [u8], End<'a>)> {
         let range = self.0.range::<[u8], _>((Bound::Included(key), Bound::Unbounded));
         range.map(|(begin, end)| (*begin, *end)).next()
     }
@@ -346,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals_are_the_union_of_what_was_inserted() {
+    fn intervals_form_union_of_inserted_ranges() {
         let keys: Vec<&[u8]> = vec![b"a", b"a\0", b"a\0\0", b"b", b"b\0", b"c", b"d"];
         let mut deletes = Vec::new();
         for key in &keys {

@@ -1,8 +1,9 @@
-//! Alarms (server/etcdserver/api/v3alarm), and what is refused while one is raised (server/etcdserver/apply: capped.go,
-//! corrupt.go).
+//! Alarms (server/etcdserver/api/v3alarm) and the requests they block (server/etcdserver/apply:
+//! capped.go, corrupt.go).
 //!
-//! The `alarm` table is etcd's bucket: a row's key is a marshalled AlarmMember, its value is empty. The state row has
-//! which kinds are raised, so that no other request looks here.
+//! The `alarm` table matches etcd's bucket: each key is a marshalled AlarmMember and each value is
+//! empty. The state row caches which alarm types are active, so other requests never read this
+//! table.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +14,7 @@ use crate::state::State;
 use crate::tables::{ALARM, Tables, scan_all};
 use crate::wire::{self, Content, Fields};
 
-/// Rows fetched at once: a member has a handful of them at most.
+/// Rows per scan. Each member has only a few alarms.
 const PAGE_ROWS: u32 = 100;
 
 const MEMBER_ID_FIELD: u32 = 1;
@@ -21,7 +22,7 @@ const KIND_FIELD: u32 = 2;
 /// `alarms` of an AlarmResponse.
 const ALARMS_FIELD: u32 = 2;
 
-/// Which kinds are raised, by any member.
+/// The alarm types that are active on any member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Raised {
     pub no_space: bool,
@@ -32,7 +33,7 @@ impl Raised {
     const NO_SPACE: u8 = 1;
     const CORRUPT: u8 = 2;
 
-    /// What the `alarm` table stands for.
+    /// Computes the active alarm types from the `alarm` table.
     pub fn derive<T: Tables>(tables: &T) -> Raised {
         let mut raised = Raised::default();
         visit(tables, &mut |_, kind| match kind {
@@ -52,36 +53,37 @@ impl Raised {
     }
 }
 
-/// Refuses what must not be applied under the alarms that are raised. Reads are none of its business, and neither are a
-/// compaction's steps, which only finish what was begun before.
+/// Rejects a command that an active alarm blocks. Reads are not affected, nor are compaction steps,
+/// which only finish an earlier compaction.
 pub fn check(state: &State, request: &Request<'_>) -> Result<(), Rejection> {
-    let writes = match request {
-        Request::Put(_) | Request::LeaseGrant(_) => Writes { at_all: true, adds: true },
-        Request::Txn(txns) => Writes { at_all: true, adds: txns.has_put() },
-        // A lease that is over is revoked, whoever asks for it: its time waits for the alarm to be disarmed.
+    let effect = match request {
+        Request::Put(_) | Request::LeaseGrant(_) => Effect { writes: true, grows: true },
+        Request::Txn(txns) => Effect { writes: true, grows: txns.has_put() },
+        // Expiry counts as a revoke: an expired lease stays until the CORRUPT alarm is disarmed.
         Request::DeleteRange(_)
         | Request::Compaction(_)
         | Request::LeaseRevoke(_)
-        | Request::LeaseExpiry(_) => Writes { at_all: true, adds: false },
-        _ => Writes { at_all: false, adds: false },
+        | Request::LeaseExpiry(_) => Effect { writes: true, grows: false },
+        _ => Effect { writes: false, grows: false },
     };
     match state.raised {
-        Raised { corrupt: true, .. } if writes.at_all => Err(Rejection::corrupt_cluster()),
-        Raised { no_space: true, .. } if writes.adds => Err(Rejection::no_space()),
+        Raised { corrupt: true, .. } if effect.writes => Err(Rejection::corrupt_cluster()),
+        Raised { no_space: true, .. } if effect.grows => Err(Rejection::no_space()),
         _ => Ok(()),
     }
 }
 
-/// What a request does to the store.
-struct Writes {
-    at_all: bool,
-    /// Whether the store may become larger.
-    adds: bool,
+/// How a request affects the store.
+struct Effect {
+    writes: bool,
+    /// Whether the store may grow.
+    grows: bool,
 }
 
-/// Executes an AlarmRequest. Returns the body of its response and the state after it.
+/// Executes an AlarmRequest. Returns the response body and the new state.
 ///
-/// As in etcd, a raised alarm is answered as if it had been raised now, and one that is not raised is not disarmed.
+/// As in etcd, activating an active alarm returns it again, and deactivating an inactive one does
+/// nothing.
 pub fn execute<T: Tables>(
     tables: &mut T,
     state: State,
@@ -109,7 +111,8 @@ pub fn execute<T: Tables>(
     Ok((body, state))
 }
 
-/// The body of an AlarmResponse with the alarms of a kind, or with all.
+/// Returns the body of an AlarmResponse with the alarms of one type, or all alarms for
+/// `ALARM_NONE`.
 pub fn list<T: Tables>(tables: &T, kind: i32) -> Vec<u8> {
     let mut body = Vec::new();
     visit(tables, &mut |row, of_kind| {
@@ -120,7 +123,7 @@ pub fn list<T: Tables>(tables: &T, kind: i32) -> Vec<u8> {
     body
 }
 
-/// An AlarmMember: a key of the table.
+/// Encodes the table key of an alarm, an AlarmMember.
 fn row(alarm: &Alarm) -> Vec<u8> {
     let mut row = Vec::new();
     wire::put_int64(&mut row, MEMBER_ID_FIELD, alarm.member_id);
@@ -128,7 +131,7 @@ fn row(alarm: &Alarm) -> Vec<u8> {
     row
 }
 
-/// Whether a key of the table is an AlarmMember.
+/// Whether `key` decodes as an AlarmMember.
 pub fn is_row(key: &[u8]) -> bool {
     let mut fields = Fields::new(key);
     loop {
@@ -140,8 +143,8 @@ pub fn is_row(key: &[u8]) -> bool {
     }
 }
 
-/// Shows each row's key and kind.
-fn visit<T: Tables>(tables: &T, look: &mut dyn FnMut(&[u8], i32)) {
+/// Calls `visitor` with the key and alarm type of each row.
+fn visit<T: Tables>(tables: &T, visitor: &mut dyn FnMut(&[u8], i32)) {
     let _ = scan_all(tables, ALARM, &[], &[], PAGE_ROWS, &mut |row, _| {
         let mut kind = ALARM_NONE;
         let mut fields = Fields::new(row);
@@ -153,7 +156,7 @@ fn visit<T: Tables>(tables: &T, look: &mut dyn FnMut(&[u8], i32)) {
                 Err(_) => corrupt("a key of the alarm table is no AlarmMember"),
             }
         }
-        look(row, kind);
+        visitor(row, kind);
         ControlFlow::Continue(())
     });
 }

@@ -1,10 +1,10 @@
-//! Puts and deletes behind a request, in its revision: what the host's modules add to it (`instar.kv.Also`).
+//! Puts and deletes that the host's modules append to a request (`instar.kv.Also`).
 //!
-//! No response tells of them, and nobody has to be permitted to. What the end of a lease leads to is in a revision of its own
-//! behind it.
+//! They share the request's revision, do not appear in its response, and skip permission checks.
+//! Writes appended to a lease revoke or expiry get their own revision after it.
 
 use crate::Applied;
-use crate::auth_request::Asker;
+use crate::auth_request::Caller;
 use crate::rejection::Rejection;
 use crate::request::{DeleteRange, Put};
 use crate::state::State;
@@ -12,7 +12,7 @@ use crate::tables::Tables;
 use crate::wire::{Content, Fields, Malformed};
 use crate::write::{Writer, check_put};
 
-/// The field of `instar.kv.Also`, behind those of a request.
+/// The field number of `instar.kv.Also`, which follows the request's own fields.
 const FIELD: u32 = 17;
 
 enum Operation<'a> {
@@ -20,13 +20,13 @@ enum Operation<'a> {
     Delete(DeleteRange<'a>),
 }
 
-/// Operations that are to be done behind a request.
-pub struct Also<'a>(Vec<Operation<'a>>);
+/// The operations to run after a request.
+pub struct ModuleWrites<'a>(Vec<Operation<'a>>);
 
-impl<'a> Also<'a> {
-    /// Reads what is encoded behind a request: operations, and who asks.
-    pub fn parse(message: &'a [u8]) -> Result<(Self, Asker<'a>), Malformed> {
-        let (mut operations, mut asker) = (Vec::new(), Asker::default());
+impl<'a> ModuleWrites<'a> {
+    /// Decodes the fields that follow a request: the operations and the caller.
+    pub fn parse(message: &'a [u8]) -> Result<(Self, Caller<'a>), Malformed> {
+        let (mut operations, mut caller) = (Vec::new(), Caller::default());
         let mut fields = Fields::new(message);
         while let Some((number, content)) = fields.next()? {
             if let (FIELD, Content::Bytes(operation)) = (number, content) {
@@ -47,13 +47,13 @@ impl<'a> Also<'a> {
                     }
                 }
             } else if number > FIELD {
-                asker.merge_field(number, content)?;
+                caller.merge_field(number, content)?;
             }
         }
-        Ok((Also(operations), asker))
+        Ok((ModuleWrites(operations), caller))
     }
 
-    /// Refuses what the state does not allow, before anything is written.
+    /// Validates the operations against the current state, before anything is written.
     pub fn check<T: Tables>(&self, tables: &T) -> Result<(), Rejection> {
         for operation in &self.0 {
             if let Operation::Put(put) = operation {
@@ -66,38 +66,38 @@ impl<'a> Also<'a> {
         Ok(())
     }
 
-    /// Adds the operations to a transaction that has changed something.
+    /// Adds the operations to a transaction, unless it has made no changes.
     pub fn write<T: Tables>(&self, writer: &mut Writer<'_, T>) {
         if !writer.has_changes() {
             return;
         }
-        let mut unsaid = Vec::new();
+        let mut discarded_response = Vec::new();
         for operation in &self.0 {
             match operation {
-                Operation::Put(put) => writer.put(put, &mut unsaid),
-                Operation::Delete(delete) => writer.delete_range(delete, &mut unsaid),
+                Operation::Put(put) => writer.put(put, &mut discarded_response),
+                Operation::Delete(delete) => writer.delete_range(delete, &mut discarded_response),
             }
         }
     }
 
-    /// Does the operations in a revision of their own, behind what the end of leases did.
+    /// Runs the operations in a new revision, after a lease revoke or expiry that deleted keys.
     pub fn follow<T: Tables>(&self, tables: &mut T, before: State, applied: Applied) -> Applied {
         if self.0.is_empty() || applied.state.header_revision() == before.header_revision() {
             return applied;
         }
         let Applied { body, state, mut events } = applied;
         let mut writer = Writer::new(tables, state);
-        let mut unsaid = Vec::new();
+        let mut discarded_response = Vec::new();
         for operation in &self.0 {
             match operation {
-                // Its lease may be one of those that ended.
+                // The put may refer to a lease that has just been revoked.
                 Operation::Put(put) if check_put(writer.tables(), put).is_err() => {}
-                Operation::Put(put) => writer.put(put, &mut unsaid),
-                Operation::Delete(delete) => writer.delete_range(delete, &mut unsaid),
+                Operation::Put(put) => writer.put(put, &mut discarded_response),
+                Operation::Delete(delete) => writer.delete_range(delete, &mut discarded_response),
             }
         }
-        let (state, told) = writer.finish();
-        events.extend(told);
+        let (state, new_events) = writer.finish();
+        events.extend(new_events);
         Applied { body, state, events }
     }
 }

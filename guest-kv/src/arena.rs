@@ -1,25 +1,28 @@
-//! The component's allocator: memory that an instance begins with comes first, and the system's allocator after it.
+//! The component's allocator: a static arena in the instance's initial memory, with the system
+//! allocator as fallback.
 //!
-//! An instance that asks for more memory is not kept for another batch, and the host takes the memory away again: two changes
-//! of the address space, which every processor has to hear of. The system's allocator asks with its first allocation, and with
-//! that a put that comes alone cost a tenth more.
+//! An instance that grows its memory is not reused for another batch, and the host unmaps the extra
+//! memory. That is two address space changes, each of which involves every CPU. The system
+//! allocator grows memory on its first allocation, which made an unbatched put 10% more expensive.
 //!
-//! Every page that an instance has written has to be made zeroes again when it goes, so what is given back is used again
-//! first: a batch of a hundred puts writes no more pages than one put.
+//! Every page that an instance dirties must be zeroed when the instance is dropped, so freed blocks
+//! are reused first: a batch of 100 puts dirties no more pages than one put.
 //!
-//! Invariant: an allocation is a block, whose size is a power of two; blocks never change their size.
+//! Invariant: each arena allocation is a block whose size is a power of two and never changes.
 
-#![allow(unsafe_code, reason = "allocators are unsafe by their nature")]
+#![allow(unsafe_code, reason = "a global allocator requires unsafe code")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, UnsafeCell};
 use std::ptr;
 
-/// What a batch of the largest usual puts needs. It is zeroes, so nothing of it is in the component.
+/// Enough for a batch of the largest typical puts. Zero-initialised, so it adds nothing to the
+/// component's size.
 const ARENA_BYTES: usize = 512 << 10;
-/// The smallest block. All of them are aligned to it.
+/// The smallest block size, and the alignment of every block.
 const BLOCK_BYTES_MIN: usize = 16;
-/// Classes of blocks, each twice as large as the one before: the last has 64 KiB. What is larger is the system's.
+/// The number of size classes, doubling up to 64 KiB. Larger allocations go to the system
+/// allocator.
 const CLASSES: usize = 13;
 
 #[cfg(all(target_arch = "wasm32", feature = "component"))]
@@ -31,16 +34,17 @@ struct Memory(UnsafeCell<[u8; ARENA_BYTES]>);
 
 struct Arena {
     memory: Memory,
-    /// Bytes from the beginning that were given out once.
+    /// Bytes at the start of the arena that have been split into blocks.
     used: Cell<usize>,
-    /// Of each class, the block that was given back last. It holds the one before it; null ends the list.
+    /// The head of each class's free list. A free block stores a pointer to the next; null ends the
+    /// list.
     free: [Cell<*mut u8>; CLASSES],
 }
 
-// SAFETY: an instance has one thread.
+// SAFETY: a Wasm instance is single-threaded.
 unsafe impl Sync for Arena {}
 
-/// The smallest class of blocks that an allocation fits in; none if it has to be the system's.
+/// The smallest size class that fits `layout`, or `None` if it needs the system allocator.
 fn class_of(layout: Layout) -> Option<usize> {
     let blocks = layout.size().div_ceil(BLOCK_BYTES_MIN).max(1);
     let class = blocks.next_power_of_two().trailing_zeros() as usize;
@@ -61,15 +65,15 @@ impl Arena {
         self.memory.0.get().cast()
     }
 
-    fn has(&self, allocation: *mut u8) -> bool {
+    fn contains(&self, allocation: *mut u8) -> bool {
         allocation.addr().wrapping_sub(self.start().addr()) < ARENA_BYTES
     }
 
-    /// A block that nobody has; none if there is no room for one.
+    /// Returns an unused block, or `None` if the arena is full.
     fn take(&self, class: usize) -> Option<*mut u8> {
         let free = self.free[class].get();
         if !free.is_null() {
-            // SAFETY: whoever gave the block back has left the one before it there.
+            // SAFETY: `dealloc` stored the next pointer in the free block.
             self.free[class].set(unsafe { free.cast::<*mut u8>().read() });
             return Some(free);
         }
@@ -83,39 +87,39 @@ impl Arena {
     }
 }
 
-// SAFETY: blocks are disjoint, large enough for what they were taken for, and aligned; what is not the arena's is the
-// system's, which gave it out.
+// SAFETY: blocks are disjoint, aligned and large enough for their layout. Any pointer outside the
+// arena came from the system allocator.
 unsafe impl GlobalAlloc for Arena {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match class_of(layout).and_then(|class| self.take(class)) {
             Some(block) => block,
-            // SAFETY: the caller's promises are the same.
+            // SAFETY: the caller upholds the same contract.
             None => unsafe { System.alloc(layout) },
         }
     }
 
     unsafe fn dealloc(&self, allocation: *mut u8, layout: Layout) {
-        match class_of(layout).filter(|_| self.has(allocation)) {
-            // SAFETY: nobody uses the block any more, and every block has room for a pointer.
+        match class_of(layout).filter(|_| self.contains(allocation)) {
+            // SAFETY: the block is no longer in use, and every block can hold a pointer.
             Some(class) => unsafe {
                 allocation.cast::<*mut u8>().write(self.free[class].replace(allocation));
             },
-            // SAFETY: it is not the arena's, so it is the system's.
+            // SAFETY: a pointer outside the arena came from the system allocator.
             None => unsafe { System.dealloc(allocation, layout) },
         }
     }
 
     unsafe fn realloc(&self, allocation: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if !self.has(allocation) {
-            // SAFETY: it is not the arena's, so it is the system's.
+        if !self.contains(allocation) {
+            // SAFETY: a pointer outside the arena came from the system allocator.
             return unsafe { System.realloc(allocation, layout, size) };
         }
-        // SAFETY: the caller promises that `size` is valid for this alignment.
+        // SAFETY: the caller guarantees that `size` is valid for this alignment.
         let wanted = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         if class_of(wanted) == class_of(layout) {
             return allocation;
         }
-        // SAFETY: as above; old and new do not overlap.
+        // SAFETY: as above, and the old and new allocations do not overlap.
         unsafe {
             let moved = self.alloc(wanted);
             if !moved.is_null() {
@@ -131,22 +135,22 @@ unsafe impl GlobalAlloc for Arena {
 mod tests {
     use super::*;
 
-    /// It is too large for the stack.
+    /// Boxed because an arena is too large for the stack.
     fn arena() -> Box<Arena> {
-        // SAFETY: zeroes are an empty arena.
+        // SAFETY: all zeroes is a valid, empty arena.
         unsafe { Box::new_zeroed().assume_init() }
     }
 
     fn layout(size: usize, align: usize) -> Layout {
-        Layout::from_size_align(size, align).expect("a layout")
+        Layout::from_size_align(size, align).expect("valid layout")
     }
 
     #[test]
-    fn allocations_are_aligned_and_apart() {
+    fn allocations_are_aligned_and_disjoint() {
         let arena = arena();
         let mut ends = arena.start().addr();
         for (size, align) in [(1, 1), (8, 8), (3, 2), (100, 16), (17, 4), (7, 4)] {
-            // SAFETY: all layouts have a size.
+            // SAFETY: no layout is zero-sized.
             let allocation = unsafe { arena.alloc(layout(size, align)) }.addr();
             assert!(allocation % align == 0 && allocation >= ends, "{size} {align}");
             ends = allocation + size;
@@ -154,14 +158,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_is_used_again() {
+    fn freed_blocks_are_reused() {
         let arena = arena();
-        // SAFETY: each allocation is used with the layout that it has, and not after it was given back.
+        // SAFETY: each allocation is used with its own layout, and never after it is freed.
         unsafe {
             let [first, second] = [(); 2].map(|()| arena.alloc(layout(100, 8)));
             arena.dealloc(first, layout(100, 8));
             arena.dealloc(second, layout(100, 8));
-            assert_ne!(arena.alloc(layout(20, 8)), second, "it is of another class");
+            assert_ne!(arena.alloc(layout(20, 8)), second, "different size class");
             assert_eq!(arena.alloc(layout(128, 8)), second);
             assert_eq!(arena.alloc(layout(65, 1)), first);
             assert!(arena.alloc(layout(100, 8)) > second);
@@ -169,9 +173,9 @@ mod tests {
     }
 
     #[test]
-    fn an_allocation_grows_where_it_is_as_long_as_it_has_room() {
+    fn realloc_stays_in_place_within_size_class() {
         let arena = arena();
-        // SAFETY: each allocation is used with the layout that it has, and not after it was given back.
+        // SAFETY: each allocation is used with its own layout, and never after it is freed.
         unsafe {
             let first = arena.alloc(layout(20, 8));
             first.write(7);
@@ -183,24 +187,24 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_the_systems() {
+    fn falls_back_to_system_allocator() {
         let arena = arena();
         let largest = layout(BLOCK_BYTES_MIN << (CLASSES - 1), 1);
-        // SAFETY: each allocation is used with the layout that it has, and not after it was given back.
+        // SAFETY: each allocation is used with its own layout, and never after it is freed.
         unsafe {
             let aligned = arena.alloc(layout(8, 64));
-            assert!(!arena.has(aligned));
+            assert!(!arena.contains(aligned));
             arena.dealloc(aligned, layout(8, 64));
             let within = arena.alloc(largest);
             within.write(7);
             let moved = arena.realloc(within, largest, largest.size() + 1);
-            assert!(arena.has(within) && !arena.has(moved) && moved.read() == 7);
+            assert!(arena.contains(within) && !arena.contains(moved) && moved.read() == 7);
             arena.dealloc(moved, layout(largest.size() + 1, 1));
             for _ in 0..ARENA_BYTES / largest.size() {
-                assert!(arena.has(arena.alloc(largest)));
+                assert!(arena.contains(arena.alloc(largest)));
             }
             let beyond = arena.alloc(largest);
-            assert!(!arena.has(beyond));
+            assert!(!arena.contains(beyond));
             arena.dealloc(beyond, largest);
         }
     }

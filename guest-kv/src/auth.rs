@@ -1,54 +1,61 @@
-//! Users, roles and their permissions, and whether authentication is on (server/auth/store.go).
+//! The auth store: users, roles, permissions and the enabled flag (server/auth/store.go).
 //!
-//! All of it is in the `meta` table, under names of its own; the values are those of etcd's buckets `auth`, `authUsers` and
-//! `authRoles`, byte for byte:
-//! - `authEnabled`: a byte, 1 or 0. The state row has it too, so that no other request looks here while it is off.
-//! - `authRevision`: 8 bytes big-endian. It is counted up by every change, and no row stands for 1, as etcd has at first.
-//! - `authUsers/` and a name: authpb.User. `authRoles/` and a name: authpb.Role.
+//! Everything is stored in the `meta` table. The values match etcd's `auth`, `authUsers` and
+//! `authRoles` buckets byte for byte:
+//! - `authEnabled`: one byte, 1 or 0. The state row caches it, so other requests read nothing here
+//!   while authentication is disabled.
+//! - `authRevision`: 8 bytes big-endian, incremented by every change. A missing row means 1, etcd's
+//!   initial value.
+//! - `authUsers/<name>`: authpb.User.
+//! - `authRoles/<name>`: authpb.Role.
 //!
-//! Beside them is a row of our own, `tokensEnded`: the revision at which authentication was last turned off, in 8 bytes.
+//! Instar adds one row, `tokensEnded`: the auth revision (8 bytes) at which authentication was last
+//! disabled.
 //!
-//! Who may do what is the matter of `permission`.
+//! Permission checks are in `permission`.
 
 use std::ops::ControlFlow;
 
-use crate::auth_request::{AuthChange, AuthQuestion, NewPassword, Permission, text};
+use crate::auth_request::{AuthChange, AuthQuery, NewPassword, Permission, utf8};
 use crate::rejection::Rejection;
 use crate::row::corrupt;
 use crate::state::State;
 use crate::tables::{META, Tables, scan_all};
 use crate::wire::{self, Content, Fields, Malformed};
 
-/// The longest name of a user or role, in bytes: a longer one is no key in a file of etcd's, and a backup would be none.
+/// The maximum length of a user or role name, in bytes. A longer name is not a valid bbolt key and
+/// would break backups.
 pub const NAME_BYTES_MAX: usize = 32_768;
-/// Users or roles fetched at once.
+/// Users or roles per scan.
 const PAGE_ROWS: u32 = 1000;
 
 const ENABLED_KEY: &[u8] = b"authEnabled";
 const REVISION_KEY: &[u8] = b"authRevision";
-const ENDED_KEY: &[u8] = b"tokensEnded";
+const TOKENS_ENDED_KEY: &[u8] = b"tokensEnded";
 const USERS: &[u8] = b"authUsers/";
 const ROLES: &[u8] = b"authRoles/";
 
-/// The user that must be there while authentication is on, and the role that may do everything.
+/// The name of the user that must exist while authentication is enabled, and of the role that has
+/// every permission.
 const ROOT: &str = "root";
 
 const READ_WRITE: i32 = 2;
-/// What the role root is said to have, whatever was granted to it.
-const EVERYTHING: Permission<'static> = Permission { kind: READ_WRITE, key: &[], range_end: &[0] };
+/// The permission reported for the root role, regardless of its grants.
+const ROOT_PERMISSION: Permission<'static> =
+    Permission { kind: READ_WRITE, key: &[], range_end: &[0] };
 
-/// `roles`, `users` or `perm` of an answer.
+/// The `roles`, `users` or `perm` field of a response.
 const LISTED_FIELD: u32 = 2;
 
 /// authpb.User.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User<'a> {
     pub name: &'a str,
-    /// Hashed with bcrypt; empty if there is none.
+    /// The bcrypt hash; empty if the user has no password.
     pub password: &'a [u8],
     /// In ascending order.
     pub roles: Vec<&'a str>,
-    /// Whether the user is one without a password; users of old versions of etcd do not say.
+    /// The `no_password` option; `None` for users created by old etcd versions.
     pub no_password: Option<bool>,
 }
 
@@ -58,9 +65,9 @@ impl<'a> User<'a> {
         let mut fields = Fields::new(row);
         while let Some((number, content)) = fields.next()? {
             match (number, content) {
-                (1, Content::Bytes(name)) => user.name = text(name)?,
+                (1, Content::Bytes(name)) => user.name = utf8(name)?,
                 (2, Content::Bytes(password)) => user.password = password,
-                (3, Content::Bytes(role)) => user.roles.push(text(role)?),
+                (3, Content::Bytes(role)) => user.roles.push(utf8(role)?),
                 (4, Content::Bytes(options)) => {
                     let no_password = user.no_password.get_or_insert_default();
                     let mut fields = Fields::new(options);
@@ -76,7 +83,7 @@ impl<'a> User<'a> {
         Ok(user)
     }
 
-    /// Reads a row of the machine's.
+    /// Decodes a stored row. Panics if it is corrupt.
     pub fn expect(row: &'a [u8]) -> Self {
         User::parse(row).unwrap_or_else(|_| corrupt("a user in the meta table is none"))
     }
@@ -101,7 +108,7 @@ impl<'a> User<'a> {
             wire::put_bool(&mut options, 1, no_password);
             wire::put_message(&mut row, 4, &options);
         }
-        tables.put(META, &named(USERS, self.name), &row);
+        tables.put(META, &row_key(USERS, self.name), &row);
     }
 }
 
@@ -109,7 +116,7 @@ impl<'a> User<'a> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Role<'a> {
     name: &'a str,
-    /// In the order of their keys.
+    /// Sorted by key.
     pub permissions: Vec<Permission<'a>>,
 }
 
@@ -119,7 +126,7 @@ impl<'a> Role<'a> {
         let mut fields = Fields::new(row);
         while let Some((number, content)) = fields.next()? {
             match (number, content) {
-                (1, Content::Bytes(name)) => role.name = text(name)?,
+                (1, Content::Bytes(name)) => role.name = utf8(name)?,
                 (2, Content::Bytes(message)) => {
                     let mut permission = Permission::default();
                     permission.merge(message)?;
@@ -131,7 +138,7 @@ impl<'a> Role<'a> {
         Ok(role)
     }
 
-    /// Reads a row of the machine's.
+    /// Decodes a stored row. Panics if it is corrupt.
     pub fn expect(row: &'a [u8]) -> Self {
         Role::parse(row).unwrap_or_else(|_| corrupt("a role in the meta table is none"))
     }
@@ -142,7 +149,7 @@ impl<'a> Role<'a> {
         for permission in &self.permissions {
             wire::put_message(&mut row, 2, &permission.encode());
         }
-        tables.put(META, &named(ROLES, self.name), &row);
+        tables.put(META, &row_key(ROLES, self.name), &row);
     }
 }
 
@@ -150,28 +157,27 @@ pub fn is_enabled<T: Tables>(tables: &T) -> bool {
     tables.get(META, ENABLED_KEY, |row| row == [1]).unwrap_or(false)
 }
 
-/// Of users, roles and permissions.
+/// Returns the auth revision.
 pub fn revision<T: Tables>(tables: &T) -> u64 {
     let revision = tables.get(META, REVISION_KEY, |row| row.try_into().map(u64::from_be_bytes));
     match revision {
         None => 1,
-        // etcd has begun to count, but not yet counted: it does when it starts.
+        // etcd treats a stored 0 as uninitialised and raises it to 1 at startup.
         Some(Ok(revision)) => revision.max(1),
         Some(Err(_)) => corrupt("the revision of authentication has another length"),
     }
 }
 
-/// The row of a user.
 pub fn user_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
-    tables.get(META, &named(USERS, name), <[u8]>::to_vec)
+    tables.get(META, &row_key(USERS, name), <[u8]>::to_vec)
 }
 
-/// The row of a role.
 pub fn role_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
-    tables.get(META, &named(ROLES, name), <[u8]>::to_vec)
+    tables.get(META, &row_key(ROLES, name), <[u8]>::to_vec)
 }
 
-/// Makes a change, or refuses it in etcd's order. Returns the state after it; the response has a header alone.
+/// Applies a change, validating it in etcd's order. Returns the new state; the response has only a
+/// header.
 pub fn change<T: Tables>(
     tables: &mut T,
     state: State,
@@ -181,13 +187,13 @@ pub fn change<T: Tables>(
         AuthChange::Enable if state.auth_enabled => {}
         AuthChange::Enable => {
             check_root(tables)?;
-            return Ok(switch(tables, state, true));
+            return Ok(set_enabled(tables, state, true));
         }
         AuthChange::Disable if !state.auth_enabled => {}
         AuthChange::Disable => {
-            count_up(tables);
-            tables.put(META, ENDED_KEY, &revision(tables).to_be_bytes());
-            return Ok(switch(tables, state, false));
+            bump_revision(tables);
+            tables.put(META, TOKENS_ENDED_KEY, &revision(tables).to_be_bytes());
+            return Ok(set_enabled(tables, state, false));
         }
         AuthChange::DeleteUser(ROOT)
         | AuthChange::DeleteRole(ROOT)
@@ -215,41 +221,41 @@ pub fn change<T: Tables>(
     Ok(state)
 }
 
-/// Answers a question: the body of its response.
-pub fn answer<T: Tables>(
+/// Serves an auth query. Returns the response body.
+pub fn query<T: Tables>(
     tables: &T,
     state: &State,
-    question: &AuthQuestion<'_>,
+    query: &AuthQuery<'_>,
 ) -> Result<Vec<u8>, Rejection> {
     let mut body = Vec::new();
-    match question {
-        AuthQuestion::Status => {
+    match query {
+        AuthQuery::Status => {
             wire::put_bool(&mut body, 2, state.auth_enabled);
             wire::put_int64(&mut body, 3, revision(tables) as i64);
         }
-        AuthQuestion::User(name) => {
+        AuthQuery::User(name) => {
             let row = user_row(tables, name).ok_or_else(Rejection::user_not_found)?;
             for role in User::expect(&row).roles {
                 wire::put_message(&mut body, LISTED_FIELD, role.as_bytes());
             }
         }
-        AuthQuestion::Role(name) => {
+        AuthQuery::Role(name) => {
             let row = role_row(tables, name).ok_or_else(Rejection::role_not_found)?;
             let permissions = match *name {
-                ROOT => vec![EVERYTHING],
+                ROOT => vec![ROOT_PERMISSION],
                 _ => Role::expect(&row).permissions,
             };
             for permission in permissions {
                 wire::put_message(&mut body, LISTED_FIELD, &permission.encode());
             }
         }
-        AuthQuestion::Users => list(tables, USERS, &mut body),
-        AuthQuestion::Roles => list(tables, ROLES, &mut body),
+        AuthQuery::Users => list(tables, USERS, &mut body),
+        AuthQuery::Roles => list(tables, ROLES, &mut body),
     }
     Ok(body)
 }
 
-/// An instar.kv.AuthUser: what the host needs to tell who somebody is.
+/// Returns an encoded instar.kv.AuthUser, which the host uses to authenticate the user `name`.
 pub fn identify<T: Tables>(tables: &T, state: &State, name: &str) -> Vec<u8> {
     let mut body = Vec::new();
     wire::put_bool(&mut body, 1, state.auth_enabled);
@@ -260,15 +266,15 @@ pub fn identify<T: Tables>(tables: &T, state: &State, name: &str) -> Vec<u8> {
         wire::put_bytes(&mut body, 4, user.password);
         wire::put_bool(&mut body, 5, user.no_password == Some(true));
     }
-    if let Some(Ok(ended)) = tables.get(META, ENDED_KEY, |row| row.try_into()) {
+    if let Some(Ok(ended)) = tables.get(META, TOKENS_ENDED_KEY, |row| row.try_into()) {
         wire::put_int64(&mut body, 6, i64::from_be_bytes(ended));
     }
     body
 }
 
-/// Whether a row of `meta` can be read, if it is one of those described above; none if it is another.
+/// Whether an auth row of `meta` is well formed, or `None` if `key` is not one of etcd's auth keys.
 pub fn is_row(key: &[u8], row: &[u8]) -> Option<bool> {
-    // Far from where counting on would overflow.
+    // Leaves ample room to increment without overflow.
     const REVISION_MAX: u64 = 1 << 62;
     if key == ENABLED_KEY {
         return Some(matches!(row, [0 | 1]));
@@ -284,19 +290,19 @@ pub fn is_row(key: &[u8], row: &[u8]) -> Option<bool> {
     Some(!name.is_empty() && found.is_ok_and(|found| found.as_bytes() == name))
 }
 
-fn switch<T: Tables>(tables: &mut T, state: State, auth_enabled: bool) -> State {
+fn set_enabled<T: Tables>(tables: &mut T, state: State, auth_enabled: bool) -> State {
     tables.put(META, ENABLED_KEY, &[u8::from(auth_enabled)]);
     let state = State { auth_enabled, ..state };
     state.write(tables);
     state
 }
 
-fn count_up<T: Tables>(tables: &mut T) {
+fn bump_revision<T: Tables>(tables: &mut T) {
     let revision = revision(tables) + 1;
     tables.put(META, REVISION_KEY, &revision.to_be_bytes());
 }
 
-/// Nobody could turn authentication off again if there were no root.
+/// Without a root user that has the root role, authentication could never be disabled again.
 fn check_root<T: Tables>(tables: &T) -> Result<(), Rejection> {
     let row = user_row(tables, ROOT).ok_or_else(Rejection::root_user_missing)?;
     if User::expect(&row).is_root() { Ok(()) } else { Err(Rejection::root_role_missing()) }
@@ -317,18 +323,19 @@ fn add_user<T: Tables>(
     let password = if no_password { Vec::new() } else { decode(password)? };
     let no_password = Some(no_password);
     User { name, password: &password, roles: Vec::new(), no_password }.put(tables);
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
 fn delete_user<T: Tables>(tables: &mut T, name: &str) -> Result<(), Rejection> {
     user_row(tables, name).ok_or_else(Rejection::user_not_found)?;
-    tables.delete(META, &named(USERS, name));
-    count_up(tables);
+    tables.delete(META, &row_key(USERS, name));
+    bump_revision(tables);
     Ok(())
 }
 
-/// Without a new one, the user has none any more. One who was never to have a password gets none, and nobody is told.
+/// An empty password removes the current one. For a `no_password` user the new password is silently
+/// ignored.
 fn change_password<T: Tables>(
     tables: &mut T,
     name: &str,
@@ -338,11 +345,11 @@ fn change_password<T: Tables>(
     let user = User::expect(&row);
     let password = if user.no_password == Some(true) { Vec::new() } else { decode(password)? };
     User { password: &password, ..user }.put(tables);
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
-/// The role root can be granted without being there.
+/// The root role can be granted even if it was never created.
 fn grant_role<T: Tables>(tables: &mut T, user: &str, role: &str) -> Result<(), Rejection> {
     let row = user_row(tables, user).ok_or_else(Rejection::user_not_found)?;
     if role != ROOT {
@@ -353,7 +360,7 @@ fn grant_role<T: Tables>(tables: &mut T, user: &str, role: &str) -> Result<(), R
         user.roles.push(role);
         user.roles.sort_unstable();
         user.put(tables);
-        count_up(tables);
+        bump_revision(tables);
     }
     Ok(())
 }
@@ -366,7 +373,7 @@ fn revoke_role<T: Tables>(tables: &mut T, user: &str, role: &str) -> Result<(), 
     }
     user.roles.retain(|granted| *granted != role);
     user.put(tables);
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
@@ -378,11 +385,11 @@ fn add_role<T: Tables>(tables: &mut T, name: &str) -> Result<(), Rejection> {
         return Err(Rejection::role_exists());
     }
     Role { name, permissions: Vec::new() }.put(tables);
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
-/// Nobody has the role any more.
+/// Deletes a role and revokes it from all users.
 fn delete_role<T: Tables>(tables: &mut T, name: &str) -> Result<(), Rejection> {
     role_row(tables, name).ok_or_else(Rejection::role_not_found)?;
     let mut rows = Vec::new();
@@ -391,18 +398,18 @@ fn delete_role<T: Tables>(tables: &mut T, name: &str) -> Result<(), Rejection> {
             rows.push(row.to_vec());
         }
     });
-    tables.delete(META, &named(ROLES, name));
+    tables.delete(META, &row_key(ROLES, name));
     for row in rows {
         let mut user = User::expect(&row);
         user.roles.retain(|granted| *granted != name);
         user.put(tables);
     }
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
-/// As in etcd, only the first permission with the key is looked at for one to change: if others begin there, too, the role
-/// may get the same range twice.
+/// As in etcd, only the first permission with the same start key is considered for an update. If
+/// several share that key, the role can end up with the same range twice.
 fn grant_permission<T: Tables>(
     tables: &mut T,
     role: &str,
@@ -415,16 +422,16 @@ fn grant_permission<T: Tables>(
     }
     let row = role_row(tables, role).ok_or_else(Rejection::role_not_found)?;
     let mut role = Role::expect(&row);
-    let place = role.permissions.partition_point(|old| old.key < new.key);
-    match role.permissions.get_mut(place) {
+    let position = role.permissions.partition_point(|old| old.key < new.key);
+    match role.permissions.get_mut(position) {
         Some(old) if old.key == new.key && old.range_end == new.range_end => old.kind = new.kind,
         _ => {
-            let behind = role.permissions.partition_point(|old| old.key <= new.key);
-            role.permissions.insert(behind, new);
+            let insert_at = role.permissions.partition_point(|old| old.key <= new.key);
+            role.permissions.insert(insert_at, new);
         }
     }
     role.put(tables);
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
@@ -442,28 +449,28 @@ fn revoke_permission<T: Tables>(
         return Err(Rejection::permission_not_granted());
     }
     role.put(tables);
-    count_up(tables);
+    bump_revision(tables);
     Ok(())
 }
 
-/// Appends the names of users or roles.
+/// Appends the names of all users or all roles.
 fn list<T: Tables>(tables: &T, prefix: &[u8], body: &mut Vec<u8>) {
     visit(tables, prefix, &mut |name, _| wire::put_message(body, LISTED_FIELD, name));
 }
 
-/// Shows the name and the row of each user or role.
-fn visit<T: Tables>(tables: &T, prefix: &[u8], look: &mut dyn FnMut(&[u8], &[u8])) {
+/// Calls `visitor` with the name and row of each user or role.
+fn visit<T: Tables>(tables: &T, prefix: &[u8], visitor: &mut dyn FnMut(&[u8], &[u8])) {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
     }
     let _ = scan_all(tables, META, prefix, &end, PAGE_ROWS, &mut |key, row| {
-        look(&key[prefix.len()..], row);
+        visitor(&key[prefix.len()..], row);
         ControlFlow::Continue(())
     });
 }
 
-fn named(prefix: &[u8], name: &str) -> Vec<u8> {
+fn row_key(prefix: &[u8], name: &str) -> Vec<u8> {
     [prefix, name.as_bytes()].concat()
 }
 
@@ -471,7 +478,7 @@ fn decode(password: &NewPassword<'_>) -> Result<Vec<u8>, Rejection> {
     decode_base64(password.hashed).ok_or_else(Rejection::not_base64)
 }
 
-/// As Go does it: with padding, and line ends are passed over.
+/// Decodes like Go's standard encoding: padding is required and line breaks are skipped.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let (mut digits, mut padding, mut bits) = (0, 0, 0u32);
@@ -508,7 +515,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_what_go_takes_for_it() {
+    fn base64_decoding_matches_go() {
         let cases: [(&str, Option<&[u8]>); 16] = [
             ("", Some(b"")),
             ("JDJhJDEw", Some(b"$2a$10")),
@@ -533,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_could_not_be_read_are_found() {
+    fn malformed_rows_are_detected() {
         let user = [0x0a, 1, b'u', 0x1a, 1, b'r', 0x22, 0];
         let rows: [(&[u8], &[u8], Option<bool>); 14] = [
             (b"authEnabled", &[1], Some(true)),

@@ -1,6 +1,6 @@
-//! The requests that are about users, roles and permissions, and who asks.
+//! Decoding of auth requests and of the caller's identity.
 //!
-//! What is a `string` in etcd's messages must be UTF-8, or else they are malformed, as in Go.
+//! As in Go, a `string` field that is not valid UTF-8 makes the message malformed.
 
 use crate::request::Span;
 use crate::wire::{self, Content, Fields, Malformed};
@@ -12,20 +12,21 @@ const BY_HOST_FIELD: u32 = 19;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Identity<'a> {
     pub user: &'a str,
-    /// At which the host found out that it is this user.
+    /// The auth revision at which the host authenticated the user.
     pub auth_revision: u64,
 }
 
-/// instar.kv.Asker, encoded behind a request: nothing there is a client that has not shown who it is.
+/// instar.kv.Asker, encoded after a request. If it is absent, the caller is an unauthenticated
+/// client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Asker<'a> {
+pub struct Caller<'a> {
     pub identity: Option<Identity<'a>>,
-    /// The host asks on its own account, and nobody has to be permitted to.
-    pub by_host: bool,
+    /// Whether the host issued the request internally. Such requests skip permission checks.
+    pub internal: bool,
 }
 
-impl<'a> Asker<'a> {
-    /// Takes a field from behind a request, if it is one of the asker's.
+impl<'a> Caller<'a> {
+    /// Merges one of the fields that follow a request, if it describes the caller.
     pub fn merge_field(&mut self, number: u32, content: Content<'a>) -> Result<(), Malformed> {
         match (number, content) {
             (IDENTITY_FIELD, Content::Bytes(message)) => {
@@ -33,19 +34,19 @@ impl<'a> Asker<'a> {
                 let mut fields = Fields::new(message);
                 while let Some((number, content)) = fields.next()? {
                     match (number, content) {
-                        (1, Content::Bytes(user)) => identity.user = text(user)?,
+                        (1, Content::Bytes(user)) => identity.user = utf8(user)?,
                         (2, Content::Varint(revision)) => identity.auth_revision = revision,
                         _ => {}
                     }
                 }
             }
-            (BY_HOST_FIELD, content) => content.boolean(&mut self.by_host),
+            (BY_HOST_FIELD, content) => content.boolean(&mut self.internal),
             _ => {}
         }
         Ok(())
     }
 
-    /// Appends it to an encoded request.
+    /// Appends the caller's fields to an encoded request.
     pub fn append_to(&self, request: &mut Vec<u8>) {
         if let Some(identity) = &self.identity {
             let mut message = Vec::new();
@@ -53,14 +54,14 @@ impl<'a> Asker<'a> {
             wire::put_int64(&mut message, 2, identity.auth_revision as i64);
             wire::put_message(request, IDENTITY_FIELD, &message);
         }
-        wire::put_bool(request, BY_HOST_FIELD, self.by_host);
+        wire::put_bool(request, BY_HOST_FIELD, self.internal);
     }
 }
 
 /// authpb.Permission.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Permission<'a> {
-    /// Any number is kept, as etcd does.
+    /// Unknown values are preserved, as in etcd.
     pub kind: i32,
     pub key: &'a [u8],
     pub range_end: &'a [u8],
@@ -89,16 +90,16 @@ impl<'a> Permission<'a> {
     }
 }
 
-/// How a user is to show who they are.
+/// The password in a UserAdd or UserChangePassword request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NewPassword<'a> {
-    /// With bcrypt, and then in base64.
+    /// The bcrypt hash, base64-encoded.
     pub hashed: &'a str,
-    /// Whether there is one that is not hashed, which must never come into the log.
+    /// Whether the request contains a plaintext password, which must never enter the log.
     pub is_plain: bool,
 }
 
-/// What changes users, roles or permissions, or turns authentication on or off.
+/// A request that changes users, roles or permissions, or enables or disables authentication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuthChange<'a> {
     Enable,
@@ -114,9 +115,9 @@ pub enum AuthChange<'a> {
     RevokePermission { role: &'a str, key: &'a [u8], range_end: &'a [u8] },
 }
 
-/// What is asked about them.
+/// A read-only auth request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AuthQuestion<'a> {
+pub enum AuthQuery<'a> {
     Status,
     User(&'a str),
     Users,
@@ -125,87 +126,87 @@ pub enum AuthQuestion<'a> {
 }
 
 impl<'a> AuthChange<'a> {
-    /// The request of an InternalRaftRequest's field; none if it is another kind.
+    /// Decodes a field of an InternalRaftRequest. Returns `None` for other request types.
     pub fn parse(number: u32, message: &'a [u8]) -> Result<Option<Self>, Malformed> {
         let fields = || strings(message);
         Ok(Some(match number {
             1000 => fields().map(|_| AuthChange::Enable)?,
             1011 => fields().map(|_| AuthChange::Disable)?,
             1100 => parse_add_user(message)?,
-            1101 => AuthChange::DeleteUser(text(fields()?[0])?),
+            1101 => AuthChange::DeleteUser(utf8(fields()?[0])?),
             1103 => {
                 let [name, plain, hashed] = fields()?;
-                let password = NewPassword { hashed: text(hashed)?, is_plain: !plain.is_empty() };
-                AuthChange::ChangePassword { name: text(name)?, password }
+                let password = NewPassword { hashed: utf8(hashed)?, is_plain: !plain.is_empty() };
+                AuthChange::ChangePassword { name: utf8(name)?, password }
             }
             1104 | 1105 => {
                 let [user, role, _] = fields()?;
-                let (user, role) = (text(user)?, text(role)?);
+                let (user, role) = (utf8(user)?, utf8(role)?);
                 match number {
                     1104 => AuthChange::GrantRole { user, role },
                     _ => AuthChange::RevokeRole { user, role },
                 }
             }
-            1200 => AuthChange::AddRole(text(fields()?[0])?),
-            1201 => AuthChange::DeleteRole(text(fields()?[0])?),
+            1200 => AuthChange::AddRole(utf8(fields()?[0])?),
+            1201 => AuthChange::DeleteRole(utf8(fields()?[0])?),
             1203 => parse_grant_permission(message)?,
             1204 => {
                 let [role, key, range_end] = fields()?;
-                AuthChange::RevokePermission { role: text(role)?, key, range_end }
+                AuthChange::RevokePermission { role: utf8(role)?, key, range_end }
             }
             _ => return Ok(None),
         }))
     }
 }
 
-impl<'a> AuthQuestion<'a> {
-    /// As `AuthChange::parse`.
+impl<'a> AuthQuery<'a> {
+    /// Like `AuthChange::parse`.
     pub fn parse(number: u32, message: &'a [u8]) -> Result<Option<Self>, Malformed> {
-        let question: fn(&'a str) -> Self = match number {
-            1013 => |_| AuthQuestion::Status,
-            1102 => AuthQuestion::User,
-            1106 => |_| AuthQuestion::Users,
-            1107 => |_| AuthQuestion::Roles,
-            1202 => AuthQuestion::Role,
+        let variant: fn(&'a str) -> Self = match number {
+            1013 => |_| AuthQuery::Status,
+            1102 => AuthQuery::User,
+            1106 => |_| AuthQuery::Users,
+            1107 => |_| AuthQuery::Roles,
+            1202 => AuthQuery::Role,
             _ => return Ok(None),
         };
-        Ok(Some(question(text(strings(message)?[0])?)))
+        Ok(Some(variant(utf8(strings(message)?[0])?)))
     }
 }
 
-/// instar.kv.AuthCheck: what somebody wants to do that the host does itself.
+/// instar.kv.AuthCheck: a permission check for an operation that the host performs itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish<'a> {
-    BeKnown,
-    Administer,
+pub enum AuthCheck<'a> {
+    Authenticated,
+    Admin,
     Read(Span<'a>),
     RenewLease(i64),
 }
 
-impl<'a> Wish<'a> {
-    /// None if it is one that this machine does not know: it must not be taken for one that is granted.
+impl<'a> AuthCheck<'a> {
+    /// Returns `None` for an unknown check, so that it is never treated as granted.
     pub fn parse(message: &'a [u8]) -> Result<Option<Self>, Malformed> {
-        let mut wish = None;
+        let mut check = None;
         let mut fields = Fields::new(message);
         while let Some((number, content)) = fields.next()? {
-            wish = match (number, content) {
-                (1, Content::Varint(1)) => Some(Wish::BeKnown),
-                (2, Content::Varint(1)) => Some(Wish::Administer),
+            check = match (number, content) {
+                (1, Content::Varint(1)) => Some(AuthCheck::Authenticated),
+                (2, Content::Varint(1)) => Some(AuthCheck::Admin),
                 (3, Content::Bytes(range)) => {
                     let [key, range_end, _] = strings(range)?;
-                    Some(Wish::Read(Span::new(key, range_end)))
+                    Some(AuthCheck::Read(Span::new(key, range_end)))
                 }
-                (4, Content::Varint(lease)) => Some(Wish::RenewLease(lease as i64)),
+                (4, Content::Varint(lease)) => Some(AuthCheck::RenewLease(lease as i64)),
                 _ => None,
             };
         }
-        Ok(wish)
+        Ok(check)
     }
 }
 
-/// The name in an instar.kv.AuthUserQuery.
+/// Decodes the user name from an instar.kv.AuthUserQuery.
 pub fn parse_user_query(message: &[u8]) -> Result<&str, Malformed> {
-    text(strings(message)?[0])
+    utf8(strings(message)?[0])
 }
 
 fn parse_add_user(message: &[u8]) -> Result<AuthChange<'_>, Malformed> {
@@ -214,7 +215,7 @@ fn parse_add_user(message: &[u8]) -> Result<AuthChange<'_>, Malformed> {
     while let Some((number, content)) = fields.next()? {
         let Content::Bytes(bytes) = content else { continue };
         match number {
-            1 => name = text(bytes)?,
+            1 => name = utf8(bytes)?,
             2 => password.is_plain = !bytes.is_empty(),
             3 => {
                 let mut options = Fields::new(bytes);
@@ -224,7 +225,7 @@ fn parse_add_user(message: &[u8]) -> Result<AuthChange<'_>, Malformed> {
                     }
                 }
             }
-            4 => password.hashed = text(bytes)?,
+            4 => password.hashed = utf8(bytes)?,
             _ => {}
         }
     }
@@ -236,7 +237,7 @@ fn parse_grant_permission(message: &[u8]) -> Result<AuthChange<'_>, Malformed> {
     let mut fields = Fields::new(message);
     while let Some((number, content)) = fields.next()? {
         match (number, content) {
-            (1, Content::Bytes(name)) => role = text(name)?,
+            (1, Content::Bytes(name)) => role = utf8(name)?,
             (2, Content::Bytes(message)) => {
                 permission.get_or_insert_with(Permission::default).merge(message)?;
             }
@@ -246,7 +247,7 @@ fn parse_grant_permission(message: &[u8]) -> Result<AuthChange<'_>, Malformed> {
     Ok(AuthChange::GrantPermission { role, permission })
 }
 
-/// The fields 1 to 3 of a message that has nothing but strings and bytes there; empty where it has none.
+/// Decodes fields 1 to 3 of a message in which they are strings or bytes. Missing fields are empty.
 fn strings(message: &[u8]) -> Result<[&[u8]; 3], Malformed> {
     let mut strings: [&[u8]; 3] = [&[]; 3];
     let mut fields = Fields::new(message);
@@ -258,6 +259,6 @@ fn strings(message: &[u8]) -> Result<[&[u8]; 3], Malformed> {
     Ok(strings)
 }
 
-pub fn text(bytes: &[u8]) -> Result<&str, Malformed> {
+pub fn utf8(bytes: &[u8]) -> Result<&str, Malformed> {
     std::str::from_utf8(bytes).map_err(|_| Malformed)
 }

@@ -1,4 +1,5 @@
-//! What a row must be to come into the machine's tables from a backup: the machine takes its own rows for granted.
+//! Validation of rows restored from a backup. The state machine trusts its tables, so rows must be
+//! checked before import.
 
 use crate::alarm;
 use crate::auth;
@@ -8,20 +9,20 @@ use crate::row::KeyValue;
 use crate::state;
 use crate::tables::{ALARM, KEY, LEASE, META, Table};
 
-/// The highest revision that is taken: far from where counting on would overflow.
+/// The highest accepted revision. Leaves ample room to increment without overflow.
 const REVISION_MAX: i64 = 1 << 62;
 
-/// Checks a row of a durable table.
+/// Validates a row of a durable table.
 ///
-/// What etcd has of users and roles in buckets of their own is in `meta` here: the rows of `auth` under the same keys, those
-/// of `authUsers` with `authUsers/` before theirs, and those of `authRoles` with `authRoles/`. Whoever restores a backup
-/// names them so, here and where the rows are written.
+/// etcd's auth buckets map to `meta`: `auth` rows keep their keys, `authUsers` keys get the prefix
+/// `authUsers/`, and `authRoles` keys get `authRoles/`. The caller must use these keys both here
+/// and when it writes the rows.
 ///
-/// Says the highest revision that it speaks of, 0 if it is none; no revision at all if
-/// the row is etcd's own and not for the machine.
+/// Returns the highest revision that the row refers to (0 if there is none), or `None` if the row
+/// is internal to etcd and must be skipped.
 ///
 /// # Errors
-/// Says what is wrong with the row.
+/// Describes what is wrong with the row.
 pub fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<Option<i64>, &'static str> {
     match table {
         KEY => {
@@ -43,10 +44,11 @@ pub fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<Option<i64>, &'
     }
 }
 
-/// Checks the key of a row of `key`, for whoever has read its value himself, as [`KeyValue`]. Says its revision.
+/// Validates only the key of a row of the `key` table, for callers that have already decoded the
+/// value as a [`KeyValue`]. Returns its revision.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// Describes what is wrong with the key.
 pub fn check_revision(key: &[u8]) -> Result<i64, &'static str> {
     let (revision, _) = Revision::parse(key).ok_or("its key is no revision")?;
     below_limit(revision)
@@ -64,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_machine_could_not_read_is_refused() {
+    fn malformed_rows_are_rejected() {
         let revision = |main| Revision { main, sub: 0 }.key();
         let kv = KeyValue { key: b"a", version: 1, ..KeyValue::default() }.encode();
         assert_eq!(check_row(KEY, &revision(7), &kv), Ok(Some(7)));

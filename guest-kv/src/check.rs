@@ -1,47 +1,51 @@
-//! The machine's invariants over all its tables, checked in steps.
+//! Incremental consistency check of all tables. It verifies these invariants:
 //!
-//! 1. The state row says what the durable tables say.
-//! 2. Every row of `key` is well formed, not above the store's revision, and has exactly one row in the index: in
-//!    `current`, with nothing of its key behind it, or in `history`.
-//! 3. The index has no further rows: the numbers are equal.
-//! 4. A live key with a lease is attached to it, and nothing else is attached; every lease is well formed.
-//! 5. Users and roles can be read, and stand under their names.
-//! 6. Keys that are counted by directory are counted right (see `counters`).
-//! 7. In `history`, a superseded revision has a successor, whose version is one more unless a tombstone is between.
+//! 1. The state row agrees with the durable tables.
+//! 2. Every row of `key` is well formed, is not above the store's revision, and has exactly one
+//!    index row: in `current` if it is the key's newest revision, otherwise in `history`.
+//! 3. The index has no other rows: the row counts are equal.
+//! 4. Exactly the live keys that have a lease are attached to it, and every lease is well formed.
+//! 5. Users and roles are well formed and stored under their own names.
+//! 6. The per-directory key counts are correct (see `counters`).
+//! 7. Every superseded revision in `history` has a successor, which is a tombstone or has the next
+//!    version.
 
 use std::ops::ControlFlow;
 
 use crate::Progress;
 use crate::auth;
 use crate::counters;
-use crate::index::{self, Entry, Past};
+use crate::index::{self, Entry, HistoryRow};
 use crate::lease;
 use crate::revision::Revision;
 use crate::row::KeyValue;
 use crate::state::State;
 use crate::tables::{ATTACHED, CURRENT, DIRECTORY, HISTORY, KEY, LEASE, META, Tables};
 
-/// Rows of a step.
+/// Rows per step.
 const STEP_ROWS: u32 = 2000;
 
-/// The first byte of a cursor says which walk it is in; behind it is the key to go on with.
+/// The first byte of a cursor is the phase; the rest is the key to resume from.
 const KEYS: u8 = 1;
-const PASTS: u8 = 2;
+const HISTORY_ROWS: u8 = 2;
 const LEASES: u8 = 3;
 const ATTACHMENTS: u8 = 4;
 const DIRECTORIES: u8 = 5;
 const COUNTED: u8 = 6;
 const AUTHENTICATION: u8 = 7;
 
-/// Checks from `cursor` on; empty begins. An error names the first invariant that does not hold.
+/// Runs one step of the check from `cursor` (empty to start). An error describes the first violated
+/// invariant.
 pub fn check<T: Tables>(tables: &T, cursor: &[u8]) -> Result<Progress, String> {
     match cursor {
         [] => {
             check_state(tables)?;
             Ok(Progress::More(vec![KEYS]))
         }
-        [KEYS, start @ ..] => walk(tables, KEY, start, KEYS, Some(PASTS), check_row),
-        [PASTS, start @ ..] => walk(tables, HISTORY, start, PASTS, Some(LEASES), check_past),
+        [KEYS, start @ ..] => walk(tables, KEY, start, KEYS, Some(HISTORY_ROWS), check_row),
+        [HISTORY_ROWS, start @ ..] => {
+            walk(tables, HISTORY, start, HISTORY_ROWS, Some(LEASES), check_history_row)
+        }
         [LEASES, start @ ..] => {
             walk(tables, LEASE, start, LEASES, Some(AUTHENTICATION), |_, key, row| {
                 lease::check_row(key, row)
@@ -75,8 +79,8 @@ fn walk<T: Tables>(
     tables: &T,
     table: u32,
     start: &[u8],
-    walk: u8,
-    walk_after: Option<u8>,
+    phase: u8,
+    next_phase: Option<u8>,
     check: CheckRow<T>,
 ) -> Result<Progress, String> {
     let mut result = Ok(());
@@ -85,9 +89,9 @@ fn walk<T: Tables>(
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     result?;
-    Ok(match (next, walk_after) {
-        (Some(next), _) => Progress::More([&[walk], &next[..]].concat()),
-        (None, Some(walk)) => Progress::More(vec![walk]),
+    Ok(match (next, next_phase) {
+        (Some(next), _) => Progress::More([&[phase], &next[..]].concat()),
+        (None, Some(phase)) => Progress::More(vec![phase]),
         (None, None) => Progress::Done,
     })
 }
@@ -119,7 +123,7 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
         return fail("above the store's revision");
     }
     let entry = Entry::new(revision, kv.create_revision, kv.version).with_lease(kv.lease);
-    if kv.key.is_empty() && index::past_is(tables, kv.key, &entry, tombstone) {
+    if kv.key.is_empty() && index::history_matches(tables, kv.key, &entry, tombstone) {
         return Ok(());
     }
     let well_formed = if tombstone {
@@ -137,7 +141,7 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
         if kv.lease != 0 && !lease::is_attached(tables, kv.lease, kv.key) {
             return fail("the key is not attached to its lease");
         }
-        return match index::newest_past(tables, kv.key) {
+        return match index::last_history_revision(tables, kv.key) {
             Some(past) if past > revision => {
                 fail("the index has it as the newest, which it is not")
             }
@@ -147,7 +151,7 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
     if newest.is_some_and(|newest| newest.revision() <= revision) {
         return fail("the index takes an older revision, or another row of it, for the newest");
     }
-    match index::past_is(tables, kv.key, &entry, tombstone) {
+    match index::history_matches(tables, kv.key, &entry, tombstone) {
         true => Ok(()),
         false => fail("the index does not have it"),
     }
@@ -163,8 +167,8 @@ fn check_attachment<T: Tables>(tables: &T, key: &[u8], _: &[u8]) -> Result<(), S
     }
 }
 
-fn check_past<T: Tables>(tables: &T, key: &[u8], value: &[u8]) -> Result<(), String> {
-    let Some(past) = Past::parse(key, value) else {
+fn check_history_row<T: Tables>(tables: &T, key: &[u8], value: &[u8]) -> Result<(), String> {
+    let Some(past) = HistoryRow::parse(key, value) else {
         return Err(format!("the history table has the malformed row {key:?}"));
     };
     let fail = |what: &str| {
@@ -184,7 +188,7 @@ fn check_past<T: Tables>(tables: &T, key: &[u8], value: &[u8]) -> Result<(), Str
         KeyValue::parse(row).map(|kv| (kv.create_revision, kv.version))
     });
     match row {
-        // A tombstone: its key is another.
+        // The successor is a tombstone, which has a different row key.
         None => Ok(()),
         Some(Some(numbers)) if numbers == (past.create_revision, past.version + 1) => Ok(()),
         Some(_) => fail("the next revision does not go on with its version"),

@@ -1,16 +1,17 @@
-//! Compaction: revisions below a point stop being readable at once, and their rows are removed in steps.
+//! Compaction: older revisions become unreadable immediately, and their rows are removed in steps.
 //!
-//! A compaction at C keeps, of each key, the newest revision up to C; a tombstone only if it is at C itself (as etcd
-//! does since 3.5.16). Everything else up to C is dead. Dead rows are all in `history`, so a step walks that table from
-//! where the last one stopped, and removes a dead row there and in the `key` table together: the derived tables are at
-//! any time what `rebuild` would make.
+//! A compaction at revision C keeps each key's newest revision up to C. If that is a tombstone, it
+//! is kept only if it is exactly at C (as in etcd since 3.5.16). All other rows up to C are dead.
+//! Every dead row is in `history`, so a step resumes its scan of that table and deletes each dead
+//! row from both `history` and `key`. The derived tables therefore always equal what `rebuild`
+//! would produce.
 //!
-//! What is written meanwhile cannot be missed: a revision that is superseded behind the cursor was alive until then,
-//! so its successor is above C and it must stay.
+//! Writes between steps cannot make the scan miss a row: a revision that is superseded after the
+//! cursor has passed it was live until then, so its successor is above C and it must be kept.
 
 use std::ops::ControlFlow;
 
-use crate::index::{self, Past};
+use crate::index::{self, HistoryRow};
 use crate::rejection::Rejection;
 use crate::request::{self, CompactionStep};
 use crate::revision::Revision;
@@ -19,17 +20,18 @@ use crate::state::{self, State};
 use crate::tables::{HISTORY, KEY, Tables};
 use crate::wire;
 
-/// Rows that a step looks at. What is dead lies anywhere in `key`, up to a page for each: a few milliseconds with a million
-/// of them.
+/// Rows examined per step. Dead rows are scattered over `key` and may cost a page each, so a step
+/// takes a few milliseconds with a million rows.
 const STEP_ROWS: u32 = 150;
-/// What it judges may have, in bytes, but for the last row: whoever removes a row reads all of it, a megabyte in a millisecond.
+/// Bytes processed per step, not counting the last row. Deleting a row reads all of it, at about 1
+/// ms per megabyte.
 const STEP_BYTES: usize = 4 << 20;
-/// Rows fetched at once.
+/// Rows per scan.
 const PAGE_ROWS: u32 = 75;
 
-/// Begins a compaction, or refuses it. Returns the state after it.
+/// Starts a compaction and returns the new state.
 ///
-/// One that is still under way is taken over: its dead rows are dead for the later revision too.
+/// It supersedes a compaction in progress, whose dead rows are also dead at the later revision.
 pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<State, Rejection> {
     if revision <= state.compacted {
         return Err(Rejection::compacted());
@@ -44,20 +46,20 @@ pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<S
     Ok(state)
 }
 
-/// The command that takes the compaction further, if there is one under way.
+/// Returns the command for the next step, if a compaction is in progress.
 pub fn next_task(state: State) -> Option<Vec<u8>> {
     let step = CompactionStep { revision: state.compacted, row_limit: STEP_ROWS };
     state.compaction_pending.then(|| request::encode_compaction_step(&step))
 }
 
-/// Takes the compaction one step further. Returns the state after it. A step of a compaction that is over, or was
-/// taken over by a later one, does nothing.
+/// Runs one compaction step and returns the new state. A step of a finished or superseded
+/// compaction does nothing.
 pub fn step<T: Tables>(tables: &mut T, state: State, step: &CompactionStep) -> State {
     if !state.compaction_pending || step.revision != state.compacted {
         return state;
     }
     let cursor = state::compaction_cursor(tables);
-    // A row is judged when the next one is seen, so fewer than two would get nowhere.
+    // A row is classified when the next one is read, so a limit below 2 would make no progress.
     let row_limit = step.row_limit.max(2);
     let (dead, next) = find_dead(tables, state.compacted, &cursor, row_limit);
     for row in dead {
@@ -79,7 +81,7 @@ pub fn step<T: Tables>(tables: &mut T, state: State, step: &CompactionStep) -> S
     }
 }
 
-/// An instar.kv.CompactionProgress: how far compactions are.
+/// Returns an encoded instar.kv.CompactionProgress.
 pub fn progress<T: Tables>(tables: &T) -> Vec<u8> {
     let mut out = Vec::new();
     wire::put_int64(&mut out, 1, state::scheduled_compaction(tables).unwrap_or(0));
@@ -88,7 +90,7 @@ pub fn progress<T: Tables>(tables: &T) -> Vec<u8> {
     out
 }
 
-/// A row of `history`, kept until it is judged.
+/// A row of `history` that may be dead.
 struct Candidate {
     history_key: Vec<u8>,
     key_length: usize,
@@ -97,7 +99,7 @@ struct Candidate {
 }
 
 impl Candidate {
-    fn new(key: &[u8], past: &Past<'_>) -> Self {
+    fn new(key: &[u8], past: &HistoryRow<'_>) -> Self {
         Candidate {
             history_key: key.to_vec(),
             key_length: past.escaped_key.len(),
@@ -119,8 +121,8 @@ impl Candidate {
     }
 }
 
-/// Finds the dead rows among the next `row_limit` of `history`, or fewer if they are long. Returns them, and where to go on;
-/// none at the end.
+/// Finds the dead rows among the next `row_limit` rows of `history` (fewer if they are large). Also
+/// returns the cursor to resume from, or `None` at the end of the table.
 fn find_dead<T: Tables>(
     tables: &T,
     compacted: i64,
@@ -134,7 +136,7 @@ fn find_dead<T: Tables>(
     while let Some(start) = from {
         let page_rows = PAGE_ROWS.min(row_limit - seen);
         from = tables.scan(HISTORY, &start, &[], page_rows, &mut |key, value| {
-            let past = Past::expect(key, value);
+            let past = HistoryRow::expect(key, value);
             seen += 1;
             if let Some(row) = pending.take() {
                 bytes += row.history_key.len();
@@ -174,7 +176,7 @@ fn is_dead<T: Tables>(
         let Some(key) = index::unescape(row.escaped_key()) else {
             corrupt("a key of the history table is not escaped")
         };
-        // What is alive follows everything in the history.
+        // A key's live revision is newer than all its rows in `history`.
         index::newest(tables, &key).map(|entry| entry.revision())
     });
     match successor {
@@ -190,9 +192,9 @@ mod tests {
     use crate::request::{Put, Request};
     use crate::write::Writer;
 
-    /// Puts revisions of a hundred keys, with these values in turn, and compacts them all. Returns the most rows that a step
-    /// looked at or wrote, and the most bytes that it removed.
-    fn most_of_a_step(revisions: u64, values: &[&[u8]]) -> (u64, usize) {
+    /// Writes `revisions` revisions of 100 keys, cycling through `values`, and compacts them all.
+    /// Returns the maximum number of rows accessed and of bytes removed in one step.
+    fn max_step_cost(revisions: u64, values: &[&[u8]]) -> (u64, usize) {
         let mut tables = MemoryTables::default();
         let mut state = State::read(&tables);
         for (revision, value) in (0..revisions).zip(values.iter().cycle()) {
@@ -205,40 +207,40 @@ mod tests {
         let rows = |tables: &MemoryTables| tables.reads() + tables.writes();
         let bytes =
             |tables: &MemoryTables| tables.table(KEY).map(|(_, row)| row.len()).sum::<usize>();
-        let (mut most_rows, mut most_bytes) = (0, 0);
+        let (mut max_rows, mut max_bytes) = (0, 0);
         while let Some(task) = next_task(state) {
             let Ok(Request::CompactionStep(task)) = Request::parse(&task) else {
-                panic!("the task is no step");
+                panic!("expected a compaction step");
             };
             let (rows_before, bytes_before) = (rows(&tables), bytes(&tables));
             state = step(&mut tables, state, &task);
-            most_rows = most_rows.max(rows(&tables) - rows_before);
-            most_bytes = most_bytes.max(bytes_before - bytes(&tables));
+            max_rows = max_rows.max(rows(&tables) - rows_before);
+            max_bytes = max_bytes.max(bytes_before - bytes(&tables));
         }
-        assert_eq!(tables.table(KEY).count(), 100, "what is alive");
-        (most_rows, most_bytes)
+        assert_eq!(tables.table(KEY).count(), 100, "only live rows remain");
+        (max_rows, max_bytes)
     }
 
-    /// For each row that a step looks at: that one, its successor, its length, and its deletion from both tables. And a few of
-    /// `meta`.
-    const ROWS_MOST: u64 = 5 * STEP_ROWS as u64 + 10;
+    /// Five accesses per examined row (the row, its successor, its length and two deletes), plus a
+    /// few in `meta`.
+    const ROWS_MAX: u64 = 5 * STEP_ROWS as u64 + 10;
 
-    /// What is applied waits for a step, so none may grow with what there is to remove.
+    /// A step blocks the apply loop, so its cost must not grow with the number of dead rows.
     #[test]
-    fn a_step_touches_as_few_rows_however_many_are_dead() {
+    fn step_is_bounded_in_rows() {
         for revisions in [5_000, 50_000] {
-            let (rows, _) = most_of_a_step(revisions, &[b""]);
-            assert!(rows <= ROWS_MOST, "{rows} rows in a step, of {revisions} revisions");
+            let (rows, _) = max_step_cost(revisions, &[b""]);
+            assert!(rows <= ROWS_MAX, "{rows} rows in a step, of {revisions} revisions");
         }
     }
 
-    /// A step was bounded by its rows alone: 250 of a megabyte held up all that was to be applied for 184 ms.
+    /// With only a row limit, a step over 250 values of 1 MB blocked the apply loop for 184 ms.
     #[test]
-    fn a_step_removes_as_few_bytes_however_long_values_are() {
+    fn step_is_bounded_in_bytes() {
         let long = vec![b'v'; 1 << 20];
-        let (rows, bytes) = most_of_a_step(400, &[&long, b"", b"short", b"", b"", b"", b""]);
-        assert!(rows <= ROWS_MOST, "{rows} rows in a step");
-        assert!(bytes >= STEP_BYTES, "no step was full");
+        let (rows, bytes) = max_step_cost(400, &[&long, b"", b"short", b"", b"", b"", b""]);
+        assert!(rows <= ROWS_MAX, "{rows} rows in a step");
+        assert!(bytes >= STEP_BYTES, "no step reached the byte limit");
         assert!(bytes < STEP_BYTES + long.len() + 100, "{bytes} bytes in a step");
     }
 }

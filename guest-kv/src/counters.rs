@@ -1,15 +1,16 @@
-//! How many keys there are in each directory, so that counting those below a prefix does not walk over them: machine
-//! 1.1, schema 2.
+//! Per-directory key counts, which answer a prefix count without a scan (version 1.1, schema 2).
 //!
-//! A directory is a key up to and with one of its slashes: its first `LEVELS`, as far as `DIRECTORY_BYTES` go. The table
-//! is durable:
-//! - `0`: how far keys are counted (`Counted`). There is none before the migration begins: until then the table is
-//!   empty, and a machine of schema 1 can take the rows back.
-//! - `1` and a directory: how many live keys begin with it (8 bytes big-endian), unless there are none.
+//! A directory is a key prefix that ends in a slash. Only a key's first `LEVELS` directories are
+//! counted, and only those of at most `DIRECTORY_BYTES`. The table is durable and has two kinds of
+//! rows:
+//! - `0`: the migration's progress (`Counted`). Until the migration starts the table is empty, so a
+//!   rollback to schema 1 is possible.
+//! - `1` followed by a directory: the number of live keys in it (8 bytes big-endian). Omitted if
+//!   zero.
 //!
-//! The invariant, at the end of every call: the counts are those of the live keys that are counted, no others. The
-//! migration counts keys in their order, so a write counts if its key is before where the migration is; what is not is
-//! met by it later, as it is then.
+//! Invariant, at the end of every call: the counts cover exactly the live keys that the migration
+//! has passed. The migration runs in key order, so a write updates the counts only if its key is
+//! before the migration's cursor. Later keys are counted when the migration reaches them.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -19,24 +20,24 @@ use crate::revision::number;
 use crate::row::corrupt;
 use crate::tables::{CURRENT, DIRECTORY, Tables};
 
-/// Whether this machine counts. The library's own tests are those of the machine that does.
+/// Whether this build keeps counts. The crate's unit tests always do.
 pub const ENABLED: bool = cfg!(any(test, feature = "counters"));
 
 const COUNTED_KEY: &[u8] = &[0];
 const COUNT: u8 = 1;
 
-/// Directories of one key that are counted: what a key without limits could ask for on each write.
+/// Directories counted per key. Bounds the work that a write of a deeply nested key causes.
 const LEVELS: usize = 8;
 const DIRECTORY_BYTES: usize = 512;
 
-/// Keys that a step of the migration counts, and directories that it meets: some milliseconds.
+/// Limits on the keys and directories of one migration step, which takes a few milliseconds.
 const STEP_ROWS: u32 = 1000;
 const STEP_DIRECTORIES: usize = 1000;
 
-/// Directories whose counts are held in memory until they are written.
-const HELD_DIRECTORIES: usize = 10_000;
+/// The number of directories with pending changes that triggers a write.
+const PENDING_DIRECTORIES_MAX: usize = 10_000;
 
-/// How far keys are counted.
+/// The keys that the counts cover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Counted {
     Nothing,
@@ -75,16 +76,16 @@ impl Counted {
     }
 }
 
-/// Keys that come to life and die in one transaction, until they are written.
+/// Pending count changes from the keys that one transaction creates and deletes.
 #[derive(Default)]
 pub struct Changes {
-    /// Read with the first key that has a directory: no transaction changes it.
+    /// Loaded for the first key that has a directory. Transactions never change it.
     counted: Option<Counted>,
-    of: BTreeMap<Vec<u8>, i64>,
+    deltas: BTreeMap<Vec<u8>, i64>,
 }
 
 impl Changes {
-    /// A key has come to life (1), or has died (-1).
+    /// Records that a key was created (1) or deleted (-1).
     pub fn note<T: Tables>(&mut self, tables: &mut T, key: &[u8], change: i64) {
         if !key.contains(&b'/') {
             return;
@@ -93,22 +94,22 @@ impl Changes {
         if counted.includes(key) {
             self.add(key, change);
         }
-        if self.of.len() >= HELD_DIRECTORIES {
+        if self.deltas.len() >= PENDING_DIRECTORIES_MAX {
             std::mem::take(self).write(tables);
         }
     }
 
     fn add(&mut self, key: &[u8], change: i64) {
         for directory in directories(key) {
-            match self.of.get_mut(directory) {
+            match self.deltas.get_mut(directory) {
                 Some(sum) => *sum += change,
-                None => drop(self.of.insert(directory.to_vec(), change)),
+                None => drop(self.deltas.insert(directory.to_vec(), change)),
             }
         }
     }
 
     pub fn write<T: Tables>(self, tables: &mut T) {
-        for (directory, change) in self.of.into_iter().filter(|(_, change)| *change != 0) {
+        for (directory, change) in self.deltas.into_iter().filter(|(_, change)| *change != 0) {
             let key = row_key(&directory);
             match tables.get(DIRECTORY, &key, read_count).unwrap_or(0).checked_add_signed(change) {
                 None => corrupt("a directory has fewer keys than none"),
@@ -119,7 +120,8 @@ impl Changes {
     }
 }
 
-/// How many live keys there are from `start` to `end`; none unless that is a directory, and all keys are counted.
+/// The number of live keys from `start` to `end`, or `None` unless the range is a directory and the
+/// migration has finished.
 pub fn count<T: Tables>(tables: &T, start: &[u8], end: &[u8]) -> Option<u64> {
     if !ENABLED || end_of(start)? != end || directories(start).last() != Some(start) {
         return None;
@@ -128,7 +130,7 @@ pub fn count<T: Tables>(tables: &T, start: &[u8], end: &[u8]) -> Option<u64> {
     is_known.then(|| tables.get(DIRECTORY, &row_key(start), read_count).unwrap_or(0))
 }
 
-/// One step of the migration from schema 1. It goes on from where the table says that it is.
+/// Runs one step of the migration from schema 1, resuming from the progress stored in the table.
 pub fn migrate<T: Tables>(tables: &mut T) -> Progress {
     let start = match Counted::read(tables) {
         Counted::Nothing => Vec::new(),
@@ -138,7 +140,7 @@ pub fn migrate<T: Tables>(tables: &mut T) -> Progress {
     let (mut found, mut full) = (Changes::default(), None);
     let next = tables.scan(CURRENT, &start, &[], STEP_ROWS, &mut |key, _| {
         found.add(key, 1);
-        if found.of.len() < STEP_DIRECTORIES {
+        if found.deltas.len() < STEP_DIRECTORIES {
             return ControlFlow::Continue(());
         }
         full = Some([key, &[0]].concat());
@@ -157,7 +159,7 @@ pub fn migrate<T: Tables>(tables: &mut T) -> Progress {
     }
 }
 
-/// Whether a row says what the live keys say.
+/// Checks a row of the table against the live keys.
 pub fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String> {
     let counted = Counted::read(tables);
     let Some(directory) = key.strip_prefix(&[COUNT]) else {
@@ -181,13 +183,13 @@ pub fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), St
     }
 }
 
-/// Whether a live key is counted, if it is to be.
+/// Checks that each directory of a live key has a count, if the migration has passed the key.
 pub fn check_key<T: Tables>(tables: &T, key: &[u8]) -> Result<(), String> {
     if !Counted::read(tables).includes(key) {
         return Ok(());
     }
-    let is_there = |directory: &[u8]| tables.get(DIRECTORY, &row_key(directory), |_| ()).is_some();
-    match directories(key).find(|directory| !is_there(directory)) {
+    let has_count = |directory: &[u8]| tables.get(DIRECTORY, &row_key(directory), |_| ()).is_some();
+    match directories(key).find(|directory| !has_count(directory)) {
         None => Ok(()),
         Some(directory) => Err(format!("{key:?} is alive, and {directory:?} is not counted")),
     }
@@ -199,7 +201,7 @@ fn directories(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     directories.take_while(|directory| directory.len() <= DIRECTORY_BYTES)
 }
 
-/// The first key behind a directory; none if it ends in no slash.
+/// The exclusive end of a directory's key range, or `None` if `directory` does not end in a slash.
 fn end_of(directory: &[u8]) -> Option<Vec<u8>> {
     let before = directory.strip_suffix(b"/")?;
     Some([before, &[b'/' + 1]].concat())

@@ -1,9 +1,9 @@
-//! What there is to tell of the state in numbers: etcd's metrics that nobody but the machine knows.
+//! The etcd metrics that only the state machine can compute.
 
 use crate::state::State;
 use crate::tables::{CURRENT, Tables};
 
-/// A metric of Prometheus', a gauge.
+/// A Prometheus gauge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Figure {
     pub name: &'static str,
@@ -11,7 +11,7 @@ pub struct Figure {
     pub value: i64,
 }
 
-/// Names and help are etcd's.
+/// Returns the current gauges. Names and help texts match etcd's.
 pub fn figures<T: Tables>(tables: &T) -> [Figure; 2] {
     [
         Figure {
@@ -33,7 +33,7 @@ mod tests {
     use crate::memory::MemoryTables;
 
     #[test]
-    fn an_empty_store_has_no_keys_and_was_never_compacted() {
+    fn empty_store_has_no_keys_and_no_compaction() {
         let values = figures(&MemoryTables::with_page_rows(1)).map(|figure| figure.value);
         assert_eq!(values, [0, -1]);
     }

@@ -1,11 +1,12 @@
-//! HashKV and Hash (server/storage/mvcc/hash.go): CRC-32C over a table's name and its rows.
+//! HashKV and Hash (server/storage/mvcc/hash.go): CRC-32C over a table's name and rows.
 //!
-//! HashKV at a revision covers the rows of the `key` table up to it. Rows up to the compacted revision count only if
-//! they are the newest of their key at the hashed revision and no tombstones. So the hash is the same before, during
-//! and after the removal of dead rows, and the same as etcd's.
+//! HashKV covers the rows of the `key` table up to the requested revision. A row at or below the
+//! compacted revision is included only if it is not a tombstone and is its key's newest row at the
+//! requested revision. The hash is therefore the same before, during and after the removal of dead
+//! rows, and matches etcd's.
 //!
-//! One thing of etcd's is left out: for the revision of a recent compaction etcd answers with the hash that it took
-//! while compacting, which covers the rows that were removed, if it has not been restarted since.
+//! One etcd behaviour is not reproduced: for the revision of a recent compaction, etcd returns
+//! (until it restarts) the hash that it computed while compacting, which includes the removed rows.
 
 use std::ops::ControlFlow;
 
@@ -23,12 +24,13 @@ use crate::wire;
 
 static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
 
-/// Rows fetched at once.
+/// Rows per scan.
 const PAGE_ROWS: u32 = 1000;
 
 const KEY_TABLE_NAME: &[u8] = b"key";
 
-/// Answers HashKV: the body of a HashKVResponse. 0 stands for the current revision; a negative one covers no row.
+/// Returns the body of a HashKVResponse. Revision 0 means the current revision; a negative one
+/// covers no rows.
 pub fn hash_kv<T: Tables>(tables: &T, state: &State, revision: i64) -> Result<Vec<u8>, Rejection> {
     if revision > 0 && revision < state.compacted {
         return Err(Rejection::compacted());
@@ -49,7 +51,7 @@ pub fn hash_kv<T: Tables>(tables: &T, state: &State, revision: i64) -> Result<Ve
     Ok(out)
 }
 
-/// Answers Hash: the body of a HashResponse, over all durable tables.
+/// Returns the body of a HashResponse, covering all durable tables.
 pub fn hash<T: Tables>(tables: &T) -> Vec<u8> {
     let mut digest = CASTAGNOLI.digest();
     for description in DESCRIPTIONS.iter().filter(|d| d.kind == TableKind::Durable) {
@@ -77,9 +79,9 @@ fn hash_rows<T: Tables>(
         let Some((at, tombstone)) = Revision::parse(key) else {
             corrupt("a key of the key table is no revision")
         };
-        let counts = at.main > state.compacted
+        let included = at.main > state.compacted
             || (!tombstone && is_newest(tables, KeyValue::expect(row).key, at, horizon));
-        if counts {
+        if included {
             digest.update(key);
             digest.update(row);
         }
@@ -87,9 +89,9 @@ fn hash_rows<T: Tables>(
     });
 }
 
-/// The revision at which a row below the compacted revision must be the newest of its key. It is the hashed one, unless
-/// no key is alive there: etcd's keep-set is empty then, which it takes for "no compaction", and hashes every row that
-/// the compaction has left.
+/// The revision at which a compacted row must be its key's newest to be hashed. This is the
+/// requested revision, unless no key is live there. In that case etcd's keep set is empty, which
+/// etcd treats as "no compaction", so it hashes every row that the compaction kept.
 fn horizon<T: Tables>(tables: &T, state: &State, revision: i64) -> i64 {
     let everything = Span { key: &[0], end: Some(&[]) };
     let mut alive = false;

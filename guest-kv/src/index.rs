@@ -1,17 +1,18 @@
-//! The key index: which revision of which key is where. Both of its tables are derived from the `key` table.
+//! The key index, which maps user keys to revisions. Both of its tables are derived from the `key`
+//! table.
 //!
-//! - `current` holds the live keys and nothing else: user key -> *entry*. An entry is 33 bytes: the revision key of
-//!   the newest row (17), create revision and version (8 each, big-endian); and, of a key that is attached to a lease,
-//!   8 more: the lease's id.
-//! - `history` holds what `current` does not: superseded revisions and tombstones. Its key is the escaped user key
-//!   followed by main and sub revision (8 bytes big-endian each), its value create revision and version (8 each) and
-//!   a byte, 1 for a tombstone.
+//! - `current` holds exactly the live keys: user key -> *entry*. An entry is 33 bytes: the revision
+//!   key of the newest row (17), then create revision and version (8 each, big-endian). If the key
+//!   has a lease, the lease ID follows (8).
+//! - `history` holds superseded revisions and tombstones. Its key is the escaped user key followed
+//!   by the main and sub revision (8 bytes big-endian each). Its value is the create revision and
+//!   version (8 each) and one byte that is 1 for a tombstone.
 //!
-//! So a listing at the newest revision costs the same however often the keys were written, no row grows with a
-//! key's age, and a key's revisions lie side by side, oldest first.
+//! As a result, the cost of a range at the newest revision does not depend on how often its keys
+//! were written, no row grows with a key's age, and a key's revisions are adjacent, oldest first.
 //!
-//! Escaping keeps the order of keys and makes the end of a key visible: a zero byte becomes 00 FF, and 00 00 follows
-//! the key.
+//! Escaping preserves key order and delimits the key: a zero byte becomes 00 FF, and 00 00
+//! terminates the key.
 
 use std::ops::ControlFlow;
 
@@ -20,12 +21,12 @@ use crate::row::corrupt;
 use crate::state::State;
 use crate::tables::{CURRENT, HISTORY, Tables};
 
-/// Of a key without a lease.
+/// The entry length of a key without a lease.
 pub const ENTRY_LENGTH: usize = 33;
 const LEASED_ENTRY_LENGTH: usize = ENTRY_LENGTH + 8;
 pub const HISTORY_VALUE_LENGTH: usize = 17;
 
-/// Where the newest row of a key at some revision is.
+/// One revision of a key: the location of its row, and its metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry([u8; LEASED_ENTRY_LENGTH]);
 
@@ -38,7 +39,7 @@ impl Entry {
         Entry(bytes)
     }
 
-    /// The same, of a key that is attached to this lease; 0 is none.
+    /// Sets the lease ID; 0 means no lease.
     pub fn with_lease(mut self, lease: i64) -> Self {
         self.0[ENTRY_LENGTH..].copy_from_slice(&lease.to_be_bytes());
         self
@@ -54,7 +55,7 @@ impl Entry {
         Entry(bytes)
     }
 
-    /// The row of `current`.
+    /// The encoded value for `current`.
     pub fn row(&self) -> &[u8] {
         if self.lease() == 0 { &self.0[..ENTRY_LENGTH] } else { &self.0 }
     }
@@ -83,7 +84,7 @@ impl Entry {
         self.number(25)
     }
 
-    /// The lease that the key is attached to; 0 if there is none.
+    /// The ID of the key's lease, or 0 if it has none.
     pub fn lease(&self) -> i64 {
         self.number(ENTRY_LENGTH)
     }
@@ -93,10 +94,10 @@ impl Entry {
     }
 }
 
-/// Appends the escaped form of a user key, end mark included.
+/// Appends the escaped form of a user key, including the terminator.
 pub fn escape(key: &[u8], out: &mut Vec<u8>) {
     let mut rest = key;
-    // Most keys have none, which `contains` finds out word by word.
+    // Most keys have no zero byte, and `contains` checks that a word at a time.
     while rest.contains(&0)
         && let Some(zero) = rest.iter().position(|byte| *byte == 0)
     {
@@ -114,7 +115,7 @@ pub fn escaped(key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The user key behind an escaped one, end mark included; none if it is no escaped key.
+/// Decodes an escaped, terminated key. Returns `None` if the escaping is invalid.
 pub fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     let mut rest = escaped.strip_suffix(&[0, 0])?;
     let mut key = Vec::with_capacity(rest.len());
@@ -129,9 +130,9 @@ pub fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// A row of the `history` table, its user key still escaped.
+/// A row of the `history` table, with its user key still escaped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Past<'a> {
+pub struct HistoryRow<'a> {
     pub escaped_key: &'a [u8],
     pub revision: Revision,
     pub create_revision: i64,
@@ -139,10 +140,10 @@ pub struct Past<'a> {
     pub tombstone: bool,
 }
 
-impl<'a> Past<'a> {
+impl<'a> HistoryRow<'a> {
     pub fn parse(key: &'a [u8], value: &[u8]) -> Option<Self> {
         let at = key.len().checked_sub(16)?;
-        let past = Past {
+        let past = HistoryRow {
             escaped_key: &key[..at],
             revision: Revision { main: number(key, at)?, sub: number(key, at + 8)? },
             create_revision: number(value, 0)?,
@@ -157,7 +158,7 @@ impl<'a> Past<'a> {
             .unwrap_or_else(|| corrupt("a row of the history table is malformed"))
     }
 
-    /// The entry that `current` held for this revision; none for a tombstone.
+    /// The index entry for this revision, or `None` for a tombstone.
     pub fn entry(&self) -> Option<Entry> {
         let entry = || Entry::new(self.revision, self.create_revision, self.version);
         (!self.tombstone).then(entry)
@@ -171,7 +172,7 @@ pub fn history_key(mut escaped_key: Vec<u8>, revision: Revision) -> Vec<u8> {
     escaped_key
 }
 
-/// Notes that the newest revision of a key is superseded.
+/// Records a superseded revision in `history`.
 pub fn put_superseded<T: Tables>(tables: &mut T, key: &[u8], entry: &Entry) {
     let mut value = [0; HISTORY_VALUE_LENGTH];
     value[..16].copy_from_slice(&entry.0[KEY_LENGTH..ENTRY_LENGTH]);
@@ -184,7 +185,7 @@ pub fn put_tombstone<T: Tables>(tables: &mut T, key: &[u8], revision: Revision) 
     tables.put(HISTORY, &history_key(escaped(key), revision), &value);
 }
 
-/// The newest revision of a key, if it is alive. A row without a key is nobody's newest (see `rebuild`).
+/// The newest revision of a key, if the key is live. The empty key never is (see `rebuild`).
 pub fn newest<T: Tables>(tables: &T, key: &[u8]) -> Option<Entry> {
     if key.is_empty() {
         return None;
@@ -192,57 +193,59 @@ pub fn newest<T: Tables>(tables: &T, key: &[u8]) -> Option<Entry> {
     tables.get(CURRENT, key, Entry::parse)
 }
 
-/// The key's entry at a revision, if it was alive then.
+/// The key's entry at `revision`, if the key was live then.
 pub fn entry_at<T: Tables>(tables: &T, view: &State, key: &[u8], revision: i64) -> Option<Entry> {
     match newest(tables, key) {
         Some(entry) if entry.mod_revision() <= revision => Some(entry),
         _ if revision >= view.revision => None,
-        _ => past_entry(tables, &escaped(key), revision),
+        _ => history_entry(tables, &escaped(key), revision),
     }
 }
 
-/// The same, of a key that was changed since; its key is escaped.
-pub fn past_entry<T: Tables>(tables: &T, escaped_key: &[u8], revision: i64) -> Option<Entry> {
+/// Like `entry_at`, for an escaped key that has changed since `revision`.
+pub fn history_entry<T: Tables>(tables: &T, escaped_key: &[u8], revision: i64) -> Option<Entry> {
     let (start, end) = history_span(escaped_key, revision);
-    tables.last(HISTORY, &start, &end, |key, value| Past::expect(key, value).entry()).flatten()
+    tables
+        .last(HISTORY, &start, &end, |key, value| HistoryRow::expect(key, value).entry())
+        .flatten()
 }
 
-/// The range of `history` with the revisions of one key up to a revision.
+/// The range of `history` that holds one key's revisions up to `revision`.
 fn history_span(escaped_key: &[u8], revision: i64) -> (Vec<u8>, Vec<u8>) {
     let first = Revision { main: 0, sub: 0 };
-    let behind = Revision { main: revision + 1, sub: 0 };
-    (history_key(escaped_key.to_vec(), first), history_key(escaped_key.to_vec(), behind))
+    let after = Revision { main: revision + 1, sub: 0 };
+    (history_key(escaped_key.to_vec(), first), history_key(escaped_key.to_vec(), after))
 }
 
-/// The first revision of a key behind `revision`, among those in `history` and then the newest.
+/// The key's first revision after `revision`, from `history` or else from `current`.
 pub fn successor<T: Tables>(tables: &T, key: &[u8], revision: Revision) -> Option<Revision> {
     let newest = newest(tables, key).map(|entry| entry.revision());
     if newest == Some(revision) {
         return None;
     }
     let prefix = escaped(key);
-    let behind = Revision { main: revision.main, sub: revision.sub + 1 };
-    let start = history_key(prefix.clone(), behind);
+    let after = Revision { main: revision.main, sub: revision.sub + 1 };
+    let start = history_key(prefix.clone(), after);
     let end = history_key(prefix, Revision { main: i64::MAX, sub: i64::MAX });
     let mut found = None;
     tables.scan(HISTORY, &start, &end, 1, &mut |key, value| {
-        found = Some(Past::expect(key, value).revision);
+        found = Some(HistoryRow::expect(key, value).revision);
         ControlFlow::Break(())
     });
     found.or(newest.filter(|newest| *newest > revision))
 }
 
-/// The last revision that `history` has of a key.
-pub fn newest_past<T: Tables>(tables: &T, key: &[u8]) -> Option<Revision> {
+/// The key's last revision in `history`.
+pub fn last_history_revision<T: Tables>(tables: &T, key: &[u8]) -> Option<Revision> {
     let (start, end) = history_span(&escaped(key), i64::MAX - 1);
-    tables.last(HISTORY, &start, &end, |key, value| Past::expect(key, value).revision)
+    tables.last(HISTORY, &start, &end, |key, value| HistoryRow::expect(key, value).revision)
 }
 
-/// Whether `history` has a revision of a key just so.
-pub fn past_is<T: Tables>(tables: &T, key: &[u8], entry: &Entry, tombstone: bool) -> bool {
+/// Whether `history` has exactly this revision of the key.
+pub fn history_matches<T: Tables>(tables: &T, key: &[u8], entry: &Entry, tombstone: bool) -> bool {
     let key = history_key(escaped(key), entry.revision());
     let is_same = |value: &[u8]| {
-        Past::parse(&key, value).is_some_and(|past| {
+        HistoryRow::parse(&key, value).is_some_and(|past| {
             past.tombstone == tombstone
                 && past.create_revision == entry.create_revision()
                 && past.version == entry.version()
@@ -256,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escaping_keeps_order_and_is_undone() {
+    fn escaping_preserves_order_and_round_trips() {
         let parts: [&[u8]; 5] = [b"", b"\0", b"\0\xff", b"a", b"\xff"];
         let mut keys = Vec::new();
         for a in parts {
@@ -269,7 +272,7 @@ mod tests {
         keys.sort();
         keys.dedup();
         for pair in keys.windows(2) {
-            // The revision behind a key must not decide between keys.
+            // The revision suffix must not affect the order of different keys.
             let last = Revision { main: i64::MAX, sub: i64::MAX };
             let first = Revision { main: 0, sub: 0 };
             assert!(history_key(escaped(&pair[0]), last) < history_key(escaped(&pair[1]), first));
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_escaped_is_refused() {
+    fn invalid_escaping_is_rejected() {
         for bad in [&b""[..], b"\0", b"a", b"\0\x01\0\0", b"\0\0\0\0"] {
             assert_eq!(unescape(bad), None, "{bad:?}");
         }

@@ -1,13 +1,12 @@
-//! Leases, as far as they are state: which there are, how long they were granted for, and which keys hang on them
-//! (server/lease/lessor.go). How much of their time is left is the leader's to know: nothing here sees a clock.
+//! The replicated state of leases: their IDs and granted TTLs (server/lease/lessor.go). The leader
+//! tracks the remaining TTLs; nothing here reads a clock.
 //!
-//! - `lease` holds what etcd's bucket holds: id (8 bytes big-endian) -> leasepb.Lease.
-//! - `lease_grant` holds, under the same key, the index (8 bytes big-endian) of the entry that granted the lease. It
-//!   tells a lease from an earlier one of the same id; a lease without a row was granted elsewhere, and counts as 0.
-//! - `attached` (derived) has a row for each live key with a lease: id, then the user key, and no value.
+//! - `lease` matches etcd's bucket: ID (8 bytes big-endian) -> leasepb.Lease.
+//! - `lease_grant` maps the same key to the log index (8 bytes big-endian) of the entry that
+//!   granted the lease. It distinguishes a lease from an earlier one with the same ID. A lease
+//!   without a row was granted outside this cluster and has index 0.
 //!
-//! A key's lease is also in its entry of the index, so that a put or deletion that has nothing to do with leases
-//! reads and writes nothing here.
+//! The keys attached to each lease are tracked by `mvcc::attachments`.
 
 use std::ops::ControlFlow;
 
@@ -20,12 +19,13 @@ use crate::wire::{self, Content, Fields};
 use crate::write::Writer;
 use crate::{Applied, Row};
 
-/// Keys that are collected before they are deleted or answered, and leases that are listed at once.
+/// Leases per scan when listing, and keys per scan when revoking.
 const PAGE_ROWS: u32 = 1000;
-/// Keys after which an expiry leaves the rest of its leases to the next: some milliseconds of work.
+/// After deleting this many keys (a few milliseconds), an expiry leaves its remaining leases to the
+/// next one.
 const EXPIRY_KEYS: u64 = 1000;
 
-/// Of LeaseGrantResponse, LeaseTimeToLiveResponse and LeaseStatus.
+/// Field numbers in LeaseGrantResponse, LeaseTimeToLiveResponse and LeaseStatus.
 const ID_FIELD: u32 = 2;
 const GRANT_TTL_FIELD: u32 = 3;
 const GRANTED_TTL_FIELD: u32 = 4;
@@ -38,9 +38,10 @@ const HANDLED_FIELD: u32 = 1;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Lease {
     id: i64,
-    /// As granted, in seconds.
+    /// The granted TTL, in seconds.
     ttl: i64,
-    /// At the last checkpoint, in seconds; 0 if there was none since the lease was granted or renewed.
+    /// Seconds left at the last checkpoint, or 0 if there was none since the lease was granted or
+    /// renewed.
     remaining_ttl: i64,
 }
 
@@ -82,14 +83,14 @@ pub fn exists<T: Tables>(tables: &T, id: i64) -> bool {
     tables.get(LEASE, &row_key(id), |_| ()).is_some()
 }
 
-/// Grants a lease, or refuses it in etcd's order.
+/// Grants a lease, validating the request in etcd's order.
 pub fn grant<T: Tables>(
     tables: &mut T,
     state: State,
     index: u64,
     grant: &LeaseGrant,
 ) -> Result<Applied, Rejection> {
-    // Whoever lets clients choose no id draws one before.
+    // If the client gives no ID, the host generates one before proposing.
     if grant.id == 0 {
         return Err(Rejection::lease_not_found());
     }
@@ -106,7 +107,7 @@ pub fn grant<T: Tables>(
     Ok(Applied { body, state, events: vec![Row { table: LEASE, key: key.to_vec() }] })
 }
 
-/// Revokes a lease: it and its keys are gone, all in one revision.
+/// Revokes a lease and deletes its keys, all in one revision.
 pub fn revoke<T: Tables>(tables: &mut T, state: State, id: i64) -> Result<Applied, Rejection> {
     if !exists(tables, id) {
         return Err(Rejection::lease_not_found());
@@ -116,7 +117,7 @@ pub fn revoke<T: Tables>(tables: &mut T, state: State, id: i64) -> Result<Applie
     Ok(Applied::new(Vec::new(), writer))
 }
 
-/// Revokes leases whose time is over, each in a revision of its own, until they had too many keys for one entry.
+/// Revokes expired leases, each in its own revision, until `EXPIRY_KEYS` keys have been deleted.
 pub fn expire<T: Tables>(tables: &mut T, mut state: State, expiry: &LeaseExpiry) -> Applied {
     let mut events = Vec::new();
     let (mut handled, mut keys) = (0, 0);
@@ -130,16 +131,16 @@ pub fn expire<T: Tables>(tables: &mut T, mut state: State, expiry: &LeaseExpiry)
         }
         let mut writer = Writer::new(tables, state);
         keys += remove(&mut writer, *id);
-        let (after, told) = writer.finish();
+        let (after, new_events) = writer.finish();
         state = after;
-        events.extend(told);
+        events.extend(new_events);
     }
     let mut body = Vec::new();
     wire::put_int64(&mut body, HANDLED_FIELD, handled);
     Applied { body, state, events }
 }
 
-/// Notes how much is left of leases. One that is not there is passed over.
+/// Stores the remaining TTLs of leases. Unknown leases are skipped.
 pub fn checkpoint<T: Tables>(tables: &mut T, state: State, checkpoints: &[(i64, i64)]) -> Applied {
     let mut events = Vec::new();
     for (id, remaining_ttl) in checkpoints {
@@ -151,13 +152,17 @@ pub fn checkpoint<T: Tables>(tables: &mut T, state: State, checkpoints: &[(i64, 
     Applied { body: Vec::new(), state, events }
 }
 
-/// What is known here of a lease: the body of a LeaseTimeToLiveResponse without the time that is left.
-pub fn time_to_live<T: Tables>(tables: &T, ask: &LeaseTimeToLive) -> Result<Vec<u8>, Rejection> {
-    let lease = Lease::read(tables, ask.id).ok_or_else(Rejection::lease_not_found)?;
+/// Returns the body of a LeaseTimeToLiveResponse without the remaining TTL, which only the leader
+/// knows.
+pub fn time_to_live<T: Tables>(
+    tables: &T,
+    request: &LeaseTimeToLive,
+) -> Result<Vec<u8>, Rejection> {
+    let lease = Lease::read(tables, request.id).ok_or_else(Rejection::lease_not_found)?;
     let mut body = Vec::new();
     wire::put_int64(&mut body, ID_FIELD, lease.id);
     wire::put_int64(&mut body, GRANTED_TTL_FIELD, lease.ttl);
-    if ask.keys {
+    if request.keys {
         let _ = visit_attached(tables, Some(lease.id), &mut |key| {
             wire::put_message(&mut body, KEYS_FIELD, key);
             ControlFlow::Continue(())
@@ -166,7 +171,7 @@ pub fn time_to_live<T: Tables>(tables: &T, ask: &LeaseTimeToLive) -> Result<Vec<
     Ok(body)
 }
 
-/// Visits the keys of a lease, or of all leases, until `visit` breaks off.
+/// Visits the keys of one lease, or of all leases, until `visit` breaks.
 pub fn visit_attached<T: Tables>(
     tables: &T,
     id: Option<i64>,
@@ -176,7 +181,7 @@ pub fn visit_attached<T: Tables>(
     scan_all(tables, ATTACHED, &start, &end, PAGE_ROWS, &mut |row, _| visit(&row[8..]))
 }
 
-/// The body of a LeaseLeasesResponse, in the order of ids.
+/// Returns the body of a LeaseLeasesResponse, sorted by ID.
 pub fn list<T: Tables>(tables: &T) -> Vec<u8> {
     let mut body = Vec::new();
     let _ = scan_all(tables, LEASE, &[], &[], PAGE_ROWS, &mut |key, _| {
@@ -189,7 +194,7 @@ pub fn list<T: Tables>(tables: &T) -> Vec<u8> {
     body
 }
 
-/// Notes that a key hangs on another lease than before; 0 is none.
+/// Moves a key from lease `before` to lease `after`; 0 means no lease.
 pub fn reattach<T: Tables>(tables: &mut T, key: &[u8], before: i64, after: i64) {
     if before == after {
         return;
@@ -206,13 +211,13 @@ pub fn is_attached<T: Tables>(tables: &T, id: i64, key: &[u8]) -> bool {
     tables.get(ATTACHED, &attachment(id, key), |_| ()).is_some()
 }
 
-/// A row key of `attached`: the lease and the user key; none if it is no such key.
+/// Splits a row key of `attached` into lease ID and user key. Returns `None` if it is malformed.
 pub fn parse_attachment(row_key: &[u8]) -> Option<(i64, &[u8])> {
     let (id, key) = row_key.split_first_chunk()?;
     (!key.is_empty()).then_some((i64::from_be_bytes(*id), key))
 }
 
-/// Whether a row of `lease` is what etcd would have written.
+/// Checks that a row of `lease` is encoded exactly as etcd would encode it.
 pub fn check_row(key: &[u8], row: &[u8]) -> Result<(), String> {
     match Lease::parse(row) {
         Some(lease) if lease.id != 0 && row_key(lease.id) == key && lease.encode() == row => Ok(()),
@@ -220,12 +225,12 @@ pub fn check_row(key: &[u8], row: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Whether a row of `lease` can be read, and stands under its id.
+/// Whether a row of `lease` decodes and is stored under its own ID.
 pub fn is_row(key: &[u8], row: &[u8]) -> bool {
     Lease::parse(row).is_some_and(|lease| lease.id != 0 && row_key(lease.id) == key)
 }
 
-/// Removes a lease with its keys, in their order. Returns how many keys it had.
+/// Deletes a lease and its keys, in key order. Returns the number of keys.
 fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
     let mut removed = 0;
     let (start, end) = span(id);
@@ -263,7 +268,7 @@ fn attachment(id: i64, key: &[u8]) -> Vec<u8> {
     [&row_key(id), key].concat()
 }
 
-/// The rows of `attached` of one lease: the first, and what is behind the last.
+/// The start and exclusive end of one lease's rows in `attached`.
 fn span(id: i64) -> (Vec<u8>, Vec<u8>) {
     let end = (id as u64).checked_add(1).map(u64::to_be_bytes);
     (row_key(id).to_vec(), end.map_or_else(Vec::new, |end| end.to_vec()))

@@ -1,4 +1,4 @@
-//! The requests that are about leases.
+//! Decoding of lease requests.
 
 use crate::wire::{Content, Fields, Malformed};
 
@@ -34,20 +34,20 @@ pub struct LeaseTimeToLive {
 
 impl LeaseTimeToLive {
     pub fn parse(message: &[u8]) -> Result<Self, Malformed> {
-        let mut ask = LeaseTimeToLive::default();
+        let mut request = LeaseTimeToLive::default();
         let mut fields = Fields::new(message);
         while let Some((number, content)) = fields.next()? {
             match number {
-                1 => content.int64(&mut ask.id),
-                2 => content.boolean(&mut ask.keys),
+                1 => content.int64(&mut request.id),
+                2 => content.boolean(&mut request.keys),
                 _ => {}
             }
         }
-        Ok(ask)
+        Ok(request)
     }
 }
 
-/// instar.kv.LeaseExpiry: ids, and the index of the entry that granted each.
+/// instar.kv.LeaseExpiry: pairs of lease ID and the log index that granted the lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseExpiry {
     pub leases: Vec<(i64, u64)>,
@@ -62,12 +62,13 @@ impl LeaseExpiry {
     }
 }
 
-/// etcdserverpb.LeaseCheckpointRequest: ids, and the seconds that are left of each.
+/// Decodes an etcdserverpb.LeaseCheckpointRequest into pairs of lease ID and remaining TTL in
+/// seconds.
 pub fn parse_checkpoints(message: &[u8]) -> Result<Vec<(i64, i64)>, Malformed> {
     pairs(message)
 }
 
-/// A message whose field 1 is repeated, and has the numbers 1 and 2.
+/// Decodes a repeated field 1 whose messages have the integer fields 1 and 2.
 fn pairs(message: &[u8]) -> Result<Vec<(i64, i64)>, Malformed> {
     let mut pairs = Vec::new();
     let mut fields = Fields::new(message);

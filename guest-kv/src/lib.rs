@@ -1,20 +1,29 @@
 //! The built-in state machine: etcd's MVCC store, as a plain library and, compiled to Wasm, as a component.
 //!
-//! The functions here are the exports of the contract (`wit/machine.wit`), over any tables that implement
-//! `tables::Tables`. A component is these functions with the host's tables behind them (`component`); tests and a
-//! native host bring their own.
+//! The functions in this file are the exports of the WIT interface (`wit/machine.wit`), generic
+//! over `tables::Tables`. `component` binds them to the host's tables; tests and native hosts
+//! supply their own.
+//!
+//! Each module in this list uses only those below it:
+//! - `admission`, `module_writes`: request validation and routing; writes that modules append
+//! - `maintenance`: alarms, hashes, metrics, consistency check, rebuild, backup validation
+//! - `auth`, `lease`: users, roles and permissions; leases
+//! - `mvcc`: revisions, the key index, ranges, writes, transactions, compaction
+//! - `wire`, `tables`, `rejection`: protobuf decoding, the storage traits, error responses
 //!
 //! ```text
-//! command -> request -> admission -> alarm, permission -> { write, txn, compaction, lease, auth } -> index + rows -> outcome
-//! query   -> request -> admission -> permission -> { range, stream, txn, hash, lease, auth } -> answer
+//! command -> wire -> admission -> alarm, permission -> { write, txn, compaction, lease, auth } -> index + rows -> outcome
+//! query   -> wire -> admission -> permission -> { range, range_stream, txn, hash, lease, auth } -> response
 //! ```
 //!
 //! Invariants:
-//! - The `key` table holds, byte for byte, what etcd's `key` bucket would hold after the same history.
-//! - Nothing outlives a call: all state is in the tables, and what is derived is a function of what is durable.
-//! - What is refused has written nothing: every check comes before the first write.
-//! - No input panics. A panic means that the tables hold what the machine never wrote.
-//! - Nothing here depends on time, randomness, addresses or the order of a hash map.
+//! - The `key` table holds, byte for byte, what etcd's `key` bucket would hold after the same
+//!   history.
+//! - No state outlives a call. All state is in the tables, and derived tables are a function of the
+//!   durable ones.
+//! - A rejected command writes nothing: every check precedes the first write.
+//! - No input causes a panic. A panic means that the tables are corrupt.
+//! - Nothing depends on time, randomness, addresses or hash map order.
 
 mod admission;
 mod alarm;
@@ -57,8 +66,8 @@ pub mod memory;
 #[cfg(feature = "model")]
 pub mod model;
 
-use also::Also;
-use auth_request::Asker;
+use also::ModuleWrites;
+use auth_request::Caller;
 
 pub use admission::{Admission, Route};
 pub use backup::{check_revision, check_row};
@@ -72,11 +81,11 @@ use state::State;
 use tables::{Answer, DESCRIPTIONS, Table, TableDescription, Tables};
 use write::{Writer, check_put};
 
-/// Of the durable rows: 2 has counts of keys by directory.
+/// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
 const VERSION: &str = if counters::ENABLED { "1.1.0" } else { "1.0.0" };
 
-/// What the machine says of itself.
+/// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Description {
     pub name: &'static str,
@@ -94,50 +103,51 @@ pub struct Entry<'a> {
     pub command: &'a [u8],
 }
 
-/// Names a row.
+/// Identifies a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     pub table: Table,
     pub key: Vec<u8>,
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The body of etcd's response message, without the header.
     pub response: Result<Vec<u8>, Rejection>,
     /// The store's revision after the command.
     pub revision: u64,
-    /// The rows of the `key` table that the command wrote, in order, and those of `lease` that it wrote or removed.
+    /// The rows of `key` that the command wrote, in order, and the rows of `lease` that it wrote or
+    /// deleted.
     pub events: Vec<Row>,
-    /// Whether a compaction has rows to remove.
+    /// Whether a compaction still has rows to remove.
     pub task_pending: bool,
 }
 
-/// What comes with the body of a query's answer.
+/// The metadata of a query response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answered {
-    /// The revision for the answer's header.
+    /// The revision for the response header.
     pub revision: u64,
-    /// The request for the next message of a stream; none after the last.
+    /// The request for the next message of a stream, or `None` after the last message.
     pub next: Option<Vec<u8>>,
 }
 
-/// Where a long piece of work stands.
+/// The status of an incremental task: a cursor to resume from, or done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
     More(Vec<u8>),
     Done,
 }
 
-/// The operator's limits on one request.
+/// The per-request limits that the operator has configured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestLimits {
-    /// The most operations in one list of a transaction.
+    /// The maximum number of operations in one list of a transaction.
     pub operations: u32,
 }
 
-/// The machine's name, version and tables.
+/// Describes this state machine to the host.
 pub fn describe() -> Description {
     Description {
         name: "kv",
@@ -147,7 +157,7 @@ pub fn describe() -> Description {
     }
 }
 
-/// Says how a request is to be served, or refuses what needs no state to be refused.
+/// Validates a request without reading any state, and returns how to serve it.
 pub fn admit(request: &[u8], limits: RequestLimits) -> Result<Admission, Rejection> {
     let request = Request::parse(request).map_err(|_| Rejection::malformed())?;
     admission::check(&request, limits.operations)?;
@@ -169,10 +179,10 @@ pub fn apply<T: Tables>(tables: &mut T, entry: Entry<'_>) -> Outcome {
     }
 }
 
-/// Answers a request that does not write: the body is appended to `answer`.
+/// Serves a read-only request and appends the response body to `answer`.
 ///
-/// - A CompactionStep is answered with an `instar.kv.CompactionProgress`, whichever compaction it names.
-/// - For the messages of a RangeStream see `stream`.
+/// - A CompactionStep returns an `instar.kv.CompactionProgress`, whichever compaction it names.
+/// - For the messages of a RangeStream, see `mvcc::range_stream`.
 pub fn query<T: Tables>(
     tables: &T,
     answer: &mut impl Answer,
@@ -181,11 +191,11 @@ pub fn query<T: Tables>(
     let request = Request::parse(message).map_err(|_| Rejection::malformed())?;
     admission::check(&request, u32::MAX)?;
     let view = State::read(tables);
-    let mut asker = Asker::default();
+    let mut caller = Caller::default();
     if view.auth_enabled {
-        (_, asker) = Also::parse(message).map_err(|_| Rejection::malformed())?;
-        permission::check_person(tables, &asker, &request)?;
-        permission::check_keys(tables, &asker, &request)?;
+        (_, caller) = ModuleWrites::parse(message).map_err(|_| Rejection::malformed())?;
+        permission::check_caller(tables, &caller, &request)?;
+        permission::check_keys(tables, &caller, &request)?;
     }
     let mut answered = Answered { revision: view.header_revision(), next: None };
     match &request {
@@ -194,8 +204,8 @@ pub fn query<T: Tables>(
         }
         Request::RangeStream(step) => {
             let (revision, mut next) = stream::step(tables, answer, &view, step)?;
-            // It is permitted anew, so that a stream ends where a right does.
-            next.iter_mut().for_each(|next| asker.append_to(next));
+            // Each step is authorised again, so revoking a permission ends the stream.
+            next.iter_mut().for_each(|next| caller.append_to(next));
             answered = Answered { revision: revision as u64, next };
         }
         Request::Txn(txns) if txn::is_read_only(txns) => {
@@ -204,14 +214,14 @@ pub fn query<T: Tables>(
         Request::CompactionStep(_) => answer.append(&compaction::progress(tables)),
         Request::HashKv(revision) => answer.append(&hash::hash_kv(tables, &view, *revision)?),
         Request::Hash => answer.append(&hash::hash(tables)),
-        Request::LeaseTimeToLive(ask) => answer.append(&lease::time_to_live(tables, ask)?),
+        Request::LeaseTimeToLive(ttl) => answer.append(&lease::time_to_live(tables, ttl)?),
         Request::LeaseLeases => answer.append(&lease::list(tables)),
         Request::Alarm(alarm) if alarm.action == AlarmAction::Get => {
             answer.append(&alarm::list(tables, alarm.kind));
         }
         Request::WatchStep(step) => watch::page(tables, answer, &view, step),
-        Request::AuthQuestion(question) => answer.append(&auth::answer(tables, &view, question)?),
-        // Had it not been permitted, nobody would have come here.
+        Request::AuthQuery(auth_query) => answer.append(&auth::query(tables, &view, auth_query)?),
+        // The permission checks above are all that this request asks for.
         Request::AuthCheck(_) => {}
         Request::AuthUser(name) => answer.append(&auth::identify(tables, &view, name)),
         Request::Put(_)
@@ -229,12 +239,12 @@ pub fn query<T: Tables>(
     Ok(answered)
 }
 
-/// The command that the leader is to propose next, if a compaction is under way.
+/// Returns the command that the leader should propose next, if a compaction is in progress.
 pub fn next_task<T: Tables>(tables: &T) -> Option<Vec<u8>> {
     compaction::next_task(State::read(tables))
 }
 
-/// One step of turning rows of an older schema into today's. Where it stands is in the tables.
+/// Runs one step of the migration from an older schema. Its progress is stored in the tables.
 pub fn migrate<T: Tables>(tables: &mut T, from_schema: u32) -> Result<Progress, String> {
     match from_schema {
         known if known == SCHEMA_VERSION => Ok(Progress::Done),
@@ -245,7 +255,7 @@ pub fn migrate<T: Tables>(tables: &mut T, from_schema: u32) -> Result<Progress, 
     }
 }
 
-/// What a command that was not refused has done.
+/// The effects of a successful command.
 struct Applied {
     body: Vec<u8>,
     state: State,
@@ -254,15 +264,15 @@ struct Applied {
 
 fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Applied, Rejection> {
     let request = Request::parse(entry.command).map_err(|_| Rejection::malformed())?;
-    // The operator's limit is none of the machine's: members may differ in it.
+    // The configured operation limit is not enforced here, because it may differ between members.
     admission::check(&request, u32::MAX)?;
-    let (also, asker) = Also::parse(entry.command).map_err(|_| Rejection::malformed())?;
+    let (also, caller) = ModuleWrites::parse(entry.command).map_err(|_| Rejection::malformed())?;
     if state.auth_enabled {
-        permission::check_person(tables, &asker, &request)?;
+        permission::check_caller(tables, &caller, &request)?;
     }
     alarm::check(&state, &request)?;
     if state.auth_enabled {
-        permission::check_keys(tables, &asker, &request)?;
+        permission::check_keys(tables, &caller, &request)?;
     }
     also.check(tables)?;
     match &request {
@@ -307,7 +317,7 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
         | Request::WatchStep(_)
         | Request::LeaseTimeToLive(_)
         | Request::LeaseLeases
-        | Request::AuthQuestion(_)
+        | Request::AuthQuery(_)
         | Request::AuthCheck(_)
         | Request::AuthUser(_)
         | Request::Unknown => Err(Rejection::not_a_command()),
@@ -318,7 +328,7 @@ fn apply_put<T: Tables>(
     tables: &mut T,
     state: State,
     put: &Put<'_>,
-    also: &Also<'_>,
+    also: &ModuleWrites<'_>,
 ) -> Result<Applied, Rejection> {
     if put.lease != 0 || put.ignore_value || put.ignore_lease {
         check_put(tables, put)?;
@@ -334,7 +344,7 @@ fn apply_delete_range<T: Tables>(
     tables: &mut T,
     state: State,
     delete: &DeleteRange<'_>,
-    also: &Also<'_>,
+    also: &ModuleWrites<'_>,
 ) -> Applied {
     let mut writer = Writer::new(tables, state);
     let mut body = Vec::new();

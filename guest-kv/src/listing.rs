@@ -1,7 +1,7 @@
-//! Listing keys: all that were alive in a span, at the newest revision or an earlier one.
+//! Iteration over, and counting of, the keys in a span that are live at a given revision.
 //!
-//! At the newest revision it is a scan of `current`. An earlier revision takes both tables of the index, merged: the
-//! newest row if it is old enough, or else what the history says.
+//! At the newest revision this scans `current`. At an earlier revision it merges both index tables:
+//! a key's entry comes from `current` if that is old enough, and otherwise from `history`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use crate::counters;
 use crate::index::{
-    Entry, Past, entry_at, escape, escaped, history_key, newest, past_entry, unescape,
+    Entry, HistoryRow, entry_at, escape, escaped, history_entry, history_key, newest, unescape,
 };
 use crate::request::Span;
 use crate::revision::Revision;
@@ -17,13 +17,13 @@ use crate::row::{KeyValue, corrupt};
 use crate::state::State;
 use crate::tables::{CURRENT, HISTORY, KEY, Tables, scan_all};
 
-/// Rows that one scan asks for: enough to make the call itself cheap, few enough to be a small piece of memory.
+/// Rows per scan: enough to amortise the host call, while keeping a page small.
 const PAGE_ROWS: u32 = 1000;
 
-/// Looks at a user key and its entry, and says whether to go on.
+/// A callback that receives a user key and its entry, and decides whether to continue.
 pub type VisitEntry<'v> = dyn FnMut(&[u8], Entry) -> ControlFlow<()> + 'v;
 
-/// How many keys of a span are alive at a revision.
+/// Counts the keys of a span that are live at `revision`.
 pub fn count<T: Tables>(tables: &T, view: &State, span: Span<'_>, revision: i64) -> u64 {
     match span.end {
         None => u64::from(entry_at(tables, view, span.key, revision).is_some()),
@@ -32,7 +32,7 @@ pub fn count<T: Tables>(tables: &T, view: &State, span: Span<'_>, revision: i64)
     }
 }
 
-/// As `count`, if that takes no walk over the keys.
+/// Like `count`, but returns `None` if counting would need a scan.
 pub fn known_count<T: Tables>(
     tables: &T,
     view: &State,
@@ -47,7 +47,8 @@ fn count_newest<T: Tables>(tables: &T, start: &[u8], end: &[u8]) -> u64 {
     counters::count(tables, start, end).unwrap_or_else(|| tables.count(CURRENT, start, end))
 }
 
-/// Counts at an earlier revision: by the changes since then if they are few beside the keys, or else key by key.
+/// Counts at an earlier revision. Adjusts the current count by the changes since then if there are
+/// relatively few, and otherwise scans the keys.
 fn count_past<T: Tables>(
     tables: &T,
     view: &State,
@@ -55,7 +56,8 @@ fn count_past<T: Tables>(
     end: &[u8],
     revision: i64,
 ) -> u64 {
-    // A changed row is read with its value, so it costs more than a key; and no more than this are held.
+    // A changed row is read with its value, so it costs more than a key. `CHANGES_MAX` bounds
+    // memory use.
     const CHANGE_COST: u64 = 4;
     const CHANGES_MAX: u64 = 1000;
     let current = count_newest(tables, span.key, end);
@@ -85,8 +87,8 @@ fn count_past<T: Tables>(
     current.saturating_add_signed(difference)
 }
 
-/// Visits the keys of a span that are alive at a revision, in order. `wanted` says how many will be looked at,
-/// roughly, so that no more are fetched.
+/// Visits, in order, the keys of a span that are live at `revision`. `wanted` estimates how many
+/// keys the caller needs, and limits the page size.
 pub fn visit<T: Tables>(
     tables: &T,
     view: &State,
@@ -110,7 +112,8 @@ pub fn visit<T: Tables>(
     }
 }
 
-/// Visits the keys from `start` to `end` that were alive at an earlier revision, by merging both tables.
+/// Visits the keys from `start` to `end` that were live at an earlier revision, by merging both
+/// index tables.
 fn visit_past<T: Tables>(
     tables: &T,
     start: &[u8],
@@ -119,7 +122,7 @@ fn visit_past<T: Tables>(
     page_rows: u32,
     visit: &mut VisitEntry<'_>,
 ) -> ControlFlow<()> {
-    // An empty end would be escaped into the smallest of all keys.
+    // An empty (unbounded) end must not be escaped: it would become the smallest key.
     let history_end = if end.is_empty() { Vec::new() } else { escaped(end) };
     let mut current = Cursor::new(tables, CURRENT, start.to_vec(), end.to_vec(), page_rows);
     let mut history = Cursor::new(tables, HISTORY, escaped(start), history_end, PAGE_ROWS);
@@ -132,7 +135,7 @@ fn visit_past<T: Tables>(
             (Some((key, _)), Some((past, value))) => {
                 current_escaped.clear();
                 escape(key, &mut current_escaped);
-                current_escaped.as_slice().cmp(Past::expect(past, value).escaped_key)
+                current_escaped.as_slice().cmp(HistoryRow::expect(past, value).escaped_key)
             }
         };
         let past = if order.is_ge() { history.take_key(revision) } else { None };
@@ -153,19 +156,20 @@ fn visit_past<T: Tables>(
     }
 }
 
-/// A place in a table, with the rows behind it fetched in pages.
+/// A forward cursor that fetches a table's rows in pages.
 struct Cursor<'t, T> {
     tables: &'t T,
     table: u32,
-    /// Where the next page starts; none behind the last.
+    /// The start of the next page, or `None` after the last page.
     next: Option<Vec<u8>>,
     end: Vec<u8>,
     page_rows: u32,
-    /// The page's rows, keys and values one after the other, and where each of them ends.
+    /// The page's keys and values, concatenated. `bounds` has the offsets where each key and value
+    /// ends.
     bytes: Vec<u8>,
     bounds: Vec<(usize, usize)>,
-    /// The row in work, and where its bytes begin.
-    place: usize,
+    /// The index of the current row. `begin` is its offset in `bytes`.
+    position: usize,
     begin: usize,
 }
 
@@ -179,7 +183,7 @@ impl<'t, T: Tables> Cursor<'t, T> {
             page_rows,
             bytes: Vec::new(),
             bounds: Vec::new(),
-            place: 0,
+            position: 0,
             begin: 0,
         };
         cursor.fetch();
@@ -190,7 +194,7 @@ impl<'t, T: Tables> Cursor<'t, T> {
         let Cursor { bytes, bounds, .. } = self;
         bytes.clear();
         bounds.clear();
-        (self.place, self.begin) = (0, 0);
+        (self.position, self.begin) = (0, 0);
         if let Some(start) = self.next.take() {
             let (tables, rows) = (self.tables, self.page_rows);
             self.next = tables.scan(self.table, &start, &self.end, rows, &mut |key, value| {
@@ -204,30 +208,31 @@ impl<'t, T: Tables> Cursor<'t, T> {
     }
 
     fn row(&self) -> Option<(&[u8], &[u8])> {
-        let (middle, end) = *self.bounds.get(self.place)?;
+        let (middle, end) = *self.bounds.get(self.position)?;
         Some((&self.bytes[self.begin..middle], &self.bytes[middle..end]))
     }
 
     fn advance(&mut self) {
-        if let Some((_, end)) = self.bounds.get(self.place) {
+        if let Some((_, end)) = self.bounds.get(self.position) {
             self.begin = *end;
-            self.place += 1;
+            self.position += 1;
         }
-        if self.place == self.bounds.len() {
+        if self.position == self.bounds.len() {
             self.fetch();
         }
     }
 
-    /// For a cursor in `history`: moves behind the rows of the key it stands on, and says what that key was at a
-    /// revision, if it was alive.
+    /// For a cursor over `history`: advances past all rows of the current key, and returns the key
+    /// and its entry at `revision`, if it was live then.
     fn take_key(&mut self, revision: i64) -> Option<(Vec<u8>, Entry)> {
-        // A key with more rows than this is looked up instead, so that one busy key does not cost all its revisions.
-        const ROWS_WALKED: usize = 64;
+        // After this many rows, seek instead, so that a hot key does not cost a scan of all its
+        // revisions.
+        const ROWS_BEFORE_SEEK: usize = 64;
         let (key, value) = self.row()?;
-        let prefix = Past::expect(key, value).escaped_key.to_vec();
+        let prefix = HistoryRow::expect(key, value).escaped_key.to_vec();
         let mut entry = None;
-        for _ in 0..ROWS_WALKED {
-            match self.row().map(|(key, value)| Past::expect(key, value)) {
+        for _ in 0..ROWS_BEFORE_SEEK {
+            match self.row().map(|(key, value)| HistoryRow::expect(key, value)) {
                 Some(past) if past.escaped_key == prefix => {
                     if past.revision.main <= revision {
                         entry = past.entry();
@@ -237,9 +242,9 @@ impl<'t, T: Tables> Cursor<'t, T> {
                 _ => return entry.map(|entry| (prefix, entry)),
             }
         }
-        let entry = past_entry(self.tables, &prefix, revision);
-        let behind = Revision { main: i64::MAX, sub: i64::MAX };
-        self.next = Some(history_key(prefix.clone(), behind));
+        let entry = history_entry(self.tables, &prefix, revision);
+        let after = Revision { main: i64::MAX, sub: i64::MAX };
+        self.next = Some(history_key(prefix.clone(), after));
         self.fetch();
         entry.map(|entry| (prefix, entry))
     }

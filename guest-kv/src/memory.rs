@@ -1,4 +1,4 @@
-//! Tables and an answer in memory, for tests.
+//! In-memory implementations of `Tables` and `Answer`, for tests.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -7,24 +7,25 @@ use std::ops::Bound;
 use crate::tables::{Answer, DESCRIPTIONS, Table, TableKind, Tables, Visit};
 use crate::wire;
 
-/// All tables of a machine, in ordered maps.
+/// All tables of a state machine, in ordered maps.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemoryTables {
     rows: BTreeMap<Table, BTreeMap<Vec<u8>, Vec<u8>>>,
     page_rows: Option<u32>,
-    /// Rows that were put or deleted, by all commands so far.
+    /// The total number of puts and deletes.
     writes: u64,
-    /// Rows that were looked at.
+    /// The total number of rows read.
     reads: Cell<u64>,
 }
 
 impl MemoryTables {
-    /// Tables whose pages end after so many rows, whatever was asked for.
+    /// Creates tables whose scans return at most `page_rows` rows, whatever the requested limit.
     pub fn with_page_rows(page_rows: u32) -> Self {
         MemoryTables { page_rows: Some(page_rows), ..Self::default() }
     }
 
-    /// The same durable rows, and no derived ones: what a member has that has just started.
+    /// Returns a copy without the derived tables, which is the state of a member that has just
+    /// started.
     pub fn durable_only(&self) -> Self {
         let mut tables = self.clone();
         for description in DESCRIPTIONS.iter().filter(|d| d.kind == TableKind::Derived) {
@@ -38,12 +39,12 @@ impl MemoryTables {
         DESCRIPTIONS.iter().all(|d| self.table(d.table).eq(other.table(d.table)))
     }
 
-    /// Grows with everything that is written, whether it changes a row or not.
+    /// The number of puts and deletes so far, including those that changed nothing.
     pub fn writes(&self) -> u64 {
         self.writes
     }
 
-    /// Grows with every row that is looked at or counted, and every look for one.
+    /// The number of lookups and of scanned or counted rows so far.
     pub fn reads(&self) -> u64 {
         self.reads.get()
     }
@@ -130,7 +131,7 @@ impl Tables for MemoryTables {
     }
 }
 
-/// An answer that collects its bytes. It fetches rows from the tables it was made for.
+/// A response buffer. `append_rows` reads from `tables`.
 #[derive(Debug)]
 pub struct MemoryAnswer<'t> {
     pub tables: &'t MemoryTables,

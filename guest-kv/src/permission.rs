@@ -1,17 +1,18 @@
-//! Who may do what while authentication is on (server/etcdserver/apply/auth.go, server/auth/range_perm_cache.go, and what
-//! etcd's API asks before). Nobody comes here while it is off.
+//! Permission checks (server/etcdserver/apply/auth.go, server/auth/range_perm_cache.go, and the
+//! checks in etcd's API layer). They run only while authentication is enabled.
 //!
-//! It is asked in two steps, since etcd looks at alarms in between: who somebody has to be, and which keys they must have a
-//! right to. The order of keys is no matter, because whoever is refused one is refused all with the same words, but for
-//! one thing: a user with the role root may renew and revoke leases with an identity that is out of date.
+//! There are two stages, because etcd checks alarms between them: `check_caller` checks the
+//! caller's identity and role, and `check_keys` checks key permissions. The order in which keys are
+//! checked does not matter, because every denied key gives the same error. One exception: a user
+//! with the root role may renew and revoke leases with an outdated auth revision.
 //!
-//! An empty range is permitted to whoever may do the same with the key that it begins with. etcd refuses some that end before
-//! they begin, depending on how its tree of permissions happens to be balanced.
+//! An empty range requires the same permission as its start key. etcd rejects some ranges that end
+//! before they start, depending on how its permission tree happens to be balanced.
 
 use std::ops::ControlFlow;
 
 use crate::auth::{self, Role, User};
-use crate::auth_request::{Asker, AuthQuestion, Permission, Wish};
+use crate::auth_request::{AuthCheck, AuthQuery, Caller, Permission};
 use crate::lease;
 use crate::rejection::Rejection;
 use crate::request::{AlarmAction, DeleteRange, Op, Put, Request, Span, Txns};
@@ -21,13 +22,13 @@ const READ: i32 = 0;
 const WRITE: i32 = 1;
 const READ_WRITE: i32 = 2;
 
-/// Refuses what the asker may not do for who they are.
-pub fn check_person<T: Tables>(
+/// Rejects a request that needs an authenticated user or the root role, if the caller lacks it.
+pub fn check_caller<T: Tables>(
     tables: &T,
-    asker: &Asker<'_>,
+    caller: &Caller<'_>,
     request: &Request<'_>,
 ) -> Result<(), Rejection> {
-    if asker.by_host {
+    if caller.internal {
         return Ok(());
     }
     match request {
@@ -35,18 +36,18 @@ pub fn check_person<T: Tables>(
         | Request::HashKv(_)
         | Request::Hash
         | Request::AuthChange(_)
-        | Request::AuthQuestion(AuthQuestion::Users | AuthQuestion::Roles)
-        | Request::AuthCheck(Wish::Administer) => check_root(tables, asker),
-        Request::Alarm(alarm) if alarm.action != AlarmAction::Get => check_root(tables, asker),
-        Request::AuthQuestion(AuthQuestion::User(name)) => match user_of(asker) {
+        | Request::AuthQuery(AuthQuery::Users | AuthQuery::Roles)
+        | Request::AuthCheck(AuthCheck::Admin) => check_root(tables, caller),
+        Request::Alarm(alarm) if alarm.action != AlarmAction::Get => check_root(tables, caller),
+        Request::AuthQuery(AuthQuery::User(name)) => match user_of(caller) {
             user if user == *name => Ok(()),
-            _ => check_root(tables, asker),
+            _ => check_root(tables, caller),
         },
-        Request::AuthQuestion(AuthQuestion::Role(name)) => {
-            let row = auth::user_row(tables, user_of(asker));
+        Request::AuthQuery(AuthQuery::Role(name)) => {
+            let row = auth::user_row(tables, user_of(caller));
             match row.is_some_and(|row| User::expect(&row).has_role(name)) {
                 true => Ok(()),
-                false => check_root(tables, asker),
+                false => check_root(tables, caller),
             }
         }
         Request::Alarm(_)
@@ -54,17 +55,17 @@ pub fn check_person<T: Tables>(
         | Request::LeaseRevoke(_)
         | Request::LeaseTimeToLive(_)
         | Request::LeaseLeases
-        | Request::AuthCheck(Wish::BeKnown | Wish::RenewLease(_)) => {
-            asker.identity.map(|_| ()).ok_or_else(Rejection::user_empty)
+        | Request::AuthCheck(AuthCheck::Authenticated | AuthCheck::RenewLease(_)) => {
+            caller.identity.map(|_| ()).ok_or_else(Rejection::user_empty)
         }
         Request::Range(_)
         | Request::RangeStream(_)
         | Request::Put(_)
         | Request::DeleteRange(_)
         | Request::Txn(_)
-        | Request::AuthCheck(Wish::Read(_))
-        | Request::AuthQuestion(AuthQuestion::Status) => Ok(()),
-        // Only the host can ask for them.
+        | Request::AuthCheck(AuthCheck::Read(_))
+        | Request::AuthQuery(AuthQuery::Status) => Ok(()),
+        // Only the host can issue these.
         Request::CompactionStep(_)
         | Request::LeaseCheckpoint(_)
         | Request::LeaseExpiry(_)
@@ -74,35 +75,35 @@ pub fn check_person<T: Tables>(
     }
 }
 
-/// Refuses what the asker has no right to do with the keys that it is about.
+/// Rejects a request if the caller lacks permission for any of its keys.
 pub fn check_keys<T: Tables>(
     tables: &T,
-    asker: &Asker<'_>,
+    caller: &Caller<'_>,
     request: &Request<'_>,
 ) -> Result<(), Rejection> {
-    if asker.by_host {
+    if caller.internal {
         return Ok(());
     }
-    let mut keys = Keys { tables, asker, rights: None };
+    let mut keys = KeyChecker { tables, caller, grants: None };
     match request {
         Request::Range(range) => keys.read(range.span()),
         Request::RangeStream(step) => keys.read(step.range.span()),
-        Request::AuthCheck(Wish::Read(span)) => keys.read(*span),
+        Request::AuthCheck(AuthCheck::Read(span)) => keys.read(*span),
         Request::Put(put) => keys.put(put),
         Request::DeleteRange(delete) => keys.delete_range(delete),
         Request::Txn(txns) => keys.txn(txns),
-        Request::LeaseRevoke(id) | Request::AuthCheck(Wish::RenewLease(id)) => {
+        Request::LeaseRevoke(id) | Request::AuthCheck(AuthCheck::RenewLease(id)) => {
             keys.write_lease(*id)
         }
-        Request::LeaseTimeToLive(ask) if ask.keys => keys.read_leases(Some(ask.id)),
+        Request::LeaseTimeToLive(ttl) if ttl.keys => keys.read_leases(Some(ttl.id)),
         Request::LeaseLeases => keys.read_leases(None),
         _ => Ok(()),
     }
 }
 
-/// Refuses whoever does not have the role root, with an identity of whatever revision.
-fn check_root<T: Tables>(tables: &T, asker: &Asker<'_>) -> Result<(), Rejection> {
-    let name = user_of(asker);
+/// Requires the root role. The auth revision of the caller's identity is not checked.
+fn check_root<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<(), Rejection> {
+    let name = user_of(caller);
     if name.is_empty() {
         return Err(Rejection::user_empty());
     }
@@ -110,40 +111,40 @@ fn check_root<T: Tables>(tables: &T, asker: &Asker<'_>) -> Result<(), Rejection>
     if User::expect(&row).is_root() { Ok(()) } else { Err(Rejection::permission_denied()) }
 }
 
-fn user_of<'a>(asker: &Asker<'a>) -> &'a str {
-    asker.identity.map_or("", |identity| identity.user)
+fn user_of<'a>(caller: &Caller<'a>) -> &'a str {
+    caller.identity.map_or("", |identity| identity.user)
 }
 
-/// The keys of one request.
-struct Keys<'s, T> {
+/// Checks the keys of one request.
+struct KeyChecker<'s, T> {
     tables: &'s T,
-    asker: &'s Asker<'s>,
-    /// Read when the first key is looked at, for there may be none.
-    rights: Option<Result<Rights, Rejection>>,
+    caller: &'s Caller<'s>,
+    /// Loaded lazily, because a request may have no keys.
+    grants: Option<Result<Grants, Rejection>>,
 }
 
-impl<T: Tables> Keys<'_, T> {
+impl<T: Tables> KeyChecker<'_, T> {
     fn read(&mut self, span: Span<'_>) -> Result<(), Rejection> {
-        self.check(span, |rights| &rights.read)
+        self.check(span, |grants| &grants.read)
     }
 
     fn write(&mut self, span: Span<'_>) -> Result<(), Rejection> {
-        self.check(span, |rights| &rights.write)
+        self.check(span, |grants| &grants.write)
     }
 
     fn check(
         &mut self,
         span: Span<'_>,
-        intervals: fn(&Rights) -> &Intervals,
+        intervals: fn(&Grants) -> &Intervals,
     ) -> Result<(), Rejection> {
-        match self.rights.get_or_insert_with(|| Rights::of(self.tables, self.asker)) {
-            Ok(rights) if rights.is_root || intervals(rights).cover(span) => Ok(()),
+        match self.grants.get_or_insert_with(|| Grants::of(self.tables, self.caller)) {
+            Ok(grants) if grants.is_root || intervals(grants).cover(span) => Ok(()),
             Ok(_) => Err(Rejection::permission_denied()),
             Err(rejection) => Err(rejection.clone()),
         }
     }
 
-    /// Whoever attaches a key to a lease must be able to revoke that one.
+    /// Attaching a key to a lease requires permission to revoke that lease.
     fn put(&mut self, put: &Put<'_>) -> Result<(), Rejection> {
         let span = Span { key: put.key, end: None };
         self.write(span)?;
@@ -158,7 +159,7 @@ impl<T: Tables> Keys<'_, T> {
         if delete.prev_kv { self.read(delete.span()) } else { Ok(()) }
     }
 
-    /// Both branches of every transaction have to be permitted, whichever is taken.
+    /// Both branches of every transaction must be permitted, whichever one runs.
     fn txn(&mut self, txns: &Txns<'_>) -> Result<(), Rejection> {
         for txn in txns.all() {
             for compare in &txn.compares {
@@ -180,7 +181,7 @@ impl<T: Tables> Keys<'_, T> {
         self.lease_keys(Some(id), Self::write)
     }
 
-    /// The keys of one lease, or of all.
+    /// Requires read permission for the keys of one lease, or of all leases.
     fn read_leases(&mut self, id: Option<i64>) -> Result<(), Rejection> {
         self.lease_keys(id, Self::read)
     }
@@ -190,7 +191,7 @@ impl<T: Tables> Keys<'_, T> {
         id: Option<i64>,
         check: fn(&mut Self, Span<'_>) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
-        if check_root(self.tables, self.asker).is_ok() {
+        if check_root(self.tables, self.caller).is_ok() {
             return Ok(());
         }
         let (tables, mut result) = (self.tables, Ok(()));
@@ -202,36 +203,36 @@ impl<T: Tables> Keys<'_, T> {
     }
 }
 
-/// What the roles of a user come to.
+/// The combined permissions of a user's roles.
 #[derive(Debug, Default)]
-struct Rights {
+struct Grants {
     is_root: bool,
     read: Intervals,
     write: Intervals,
 }
 
-impl Rights {
-    fn of<T: Tables>(tables: &T, asker: &Asker<'_>) -> Result<Rights, Rejection> {
-        let identity = asker.identity.filter(|identity| identity.auth_revision != 0);
+impl Grants {
+    fn of<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<Grants, Rejection> {
+        let identity = caller.identity.filter(|identity| identity.auth_revision != 0);
         let identity = identity.ok_or_else(Rejection::user_empty)?;
         if identity.auth_revision < auth::revision(tables) {
             return Err(Rejection::old_auth_revision());
         }
         let row = auth::user_row(tables, identity.user).ok_or_else(Rejection::permission_denied)?;
         let user = User::expect(&row);
-        let mut rights = Rights { is_root: user.is_root(), ..Rights::default() };
-        if rights.is_root {
-            return Ok(rights);
+        let mut grants = Grants { is_root: user.is_root(), ..Grants::default() };
+        if grants.is_root {
+            return Ok(grants);
         }
         for role in &user.roles {
             let Some(row) = auth::role_row(tables, role) else { continue };
             for permission in &Role::expect(&row).permissions {
-                rights.add(permission);
+                grants.add(permission);
             }
         }
-        rights.read.sort();
-        rights.write.sort();
-        Ok(rights)
+        grants.read.sort();
+        grants.write.sort();
+        Ok(grants)
     }
 
     fn add(&mut self, permission: &Permission<'_>) {
@@ -244,7 +245,7 @@ impl Rights {
     }
 }
 
-/// Intervals of keys, each with its first key and the first one behind it; none if it is open.
+/// Key intervals as pairs of start and exclusive end (`None` if unbounded).
 #[derive(Debug, Default)]
 struct Intervals(Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
@@ -255,7 +256,7 @@ impl Intervals {
             Some([]) => None,
             Some(end) => Some(end.to_vec()),
         };
-        // Old versions of etcd granted ranges without a first key, and they never counted.
+        // Old etcd versions accepted ranges with an empty start key, which never granted anything.
         if !permission.key.is_empty() {
             self.0.push((permission.key.to_vec(), end));
         }
@@ -265,9 +266,9 @@ impl Intervals {
         self.0.sort_unstable();
     }
 
-    /// Whether every key of the span is in one of them, once they are sorted.
+    /// Whether the intervals cover every key of `span`. They must be sorted.
     fn cover(&self, span: Span<'_>) -> bool {
-        // All before it are.
+        // All keys of the span before `next` are covered.
         let mut next = span.key;
         for (begin, end) in &self.0 {
             if begin.as_slice() > next {
@@ -308,9 +309,10 @@ mod tests {
         }
     }
 
-    /// Every pair of permissions, and every span. What is not covered begins with a key of these, or right behind one.
+    /// Tests every pair of permissions against every span. Any gap starts at one of `KEYS` or at
+    /// its successor.
     #[test]
-    fn a_span_is_covered_if_each_of_its_keys_is() {
+    fn span_is_covered_only_if_all_its_keys_are() {
         for one in all() {
             for other in all() {
                 let mut intervals = Intervals::default();
@@ -322,8 +324,8 @@ mod tests {
                     let is_covered = |at: &[u8]| has(one.0, one.1, at) || has(other.0, other.1, at);
                     let expected = is_covered(key)
                         && KEYS.iter().all(|at| {
-                            let behind = [*at, b"\0"].concat();
-                            [*at, &behind]
+                            let successor = [*at, b"\0"].concat();
+                            [*at, &successor]
                                 .iter()
                                 .all(|at| !has(key, range_end, at) || is_covered(at))
                         });
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_begins_nowhere_permits_nothing() {
+    fn empty_start_key_grants_nothing() {
         let mut intervals = Intervals::default();
         intervals.add(&Permission { kind: READ, key: b"", range_end: b"\0" });
         assert!(!intervals.cover(Span::new(b"a", b"")));

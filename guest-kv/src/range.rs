@@ -1,7 +1,7 @@
-//! Range: etcd's listing with every field (server/etcdserver/txn/range.go).
+//! Range requests, with all of etcd's options (server/etcdserver/txn/range.go).
 //!
-//! In key order and without filters rows go from the `key` table to the answer unread; only what has to be sorted or
-//! filtered is gathered first.
+//! In key order and without filters, rows are copied from the `key` table to the response without
+//! being decoded. Results are collected in memory only if they must be sorted or filtered.
 
 use std::ops::ControlFlow;
 
@@ -20,34 +20,35 @@ const KVS_FIELD: u32 = 2;
 const MORE_FIELD: u32 = 3;
 const COUNT_FIELD: u32 = 4;
 
-/// Row keys that are handed over at once.
-const KEYS_PACKED: usize = 1000;
-/// Bytes of encoded keys that are handed over at once.
-const BYTES_PACKED: usize = 64 * 1024;
+/// Row keys per `append_rows` call.
+const BATCH_KEYS: usize = 1000;
+/// Bytes of encoded rows per `append` call.
+const BATCH_BYTES: usize = 64 * 1024;
 
-/// What a range is for.
+/// How the result of a range is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// A RangeResponse, with the count of all keys in the span.
     Response,
-    /// A message of a stream, which has its keys in order and counts elsewhere.
+    /// One message of a RangeStream, which goes in key order and computes the total count itself.
     StreamChunk,
 }
 
-/// What was found, beside the rows that went into the answer.
+/// The result of a range, apart from the rows appended to the response.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Found {
-    /// Keys in the span, whatever limit and filters; of a stream's chunk, the keys that were looked at.
+pub struct RangeResult {
+    /// The number of keys in the span, ignoring limit and filters. For a stream chunk, the number
+    /// of keys examined.
     pub count: i64,
     pub more: bool,
-    /// Keys in the answer.
+    /// The number of keys in the response.
     pub taken: i64,
-    /// Of a stream's chunk: the first key behind it, if there is one.
+    /// For a stream chunk: the first key after it, if any.
     pub next_key: Option<Vec<u8>>,
 }
 
-impl Found {
-    /// Appends what follows the rows in a RangeResponse.
+impl RangeResult {
+    /// Appends the fields that follow the rows in a RangeResponse.
     pub fn append_to(&self, answer: &mut impl Answer) {
         let mut out = Vec::with_capacity(16);
         wire::put_bool(&mut out, MORE_FIELD, self.more);
@@ -56,7 +57,7 @@ impl Found {
     }
 }
 
-/// The revision that a request for `revision` reads at.
+/// Validates a requested revision and returns the revision to read at.
 pub fn resolve(view: &State, revision: i64) -> Result<i64, Rejection> {
     if revision > view.revision {
         return Err(Rejection::future_revision());
@@ -68,31 +69,31 @@ pub fn resolve(view: &State, revision: i64) -> Result<i64, Rejection> {
     Ok(revision)
 }
 
-/// Answers a range: the rows are appended to `answer`, the rest is returned.
+/// Executes a range and appends its rows to `answer`.
 pub fn range<T: Tables>(
     tables: &T,
     answer: &mut impl Answer,
     view: &State,
     request: &Range<'_>,
     purpose: Purpose,
-) -> Result<Found, Rejection> {
+) -> Result<RangeResult, Rejection> {
     let revision = resolve(view, request.revision)?;
     if request.count_only {
         let count = listing::count(tables, view, request.span(), revision) as i64;
-        return Ok(Found { count, ..Found::default() });
+        return Ok(RangeResult { count, ..RangeResult::default() });
     }
-    let scope = Scope { tables, view, request, revision, purpose };
+    let scope = RangeQuery { tables, view, request, revision, purpose };
     if request.sort_target == request::TARGET_KEY
         && request.has_default_order()
         && !request.has_revision_filters()
     {
         Ok(scope.list(answer))
     } else {
-        Ok(scope.gather(answer))
+        Ok(scope.collect_and_sort(answer))
     }
 }
 
-struct Scope<'s, 'r, T> {
+struct RangeQuery<'s, 'r, T> {
     tables: &'s T,
     view: &'s State,
     request: &'s Range<'r>,
@@ -100,16 +101,17 @@ struct Scope<'s, 'r, T> {
     purpose: Purpose,
 }
 
-impl<T: Tables> Scope<'_, '_, T> {
-    /// Whether the index alone answers, without the rows (and their leases: etcd sends 0 then).
+impl<T: Tables> RangeQuery<'_, '_, T> {
+    /// Whether the index suffices, without reading rows. The lease is then reported as 0, as in
+    /// etcd.
     fn keys_from_index(&self) -> bool {
         self.request.keys_only && self.request.sort_target != request::TARGET_VALUE
     }
 
-    /// Visits up to `limit` keys. Returns how many there were, and the first key behind them.
+    /// Visits up to `limit` keys. Returns how many were visited, and the first key after them.
     fn take(&self, limit: i64, each: &mut dyn FnMut(&[u8], Entry)) -> (i64, Option<Vec<u8>>) {
         let wanted = u32::try_from(limit.saturating_add(1)).unwrap_or(u32::MAX);
-        let (mut taken, mut behind) = (0, None);
+        let (mut taken, mut next) = (0, None);
         let span = self.request.span();
         let _ = listing::visit(
             self.tables,
@@ -119,7 +121,7 @@ impl<T: Tables> Scope<'_, '_, T> {
             wanted,
             &mut |key, entry| {
                 if taken == limit {
-                    behind = Some(key.to_vec());
+                    next = Some(key.to_vec());
                     return ControlFlow::Break(());
                 }
                 taken += 1;
@@ -127,12 +129,12 @@ impl<T: Tables> Scope<'_, '_, T> {
                 ControlFlow::Continue(())
             },
         );
-        (taken, behind)
+        (taken, next)
     }
 
-    /// All keys of the span, of which `taken` are before `behind`.
-    fn total(&self, taken: i64, behind: Option<&[u8]>) -> i64 {
-        match (behind, self.purpose) {
+    /// Counts all keys of the span, given that `taken` of them precede `next`.
+    fn total(&self, taken: i64, next: Option<&[u8]>) -> i64 {
+        match (next, self.purpose) {
             (None, _) => taken,
             (Some(_), Purpose::StreamChunk) => taken + 1,
             (Some(key), Purpose::Response) => {
@@ -146,12 +148,12 @@ impl<T: Tables> Scope<'_, '_, T> {
         }
     }
 
-    /// Keys in order, as the index has them.
-    fn list(&self, answer: &mut impl Answer) -> Found {
+    /// The fast path: appends rows in index order.
+    fn list(&self, answer: &mut impl Answer) -> RangeResult {
         let limit = if self.request.limit > 0 { self.request.limit } else { i64::MAX };
-        let mut rows = Rows::new(answer);
+        let mut rows = RowBatch::new(answer);
         let keys_only = self.keys_from_index();
-        let (taken, behind) = self.take(limit, &mut |key, entry| {
+        let (taken, next) = self.take(limit, &mut |key, entry| {
             if keys_only {
                 rows.push_key(key, &entry);
             } else {
@@ -159,38 +161,38 @@ impl<T: Tables> Scope<'_, '_, T> {
             }
         });
         rows.flush();
-        Found {
-            count: self.total(taken, behind.as_deref()),
-            more: behind.is_some(),
+        RangeResult {
+            count: self.total(taken, next.as_deref()),
+            more: next.is_some(),
             taken,
-            next_key: behind,
+            next_key: next,
         }
     }
 
-    /// Everything that must be seen as a whole before the first row can be sent.
-    fn gather(&self, answer: &mut impl Answer) -> Found {
+    /// The slow path: collects, filters and sorts the keys before appending any row.
+    fn collect_and_sort(&self, answer: &mut impl Answer) -> RangeResult {
         let mut items = Vec::new();
         let keep_keys = self.keys_from_index();
-        let (taken, behind) = self.take(self.fetch_limit(), &mut |key, entry| {
+        let (taken, next) = self.take(self.fetch_limit(), &mut |key, entry| {
             let key = if keep_keys { key.to_vec() } else { Vec::new() };
             items.push(Item { key, entry });
         });
-        let count = self.total(taken, behind.as_deref());
+        let count = self.total(taken, next.as_deref());
         items.retain(|item| self.passes_filters(&item.entry));
         self.sort(&mut items);
         let limit = usize::try_from(self.request.limit).unwrap_or(0);
-        let mut more = behind.is_some() && self.purpose == Purpose::StreamChunk;
+        let mut more = next.is_some() && self.purpose == Purpose::StreamChunk;
         if limit > 0 && items.len() > limit {
             items.truncate(limit);
             more = true;
         }
         self.append(answer, &items);
-        Found { count, more, taken: items.len() as i64, next_key: behind }
+        RangeResult { count, more, taken: items.len() as i64, next_key: next }
     }
 
-    /// How many keys are read before they are sorted. As in etcd one more than asked for, which takes part in the
-    /// sorting, if the order is left open but not its target. A stream has to go on behind what it has sent, and takes
-    /// no such key.
+    /// The number of keys to read before sorting. If a sort target is set without an order, etcd
+    /// reads one key more than the limit and includes it in the sort; so does this. A stream omits
+    /// the extra key, because it must resume after the keys it has sent.
     fn fetch_limit(&self) -> i64 {
         let request = self.request;
         if request.limit <= 0 || !request.has_default_order() || request.has_revision_filters() {
@@ -210,7 +212,8 @@ impl<T: Tables> Scope<'_, '_, T> {
             && within(entry.create_revision(), r.min_create_revision, r.max_create_revision)
     }
 
-    /// Sorts stably: of equals, the smaller key comes first in either direction. (etcd leaves their order open.)
+    /// Stable sort: ties are in ascending key order in both directions. (etcd leaves their order
+    /// unspecified.)
     fn sort(&self, items: &mut [Item]) {
         let descending = self.request.sort_order == request::SORT_DESCEND;
         let by_number = |items: &mut [Item], number: fn(&Entry) -> i64| {
@@ -225,10 +228,10 @@ impl<T: Tables> Scope<'_, '_, T> {
             request::TARGET_CREATE => by_number(items, Entry::create_revision),
             request::TARGET_MOD => by_number(items, Entry::mod_revision),
             request::TARGET_VALUE => {
-                let mut valued: Vec<_> =
+                let mut by_value: Vec<_> =
                     items.iter().map(|item| (self.value(&item.entry), item.entry)).collect();
-                valued.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
-                for (item, (_, entry)) in items.iter_mut().zip(valued) {
+                by_value.sort_by(|(a, _), (b, _)| if descending { b.cmp(a) } else { a.cmp(b) });
+                for (item, (_, entry)) in items.iter_mut().zip(by_value) {
                     item.entry = entry;
                 }
             }
@@ -241,7 +244,7 @@ impl<T: Tables> Scope<'_, '_, T> {
     }
 
     fn append(&self, answer: &mut impl Answer, items: &[Item]) {
-        let mut rows = Rows::new(answer);
+        let mut rows = RowBatch::new(answer);
         for item in items {
             if self.keys_from_index() {
                 rows.push_key(&item.key, &item.entry);
@@ -258,35 +261,35 @@ impl<T: Tables> Scope<'_, '_, T> {
 }
 
 struct Item {
-    /// Empty unless the answer is made from it.
+    /// Empty unless the response is built from the index alone.
     key: Vec<u8>,
     entry: Entry,
 }
 
-/// Hands the row behind an entry to `read`.
+/// Calls `read` with the row that `entry` points to.
 pub fn row<T: Tables, R>(tables: &T, entry: &Entry, read: impl FnOnce(&[u8]) -> R) -> R {
     tables
         .get(KEY, entry.row_key(), read)
         .unwrap_or_else(|| corrupt("the index names a row that is not there"))
 }
 
-/// Collects rows of an answer, to hand them over many at a time.
-struct Rows<'a, A> {
+/// Batches the rows of a response.
+struct RowBatch<'a, A> {
     answer: &'a mut A,
-    /// Keys of rows that go out as they are stored.
+    /// The keys of rows that are sent as stored.
     keys: Vec<u8>,
-    /// Rows made here. Never both: a call uses one of the two.
+    /// Rows encoded here. A range uses either this or `keys`, never both.
     bytes: Vec<u8>,
 }
 
-impl<'a, A: Answer> Rows<'a, A> {
+impl<'a, A: Answer> RowBatch<'a, A> {
     fn new(answer: &'a mut A) -> Self {
-        Rows { answer, keys: Vec::new(), bytes: Vec::new() }
+        RowBatch { answer, keys: Vec::new(), bytes: Vec::new() }
     }
 
     fn push_row(&mut self, entry: &Entry) {
         self.keys.extend_from_slice(entry.row_key());
-        if self.keys.len() >= KEYS_PACKED * KEY_LENGTH {
+        if self.keys.len() >= BATCH_KEYS * KEY_LENGTH {
             self.flush();
         }
     }
@@ -304,7 +307,7 @@ impl<'a, A: Answer> Rows<'a, A> {
 
     fn push(&mut self, kv: &KeyValue<'_>) {
         wire::put_message(&mut self.bytes, KVS_FIELD, &kv.encode());
-        if self.bytes.len() >= BYTES_PACKED {
+        if self.bytes.len() >= BATCH_BYTES {
             self.flush();
         }
     }
@@ -321,7 +324,7 @@ impl<'a, A: Answer> Rows<'a, A> {
     }
 }
 
-/// An answer in the machine's own memory, for responses within responses.
+/// A response buffer in guest memory, for responses nested in a transaction.
 pub struct Buffer<'a, T> {
     pub tables: &'a T,
     pub bytes: &'a mut Vec<u8>,

@@ -1,8 +1,8 @@
-//! Makes the derived tables from the durable ones, by going through the `key` table in the order of revisions.
+//! Rebuilds the derived tables from the durable ones by scanning the `key` table in revision order.
 //!
-//! A backup that was restored with a higher revision than it had has a row without a key, as in etcd: only its revision
-//! means something. It stands in `history` alone, where no range comes by it, and a compaction removes it once a later
-//! one is there.
+//! As in etcd, a backup restored with a revision bump contains a row with an empty key, whose only
+//! purpose is its revision. That row is indexed only in `history`, where no range finds it.
+//! Compaction removes it once a later such row exists.
 
 use std::ops::ControlFlow;
 
@@ -14,10 +14,10 @@ use crate::row::{KeyValue, corrupt};
 use crate::state::State;
 use crate::tables::{CURRENT, KEY, Tables};
 
-/// Rows of a step: some ten milliseconds.
+/// Rows per step, which takes some tens of milliseconds.
 const STEP_ROWS: u32 = 2000;
 
-/// Rebuilds from `cursor`, the key of the `key` table to go on with; empty begins.
+/// Runs one rebuild step. `cursor` is the key of the `key` table to resume from, or empty to start.
 pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
     let mut rows = Vec::new();
     let next = tables.scan(KEY, cursor, &[], STEP_ROWS, &mut |key, row| {
@@ -37,7 +37,7 @@ pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
             }
             continue;
         }
-        // Nobody comes before a first version: the key is new, or was deleted.
+        // Version 1 has no live predecessor: the key is new or was deleted.
         let old = match entry.version() {
             1 => None,
             _ => index::newest(tables, &key),

@@ -1,6 +1,9 @@
-//! Refusals: etcd's errors with their gRPC codes and texts (api/v3rpc/rpctypes/error.go), and a few of our own.
+//! Error responses: etcd's errors with their gRPC codes and messages (api/v3rpc/rpctypes/error.go),
+//! and a few of Instar's own.
+//!
+//! The host hashes these messages into the state digest, so their wording must not change.
 
-/// An answer that says no. It is the same on every replica.
+/// An error response. It is identical on every member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
     /// A gRPC status code, never 0.
@@ -13,7 +16,7 @@ impl Rejection {
         Rejection { code, message: message.to_owned() }
     }
 
-    /// Bytes that are no request, in the words of grpc-go.
+    /// The request cannot be decoded. The message is grpc-go's.
     pub(crate) fn malformed() -> Self {
         let text =
             "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
@@ -32,7 +35,7 @@ const UNIMPLEMENTED: u32 = 12;
 const INTERNAL: u32 = 13;
 const DATA_LOSS: u32 = 15;
 
-/// One named constructor a refusal.
+/// Defines a named constructor for each rejection.
 macro_rules! rejections {
     ($($name:ident = $code:ident, $message:literal;)*) => {
         impl Rejection {$(

@@ -1,14 +1,15 @@
-//! The requests, as borrowed views of the bytes they arrived in.
+//! Decoded requests, as views that borrow from the encoded bytes.
 //!
-//! A field that occurs twice is merged as protobuf demands: the last scalar wins, messages are merged. What is only
-//! wrong in etcd's eyes (an empty key, an unknown sort order) is no matter of this module: see `admission`.
+//! A field that occurs twice is merged by protobuf's rules: the last scalar wins, and messages are
+//! merged. Semantic errors, such as an empty key or an unknown sort order, are left to `admission`.
 
-use crate::auth_request::{self, AuthChange, AuthQuestion, Wish};
+use crate::auth_request::{self, AuthChange, AuthCheck, AuthQuery};
 use crate::lease_request::{self, LeaseExpiry, LeaseGrant, LeaseTimeToLive};
 use crate::wire::{self, Content, Fields, Malformed};
 
-/// How deep transactions may nest below the outermost. It is what etcd's default limit of 128 operations comes to,
-/// since each level costs its children at least one; and it bounds the stack of everything that walks a transaction.
+/// The maximum nesting depth below the outermost transaction. etcd's default limit of 128
+/// operations implies the same depth, since each level uses up at least one. It also bounds the
+/// stack use of all code that walks a transaction.
 pub const TXN_DEPTH_MAX: usize = 128;
 
 pub const SORT_ASCEND: i32 = 1;
@@ -80,7 +81,7 @@ impl<'a> Range<'a> {
         out
     }
 
-    /// Whether keys in ascending order, as the index has them, are what is asked for.
+    /// Whether no sort order is set, or the order is ascending by key, like the index.
     pub fn has_default_order(&self) -> bool {
         self.sort_order == 0 || (self.sort_target == TARGET_KEY && self.sort_order == SORT_ASCEND)
     }
@@ -153,16 +154,17 @@ impl<'a> DeleteRange<'a> {
     }
 }
 
-/// The keys that a request names.
+/// A single key or a range of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span<'a> {
     pub key: &'a [u8],
-    /// None: only `key`. Empty: everything from `key` on. Otherwise the first key behind the range.
+    /// `None`: only `key`. Empty: all keys from `key` on. Otherwise the exclusive end.
     pub end: Option<&'a [u8]>,
 }
 
 impl<'a> Span<'a> {
-    /// `range_end` as etcd has it on the wire: absent for one key, a zero byte for everything from `key` on.
+    /// Takes `range_end` in etcd's wire form: empty for a single key, one zero byte for all keys
+    /// from `key` on.
     pub fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
         let end = match range_end {
             [] => None,
@@ -173,7 +175,8 @@ impl<'a> Span<'a> {
     }
 }
 
-/// What a compare wants the compared field to be; none if the request leaves it out or names another field.
+/// The value that a compare tests against (`target_union`). It may be absent or not match the
+/// target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operand<'a> {
     Absent,
@@ -224,14 +227,14 @@ impl<'a> Compare<'a> {
 /// etcdserverpb.RequestOp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Op<'a> {
-    /// No operation is set, or one that is not known.
+    /// The operation is unset or unknown.
     Empty,
     Range(Range<'a>),
     Put(Put<'a>),
     DeleteRange(DeleteRange<'a>),
-    /// A nested transaction: its place in `Txns`.
+    /// A nested transaction, by its index in `Txns`.
     Txn(usize),
-    /// A transaction below `TXN_DEPTH_MAX`, left unread.
+    /// A transaction nested deeper than `TXN_DEPTH_MAX`. It is not decoded.
     TooDeep,
 }
 
@@ -243,21 +246,21 @@ pub struct Txn<'a> {
     pub failure: Vec<Op<'a>>,
 }
 
-/// A transaction with all that nest in it, in one list: dropping it does not recurse.
+/// A transaction and all nested ones in a flat list, so that dropping it does not recurse.
 #[derive(Debug)]
 pub struct Txns<'a> {
     nodes: Vec<Txn<'a>>,
 }
 
 impl<'a> Txns<'a> {
-    /// The place of the outermost transaction.
+    /// The index of the outermost transaction.
     pub const ROOT: usize = 0;
 
-    pub fn get(&self, place: usize) -> &Txn<'a> {
-        &self.nodes[place]
+    pub fn get(&self, position: usize) -> &Txn<'a> {
+        &self.nodes[position]
     }
 
-    /// All of them, in no order that means something.
+    /// All transactions, in unspecified order.
     pub fn all(&self) -> impl Iterator<Item = &Txn<'a>> {
         self.nodes.iter()
     }
@@ -272,21 +275,21 @@ impl<'a> Txns<'a> {
         Txns { nodes: vec![Txn::default()] }
     }
 
-    fn merge(&mut self, place: usize, message: &'a [u8], depth: usize) -> Result<(), Malformed> {
+    fn merge(&mut self, position: usize, message: &'a [u8], depth: usize) -> Result<(), Malformed> {
         let mut fields = Fields::new(message);
         while let Some((number, content)) = fields.next()? {
             match (number, content) {
                 (1, Content::Bytes(compare)) => {
                     let compare = Compare::parse(compare)?;
-                    self.nodes[place].compares.push(compare);
+                    self.nodes[position].compares.push(compare);
                 }
                 (2, Content::Bytes(op)) => {
                     let op = self.parse_op(op, depth)?;
-                    self.nodes[place].success.push(op);
+                    self.nodes[position].success.push(op);
                 }
                 (3, Content::Bytes(op)) => {
                     let op = self.parse_op(op, depth)?;
-                    self.nodes[place].failure.push(op);
+                    self.nodes[position].failure.push(op);
                 }
                 _ => {}
             }
@@ -336,14 +339,14 @@ impl<'a> Txns<'a> {
         if depth > TXN_DEPTH_MAX {
             return Ok(Op::TooDeep);
         }
-        let place = if let Op::Txn(place) = op {
-            place
+        let position = if let Op::Txn(position) = op {
+            position
         } else {
             self.nodes.push(Txn::default());
             self.nodes.len() - 1
         };
-        self.merge(place, message, depth)?;
-        Ok(Op::Txn(place))
+        self.merge(position, message, depth)?;
+        Ok(Op::Txn(position))
     }
 }
 
@@ -365,7 +368,7 @@ pub enum AlarmAction {
 pub struct Alarm {
     pub action: AlarmAction,
     pub member_id: i64,
-    /// Any number is kept, as etcd does.
+    /// Unknown values are preserved, as in etcd.
     pub kind: i32,
 }
 
@@ -433,7 +436,7 @@ pub enum Request<'a> {
     Put(Put<'a>),
     DeleteRange(DeleteRange<'a>),
     Txn(Txns<'a>),
-    /// The revision to compact; whether to wait for the removal is the host's business.
+    /// The revision to compact. The host handles the `physical` flag.
     Compaction(i64),
     CompactionStep(CompactionStep),
     RangeStream(RangeStreamStep<'a>),
@@ -443,7 +446,7 @@ pub enum Request<'a> {
     LeaseGrant(LeaseGrant),
     /// The lease to revoke.
     LeaseRevoke(i64),
-    /// Leases and what is left of their time, in seconds.
+    /// Pairs of lease ID and remaining TTL in seconds.
     LeaseCheckpoint(Vec<(i64, i64)>),
     LeaseExpiry(LeaseExpiry),
     LeaseTimeToLive(LeaseTimeToLive),
@@ -451,11 +454,11 @@ pub enum Request<'a> {
     Alarm(Alarm),
     WatchStep(WatchStep),
     AuthChange(AuthChange<'a>),
-    AuthQuestion(AuthQuestion<'a>),
-    AuthCheck(Wish<'a>),
-    /// The name of the user that the host wants to know of.
+    AuthQuery(AuthQuery<'a>),
+    AuthCheck(AuthCheck<'a>),
+    /// The name of a user that the host wants to authenticate.
     AuthUser(&'a str),
-    /// A request of etcd's that this machine does not know yet, or none at all.
+    /// An empty request, or an etcd request that this state machine does not support.
     Unknown,
 }
 
@@ -481,8 +484,8 @@ impl<'a> Request<'a> {
                     request = Request::LeaseLeases;
                 }
                 9 => {
-                    let wish = Wish::parse(message)?;
-                    request = wish.map_or(Request::Unknown, Request::AuthCheck);
+                    let check = AuthCheck::parse(message)?;
+                    request = check.map_or(Request::Unknown, Request::AuthCheck);
                 }
                 10 => request = Request::AuthUser(auth_request::parse_user_query(message)?),
                 16 => request = Request::WatchStep(parse_watch_step(message)?),
@@ -492,7 +495,7 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// An InternalRaftRequest. The host sets exactly one of its requests.
+    /// Decodes an InternalRaftRequest. The host sets exactly one of its request fields.
     fn parse_etcd(message: &'a [u8]) -> Result<Self, Malformed> {
         let mut request = Request::Unknown;
         let mut fields = Fields::new(message);
@@ -545,7 +548,7 @@ impl<'a> Request<'a> {
     fn parse_auth(number: u32, message: &'a [u8]) -> Result<Option<Self>, Malformed> {
         Ok(match AuthChange::parse(number, message)? {
             Some(change) => Some(Request::AuthChange(change)),
-            None => AuthQuestion::parse(number, message)?.map(Request::AuthQuestion),
+            None => AuthQuery::parse(number, message)?.map(Request::AuthQuery),
         })
     }
 }
@@ -583,7 +586,7 @@ fn parse_watch_step(message: &[u8]) -> Result<WatchStep, Malformed> {
     Ok(step)
 }
 
-/// A message whose field 1 is a number, a revision mostly, if it has one.
+/// Decodes the integer in field 1, usually a revision. Returns 0 if it is absent.
 fn parse_revision(message: &[u8]) -> Result<i64, Malformed> {
     let mut revision = 0;
     let mut fields = Fields::new(message);
@@ -595,7 +598,7 @@ fn parse_revision(message: &[u8]) -> Result<i64, Malformed> {
     Ok(revision)
 }
 
-/// The command of a compaction step, as an encoded `instar.kv.Request`.
+/// Encodes a compaction step as an `instar.kv.Request`.
 pub fn encode_compaction_step(step: &CompactionStep) -> Vec<u8> {
     let mut message = Vec::new();
     wire::put_int64(&mut message, 1, step.revision);
@@ -605,7 +608,7 @@ pub fn encode_compaction_step(step: &CompactionStep) -> Vec<u8> {
     request
 }
 
-/// The query of a stream's next message, as an encoded `instar.kv.Request`.
+/// Encodes the query for a stream's next message as an `instar.kv.Request`.
 pub fn encode_range_stream_step(step: &RangeStreamStep<'_>) -> Vec<u8> {
     let mut message = Vec::new();
     wire::put_message(&mut message, 1, &step.range.encode());

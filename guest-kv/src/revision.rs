@@ -1,16 +1,17 @@
-//! Revisions, and the keys of the `key` table that stand for them.
+//! Revisions and their encoding as keys of the `key` table.
 //!
-//! A revision key is what etcd writes (server/storage/mvcc/revision.go): main as 8 bytes big-endian, `_`, sub as 8
-//! bytes big-endian; a tombstone has a `t` behind it. Byte order is revision order.
+//! The encoding matches etcd's (server/storage/mvcc/revision.go): main as 8 bytes big-endian, `_`,
+//! sub as 8 bytes big-endian, and a trailing `t` for a tombstone. Byte order equals revision order.
 
-/// Length of the key of a live row.
+/// The key length of a row that is not a tombstone.
 pub const KEY_LENGTH: usize = 17;
-/// Length of the key of a tombstone.
+/// The key length of a tombstone.
 pub const TOMBSTONE_KEY_LENGTH: usize = 18;
 
 const TOMBSTONE_MARK: u8 = b't';
 
-/// One change: the transaction's number, and the change's place within it. Neither is negative.
+/// Identifies a change by its transaction (`main`) and its position within it (`sub`). Neither is
+/// negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision {
     pub main: i64,
@@ -31,7 +32,8 @@ impl Revision {
         key
     }
 
-    /// Reads a key of the `key` table: the revision, and whether it is a tombstone. None if it is no such key.
+    /// Decodes a key of the `key` table into its revision and tombstone flag. Returns `None` if it
+    /// is malformed.
     pub fn parse(key: &[u8]) -> Option<(Revision, bool)> {
         let tombstone = match key.len() {
             KEY_LENGTH => false,
@@ -43,7 +45,7 @@ impl Revision {
     }
 }
 
-/// The big-endian number at a place of a row; none if the row ends before.
+/// Reads a big-endian `i64` at offset `at`. Returns `None` if `bytes` is too short.
 pub fn number(bytes: &[u8], at: usize) -> Option<i64> {
     let number = bytes.get(at..at + 8)?;
     Some(i64::from_be_bytes(number.try_into().ok()?))
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_those_of_etcd() {
+    fn keys_match_etcd_encoding() {
         let revision = Revision { main: 258, sub: 3 };
         assert_eq!(&revision.key(), b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03");
         assert_eq!(&revision.tombstone_key(), b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03t");
@@ -63,12 +65,12 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_are_refused() {
+    fn malformed_keys_are_rejected() {
         let good = Revision { main: 1, sub: 0 }.tombstone_key();
         let mut cases = vec![vec![], good[..16].to_vec(), [&good[..], b"t"].concat()];
-        for (place, byte) in [(0, 0x80), (8, b'-'), (9, 0x80), (17, b'x')] {
+        for (position, byte) in [(0, 0x80), (8, b'-'), (9, 0x80), (17, b'x')] {
             let mut bad = good;
-            bad[place] = byte;
+            bad[position] = byte;
             cases.push(bad.to_vec());
         }
         for case in cases {

@@ -3,7 +3,7 @@
 use crate::tables::{KEY, Tables};
 use crate::wire::{self, Content, Fields};
 
-/// mvccpb.KeyValue. The row of a tombstone has nothing but a key.
+/// mvccpb.KeyValue. A tombstone has only a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyValue<'a> {
     pub key: &'a [u8],
@@ -15,7 +15,7 @@ pub struct KeyValue<'a> {
 }
 
 impl<'a> KeyValue<'a> {
-    /// Reads a row; none if it is no KeyValue.
+    /// Decodes a row. Returns `None` if it is not a valid KeyValue.
     pub fn parse(row: &'a [u8]) -> Option<Self> {
         let mut kv = KeyValue::default();
         let mut fields = Fields::new(row);
@@ -33,7 +33,7 @@ impl<'a> KeyValue<'a> {
         Some(kv)
     }
 
-    /// Reads a row that the machine wrote itself.
+    /// Decodes a row that the state machine wrote. Panics if it is corrupt.
     pub fn expect(row: &'a [u8]) -> Self {
         Self::parse(row).unwrap_or_else(|| corrupt("a row of the key table is no KeyValue"))
     }
@@ -49,7 +49,7 @@ impl<'a> KeyValue<'a> {
         tables.put_written(KEY, row_key, self.bytes(), |row| self.append_to(row));
     }
 
-    /// What it takes at most: two lengths and four numbers beside the bytes.
+    /// An upper bound on the encoded size: key and value, plus two lengths and four integers.
     fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + 56
     }
@@ -64,7 +64,7 @@ impl<'a> KeyValue<'a> {
     }
 }
 
-/// Ends the call: the tables hold what the machine never wrote, and any answer would be a guess.
+/// Aborts the call because the tables are corrupt and no response could be trusted.
 pub fn corrupt(what: &str) -> ! {
     panic!("the machine's state is corrupt: {what}")
 }

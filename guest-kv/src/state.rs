@@ -1,11 +1,13 @@
-//! The store's revisions: the derived row that every call starts with, and the durable `meta` rows behind it.
+//! The state row, which every call reads first, and the durable compaction rows in `meta`.
 //!
-//! The `state` table has at most one row, under `state`: current revision, compacted revision (8 bytes big-endian
-//! each), a byte that is 1 while a compaction has rows to remove, and one that has which alarms are raised, and 4 more if
-//! authentication is on. No row means a store that was never written to.
+//! The derived `state` table has at most one row, under the key `state`: the current and the
+//! compacted revision (8 bytes big-endian each), a byte that is 1 while a compaction has rows to
+//! remove, and a flags byte (1: NOSPACE alarm, 2: CORRUPT alarm, 4: authentication enabled). A
+//! missing row means an empty store.
 //!
-//! The `meta` table has etcd's `scheduledCompactRev` and `finishedCompactRev` (17-byte revision keys), and
-//! `compactionCursor`: where in `history` the unfinished compaction goes on. Those of users and roles are `auth`'s.
+//! The `meta` table holds etcd's `scheduledCompactRev` and `finishedCompactRev` (17-byte revision
+//! keys), and `compactionCursor`, the key of `history` at which an unfinished compaction resumes.
+//! Its other rows belong to `auth`.
 
 use crate::alarm::Raised;
 use crate::auth;
@@ -13,9 +15,10 @@ use crate::revision::{Revision, number};
 use crate::row::corrupt;
 use crate::tables::{META, STATE, Tables};
 
-/// The revision of a store that was never written to.
+/// The revision of an empty store.
 pub const FIRST_REVISION: i64 = 1;
-/// Stands for "never compacted", as in etcd, which also sends it to clients.
+/// The compacted revision before the first compaction. etcd uses the same value and sends it to
+/// clients.
 pub const NEVER_COMPACTED: i64 = -1;
 
 const STATE_KEY: &[u8] = b"state";
@@ -23,22 +26,22 @@ const SCHEDULED_KEY: &[u8] = b"scheduledCompactRev";
 const FINISHED_KEY: &[u8] = b"finishedCompactRev";
 const CURSOR_KEY: &[u8] = b"compactionCursor";
 
-/// What a call reads first.
+/// The decoded state row. Its `Debug` output is part of an error that `check` returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct State {
     /// The newest revision that can be read.
     pub revision: i64,
-    /// Revisions below it cannot be read any more.
+    /// Revisions below this one can no longer be read.
     pub compacted: i64,
-    /// Whether rows that the compaction left dead are still there.
+    /// Whether the last compaction still has rows to remove.
     pub compaction_pending: bool,
     pub raised: Raised,
-    /// Whether whoever asks for something must be permitted to.
+    /// Whether requests are subject to permission checks.
     pub auth_enabled: bool,
 }
 
 impl State {
-    /// Beside the alarms'.
+    /// Shares the flags byte with the alarm bits.
     const AUTH_ENABLED: u8 = 4;
 
     const EMPTY: State = State {
@@ -53,7 +56,7 @@ impl State {
         tables.get(STATE, STATE_KEY, State::parse).unwrap_or(State::EMPTY)
     }
 
-    /// Writes the derived row, unless it would say what its absence says.
+    /// Writes the state row, or deletes it if the state equals that of an empty store.
     pub fn write<T: Tables>(self, tables: &mut T) {
         if self == State::EMPTY {
             tables.delete(STATE, STATE_KEY);
@@ -67,9 +70,10 @@ impl State {
         tables.put(STATE, STATE_KEY, &row);
     }
 
-    /// The state that the durable tables stand for (as etcd's `restore` finds it).
+    /// Computes the state from the durable tables, like etcd's `restore`.
     ///
-    /// A compaction can have removed the newest rows, so a compaction revision counts as one that was reached.
+    /// A compaction may have removed the newest rows, so the revision is at least the compacted
+    /// revision.
     pub fn derive<T: Tables>(tables: &T) -> State {
         let newest =
             tables.last(crate::tables::KEY, &[], &[], |key, _| match Revision::parse(key) {
@@ -88,7 +92,7 @@ impl State {
         }
     }
 
-    /// What the answer's header carries.
+    /// The revision for response headers.
     pub fn header_revision(self) -> u64 {
         self.revision as u64
     }
@@ -109,12 +113,12 @@ impl State {
     }
 }
 
-/// The revision of the last compaction that was asked for.
+/// The revision of the last requested compaction.
 pub fn scheduled_compaction<T: Tables>(tables: &T) -> Option<i64> {
     compaction_row(tables, SCHEDULED_KEY)
 }
 
-/// The revision of the last compaction whose rows are all removed.
+/// The revision of the last compaction that has removed all its rows.
 pub fn finished_compaction<T: Tables>(tables: &T) -> Option<i64> {
     compaction_row(tables, FINISHED_KEY)
 }
@@ -127,12 +131,12 @@ pub fn set_finished_compaction<T: Tables>(tables: &mut T, main: i64) {
     tables.put(META, FINISHED_KEY, &Revision { main, sub: 0 }.key());
 }
 
-/// Whether a row of etcd's `meta` bucket is the machine's to have.
+/// Whether `key` is one of the compaction rows of etcd's `meta` bucket.
 pub fn is_compaction_key(key: &[u8]) -> bool {
     key == SCHEDULED_KEY || key == FINISHED_KEY
 }
 
-/// The key of `history` that the unfinished compaction looks at next; empty at its beginning.
+/// The key of `history` at which the unfinished compaction resumes; empty at the start.
 pub fn compaction_cursor<T: Tables>(tables: &T) -> Vec<u8> {
     tables.get(META, CURSOR_KEY, <[u8]>::to_vec).unwrap_or_default()
 }

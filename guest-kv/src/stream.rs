@@ -1,12 +1,13 @@
-//! RangeStream: a range in many messages (server/etcdserver/v3_server.go, rangeStream), each a query of its own.
+//! RangeStream: a range split into messages, each produced by a separate query
+//! (server/etcdserver/v3_server.go, rangeStream).
 //!
-//! The body of a step is a RangeResponse without its header. The host wraps it into a RangeStreamResponse, and gives
-//! it a header (with the answered revision) only if no further step follows: the last message alone has one, and with
-//! it `more` and `count`.
+//! Each step returns a RangeResponse without a header, which the host wraps in a
+//! RangeStreamResponse. Only the last message has a header (with the returned revision), `more` and
+//! `count`.
 //!
-//! Where etcd can loop, this does not: with an order of NONE and a target that is not KEY, etcd sorts each message and
-//! goes on behind the key that happens to be its last. Here each message is sorted too, but the next one goes on
-//! behind its greatest key.
+//! With sort order NONE and a target other than KEY, etcd sorts each message and resumes after
+//! whichever key ends up last, so it can loop forever. This code also sorts each message, but
+//! resumes after its greatest key.
 
 use crate::listing;
 use crate::range::{self, Purpose};
@@ -16,10 +17,10 @@ use crate::state::State;
 use crate::tables::{Answer, Tables};
 use crate::wire::varint_length;
 
-/// Keys in the first message.
+/// The key limit of the first message.
 const FIRST_CHUNK_LIMIT: i64 = 10;
 
-/// Answers one step. Returns the revision of the stream and the next step's request.
+/// Serves one step. Returns the stream's revision and the request for the next step.
 pub fn step<T: Tables>(
     tables: &T,
     answer: &mut impl Answer,
@@ -72,12 +73,12 @@ pub fn step<T: Tables>(
     }
 }
 
-/// What etcd adds to the size of a message's rows when it decides on the next one's limit: header, `more`, `count`.
+/// The bytes that etcd adds for the header, `more` and `count` when it sizes the next message.
 fn overhead(revision: i64, count: i64) -> u64 {
     (2 + 1 + varint_length(revision as u64) + 2 + 1 + varint_length(count as u64)) as u64
 }
 
-/// The keys of the next message, so that it comes near the target.
+/// Adjusts the key limit so that the next message is closer to the target size.
 fn next_limit(limit: i64, size_bytes: u64, target_bytes: u64) -> i64 {
     let next = if size_bytes < target_bytes / 2 {
         limit.saturating_mul(2)
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_follow_the_target() {
+    fn chunk_limit_adapts_to_target_size() {
         let cases = [(10, 49, 100, 20), (10, 50, 100, 10), (10, 200, 100, 10), (10, 201, 100, 5)];
         for (limit, size, target, expected) in cases {
             assert_eq!(next_limit(limit, size, target), expected);

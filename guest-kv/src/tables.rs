@@ -1,32 +1,35 @@
-//! What the machine stands on: its tables and the answer it gives, as the contract (`wit/`) has them.
+//! The state machine's tables, and the traits for storage and responses that mirror the WIT
+//! interface (`wit/`).
 //!
-//! Neither trait has errors: a host that cannot serve a call ends the whole call (a trap). Whoever implements them
-//! natively does the same, by panicking or by keeping the error aside and returning what ends the call soonest.
+//! Neither trait returns errors: if the host cannot serve an import, it traps the whole call. A
+//! native implementation should likewise panic, or record the error and return values that end the
+//! call quickly.
 
 use std::ops::ControlFlow;
 
-/// The number of a table.
+/// A table ID.
 pub type Table = u32;
 
-/// etcd's `key` bucket: revision key -> marshalled mvccpb.KeyValue. See `revision` and `row`.
+/// etcd's `key` bucket: revision key -> marshalled mvccpb.KeyValue. See `mvcc::revision` and
+/// `mvcc::key_value`.
 pub const KEY: Table = 1;
-/// etcd's `meta` bucket, as far as the machine needs it. See `state`.
+/// The compaction rows of etcd's `meta` bucket, and the auth store. See `mvcc::state` and `auth`.
 pub const META: Table = 2;
-/// Live keys -> where their newest revision is. See `index`.
+/// Live key -> its newest revision. See `mvcc::index`.
 pub const CURRENT: Table = 3;
-/// Superseded revisions and tombstones by key. See `index`.
+/// Superseded revisions and tombstones, by key. See `mvcc::index`.
 pub const HISTORY: Table = 4;
-/// One row: the revisions that nearly every call needs. See `state`.
+/// One row with the revisions and flags that nearly every call needs. See `mvcc::state`.
 pub const STATE: Table = 5;
-/// etcd's `lease` bucket: id (8 bytes big-endian) -> marshalled leasepb.Lease. See `lease`.
+/// etcd's `lease` bucket: ID (8 bytes big-endian) -> marshalled leasepb.Lease. See `lease`.
 pub const LEASE: Table = 6;
-/// Beside each lease: the log index that granted it. See `lease`.
+/// Lease ID -> the log index that granted the lease. See `lease`.
 pub const LEASE_GRANT: Table = 7;
-/// The keys of each lease. See `lease`.
+/// The keys attached to each lease. See `mvcc::attachments`.
 pub const ATTACHED: Table = 8;
-/// etcd's `alarm` bucket. See `alarm`.
+/// etcd's `alarm` bucket. See `maintenance::alarm`.
 pub const ALARM: Table = 12;
-/// How many keys are in each directory; of schema 2. See `counters`.
+/// The number of keys in each directory (schema 2 only). See `mvcc::counters`.
 pub const DIRECTORY: Table = 13;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,18 +61,20 @@ pub const DESCRIPTIONS: &[TableDescription] = &[
     TableDescription { table: DIRECTORY, name: "directory", kind: TableKind::Durable },
 ];
 
-/// Looks at a row's key and value, and says whether to go on.
+/// A callback that receives a row's key and value, and decides whether to continue.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
-/// The rows of all tables, as one consistent state that shows a call its own writes.
+/// A consistent view of all tables, in which a call reads its own writes.
 pub trait Tables {
-    /// Hands the value under `key` to `read`; none if there is no such row.
+    /// Calls `read` with the value of `key`. Returns `None` if there is no such row.
     fn get<R>(&self, table: Table, key: &[u8], read: impl FnOnce(&[u8]) -> R) -> Option<R>;
 
-    /// Visits the rows from `start` (empty: the first) to `end` (excluded; empty: past the last) in ascending order,
-    /// until `limit` of them (at least 1) were visited, `visit` breaks off, or the page is full.
+    /// Visits the rows from `start` to `end` (exclusive) in ascending order; an empty bound is
+    /// unbounded. Stops after `limit` rows (at least 1), when `visit` breaks, or when the page is
+    /// full.
     ///
-    /// Returns where the next page starts; none if the range has no further rows. After a break it means nothing.
+    /// Returns the start of the next page, or `None` if the range has no more rows. After a break
+    /// the result is unspecified.
     fn scan(
         &self,
         table: Table,
@@ -79,7 +84,7 @@ pub trait Tables {
         visit: &mut Visit<'_>,
     ) -> Option<Vec<u8>>;
 
-    /// Hands the last row of the range to `read`; none if the range has no rows.
+    /// Calls `read` with the last row of the range. Returns `None` if the range is empty.
     fn last<R>(
         &self,
         table: Table,
@@ -88,12 +93,13 @@ pub trait Tables {
         read: impl FnOnce(&[u8], &[u8]) -> R,
     ) -> Option<R>;
 
-    /// The number of rows from `start` to `end`, understood as in `scan`.
+    /// Counts the rows from `start` to `end`, with bounds as in `scan`.
     fn count(&self, table: Table, start: &[u8], end: &[u8]) -> u64;
 
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]);
 
-    /// Puts what `write` appends, of which there are about `bytes`. Whoever keeps rows in a buffer has it written there.
+    /// Puts the value that `write` appends, of about `bytes` bytes. Lets a buffering implementation
+    /// avoid a copy.
     fn put_written(
         &mut self,
         table: Table,
@@ -109,7 +115,7 @@ pub trait Tables {
     fn delete(&mut self, table: Table, key: &[u8]);
 }
 
-/// Visits all rows from `start` to `end`, page by page, until `visit` breaks off.
+/// Visits all rows from `start` to `end`, page by page, until `visit` breaks.
 pub fn scan_all<T: Tables>(
     tables: &T,
     table: Table,
@@ -132,13 +138,13 @@ pub fn scan_all<T: Tables>(
     }
 }
 
-/// The body of an answer, which grows at its end.
+/// An append-only response body.
 pub trait Answer {
     fn append(&mut self, bytes: &[u8]);
 
-    /// Appends, for each of the packed keys, the row under it as a length-delimited protobuf field.
+    /// Appends the row of each packed key as a length-delimited protobuf field.
     fn append_rows(&mut self, table: Table, keys: &[u8], key_length: u32, field: u32);
 
-    /// How many bytes were appended so far.
+    /// The number of bytes appended so far.
     fn length(&self) -> u64;
 }

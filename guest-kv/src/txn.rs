@@ -1,10 +1,12 @@
 //! Transactions (server/etcdserver/txn/txn.go).
 //!
-//! In three passes, none of which writes before the last: all compares, nested ones too, see the state before the
-//! transaction and fix the *path*, that is which branch each transaction takes; then the operations on the path are
-//! checked; then they are executed and cannot fail any more.
+//! A transaction runs in three passes, and only the last one writes. First all compares, including
+//! nested ones, are evaluated against the state before the transaction. This fixes the *path*: the
+//! branch that each transaction takes. Then the operations on the path are validated. Finally they
+//! are executed, which cannot fail.
 //!
-//! Nesting is bounded by `request::TXN_DEPTH_MAX`; the functions that recurse keep their frames small.
+//! Nesting is bounded by `request::TXN_DEPTH_MAX`, and the recursive functions keep their stack
+//! frames small.
 
 use std::ops::ControlFlow;
 
@@ -23,19 +25,19 @@ const HEADER_FIELD: u32 = 1;
 const REVISION_FIELD: u32 = 3;
 const SUCCEEDED_FIELD: u32 = 2;
 const RESPONSES_FIELD: u32 = 3;
-/// The responses of a ResponseOp.
+/// The response fields of a ResponseOp.
 const RANGE_FIELD: u32 = 1;
 const PUT_FIELD: u32 = 2;
 const DELETE_RANGE_FIELD: u32 = 3;
 const TXN_FIELD: u32 = 4;
 
-/// Whether a transaction needs no log entry: it has nothing but ranges, and no transaction within.
+/// Whether a transaction can bypass the log: it has only ranges, and no nested transactions.
 pub fn is_read_only(txns: &Txns<'_>) -> bool {
     let txn = txns.get(Txns::ROOT);
     txn.success.iter().chain(&txn.failure).all(|op| matches!(op, Op::Range(_)))
 }
 
-/// Whether a read-only transaction may be answered from any member's state.
+/// Whether a read-only transaction may be served from any member's local state.
 pub fn is_serializable(txns: &Txns<'_>) -> bool {
     let txn = txns.get(Txns::ROOT);
     let serializable = |op: &Op<'_>| matches!(op, Op::Range(range) if range.serializable);
@@ -50,19 +52,19 @@ pub fn is_heavy(txns: &Txns<'_>) -> bool {
         || txn.success.iter().chain(&txn.failure).any(is_range)
 }
 
-/// Executes a transaction. Returns the body of its response.
+/// Executes a transaction. Returns the response body.
 pub fn execute<T: Tables>(
     writer: &mut Writer<'_, T>,
     txns: &Txns<'_>,
 ) -> Result<Vec<u8>, Rejection> {
     let path = check(writer.tables(), &writer.view(), txns)?;
     let mut out = Vec::new();
-    let mut run = Run { writer, txns, path: &path };
-    run.txn(Txns::ROOT, &mut out);
+    let mut executor = Executor { writer, txns, path: &path };
+    executor.txn(Txns::ROOT, &mut out);
     Ok(out)
 }
 
-/// Answers a read-only transaction. Returns the body of its response.
+/// Executes a read-only transaction. Returns the response body.
 pub fn read<T: Tables>(tables: &T, view: &State, txns: &Txns<'_>) -> Result<Vec<u8>, Rejection> {
     let path = check(tables, view, txns)?;
     let mut out = Vec::new();
@@ -75,23 +77,23 @@ pub fn read<T: Tables>(tables: &T, view: &State, txns: &Txns<'_>) -> Result<Vec<
     Ok(out)
 }
 
-/// Refuses what must not be executed. Returns the path: the outcome of each transaction on it, in the order in which
-/// they are met.
+/// Evaluates the compares and validates the chosen operations. Returns the path: the compare result
+/// of each transaction on it, in execution order.
 fn check<T: Tables>(tables: &T, view: &State, txns: &Txns<'_>) -> Result<Vec<bool>, Rejection> {
     let mut path = Vec::new();
-    let scope = Scope { tables, view, txns };
-    scope.find_path(Txns::ROOT, &mut path);
-    scope.check_ops(Txns::ROOT, &mut &path[..])?;
+    let checker = Checker { tables, view, txns };
+    checker.find_path(Txns::ROOT, &mut path);
+    checker.check_ops(Txns::ROOT, &mut &path[..])?;
     Ok(path)
 }
 
-fn branch<'t, 'r>(txns: &'t Txns<'r>, place: usize, succeeded: bool) -> &'t [Op<'r>] {
-    let txn = txns.get(place);
+fn branch<'t, 'r>(txns: &'t Txns<'r>, position: usize, succeeded: bool) -> &'t [Op<'r>] {
+    let txn = txns.get(position);
     if succeeded { &txn.success } else { &txn.failure }
 }
 
-/// Takes the next outcome off a path.
-fn step(path: &mut &[bool]) -> bool {
+/// Pops the next compare result from a path.
+fn pop_branch(path: &mut &[bool]) -> bool {
     match path.split_first() {
         Some((first, rest)) => {
             *path = rest;
@@ -101,37 +103,38 @@ fn step(path: &mut &[bool]) -> bool {
     }
 }
 
-/// The state before the transaction.
-struct Scope<'s, 'r, T> {
+/// Evaluates compares and validates operations against the state before the transaction.
+struct Checker<'s, 'r, T> {
     tables: &'s T,
     view: &'s State,
     txns: &'s Txns<'r>,
 }
 
-impl<T: Tables> Scope<'_, '_, T> {
-    fn find_path(&self, place: usize, path: &mut Vec<bool>) {
-        let succeeded = self.txns.get(place).compares.iter().all(|compare| self.holds(compare));
+impl<T: Tables> Checker<'_, '_, T> {
+    fn find_path(&self, position: usize, path: &mut Vec<bool>) {
+        let succeeded = self.txns.get(position).compares.iter().all(|compare| self.holds(compare));
         path.push(succeeded);
-        for op in branch(self.txns, place, succeeded) {
-            if let Op::Txn(place) = op {
-                self.find_path(*place, path);
+        for op in branch(self.txns, position, succeeded) {
+            if let Op::Txn(position) = op {
+                self.find_path(*position, path);
             }
         }
     }
 
-    fn check_ops(&self, place: usize, path: &mut &[bool]) -> Result<(), Rejection> {
-        for op in branch(self.txns, place, step(path)) {
+    fn check_ops(&self, position: usize, path: &mut &[bool]) -> Result<(), Rejection> {
+        for op in branch(self.txns, position, pop_branch(path)) {
             match op {
                 Op::Range(range) => self.check_range(range)?,
                 Op::Put(put) => check_put(self.tables, put)?,
-                Op::Txn(place) => self.check_ops(*place, path)?,
+                Op::Txn(position) => self.check_ops(*position, path)?,
                 Op::DeleteRange(_) | Op::Empty | Op::TooDeep => {}
             }
         }
         Ok(())
     }
 
-    /// Unlike a range of its own, a range within a transaction refuses negative revisions once there was a compaction.
+    /// Unlike a standalone range, a range in a transaction rejects negative revisions once the
+    /// store has been compacted.
     fn check_range(&self, range: &Range<'_>) -> Result<(), Rejection> {
         match range.revision {
             0 => Ok(()),
@@ -141,8 +144,8 @@ impl<T: Tables> Scope<'_, '_, T> {
         }
     }
 
-    /// Whether a compare holds: for every key of its span, or, if there is none, for a key that has only zeros. A
-    /// value cannot be compared with one that is not there.
+    /// Whether a compare holds for every key of its span. If the span is empty, it is evaluated
+    /// against a zeroed KeyValue, except that a value compare fails.
     #[inline(never)]
     fn holds(&self, compare: &Compare<'_>) -> bool {
         let (mut holds, mut found) = (true, false);
@@ -190,8 +193,8 @@ const RESULT_GREATER: i32 = 1;
 const RESULT_LESS: i32 = 2;
 const RESULT_NOT_EQUAL: i32 = 3;
 
-/// Compares one key. An operand that does not fit the target counts as zero or empty; an unknown target as equal; an
-/// unknown result as satisfied.
+/// Evaluates a compare for one key. An operand that does not match the target counts as zero or
+/// empty, an unknown target compares as equal, and an unknown operator is satisfied.
 fn satisfies(compare: &Compare<'_>, kv: &KeyValue<'_>) -> bool {
     let order = match (compare.target, compare.operand) {
         (TARGET_VALUE, Operand::Value(value)) => kv.value.cmp(value),
@@ -215,27 +218,27 @@ fn satisfies(compare: &Compare<'_>, kv: &KeyValue<'_>) -> bool {
     }
 }
 
-/// The execution of a transaction that was checked.
-struct Run<'w, 't, 'r, T> {
+/// Executes a validated transaction.
+struct Executor<'w, 't, 'r, T> {
     writer: &'w mut Writer<'t, T>,
     txns: &'w Txns<'r>,
-    /// What is left of the path.
+    /// The rest of the path.
     path: &'w [bool],
 }
 
-impl<T: Tables> Run<'_, '_, '_, T> {
+impl<T: Tables> Executor<'_, '_, '_, T> {
     /// Appends `succeeded` and `responses` of a TxnResponse.
-    fn txn(&mut self, place: usize, out: &mut Vec<u8>) {
-        let succeeded = step(&mut self.path);
+    fn txn(&mut self, position: usize, out: &mut Vec<u8>) {
+        let succeeded = pop_branch(&mut self.path);
         wire::put_bool(out, SUCCEEDED_FIELD, succeeded);
         let txns = self.txns;
-        for op in branch(txns, place, succeeded) {
+        for op in branch(txns, position, succeeded) {
             match op {
-                Op::Txn(place) => {
-                    // The header of an inner transaction is there, but empty.
+                Op::Txn(position) => {
+                    // A nested transaction has a header, but it is empty.
                     let mut inner = Vec::new();
                     wire::put_message(&mut inner, HEADER_FIELD, &[]);
-                    self.txn(*place, &mut inner);
+                    self.txn(*position, &mut inner);
                     put_response(out, TXN_FIELD, &inner);
                 }
                 op => self.leaf(op, out),
@@ -248,7 +251,7 @@ impl<T: Tables> Run<'_, '_, '_, T> {
         let mut body = Vec::new();
         let field = match op {
             Op::Range(range) => {
-                self.writer.settle();
+                self.writer.flush_counts();
                 put_range_response(self.writer.tables(), &self.writer.view(), range, out);
                 return;
             }
@@ -268,7 +271,7 @@ impl<T: Tables> Run<'_, '_, '_, T> {
     }
 }
 
-/// The header of an inner response: nothing but the revision.
+/// The header of a nested response, which has only the revision.
 fn header(view: &State) -> Vec<u8> {
     let mut fields = Vec::new();
     wire::put_int64(&mut fields, REVISION_FIELD, view.revision);
@@ -288,7 +291,7 @@ fn put_range_response<T: Tables>(tables: &T, view: &State, range: &Range<'_>, ou
     put_response(out, RANGE_FIELD, &response);
 }
 
-/// Appends one of `responses`: a ResponseOp with one field.
+/// Appends a ResponseOp with one field to `responses`.
 fn put_response(out: &mut Vec<u8>, field: u32, response: &[u8]) {
     let length = 1 + wire::varint_length(response.len() as u64) + response.len();
     wire::put_varint(out, u64::from(RESPONSES_FIELD) << 3 | 2);

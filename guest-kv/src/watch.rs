@@ -1,4 +1,4 @@
-//! What watchers that lag have missed: the rows of the `key` table, revision by revision
+//! History for lagging watchers: the rows of the `key` table in revision order
 //! (server/storage/mvcc/watchable_store.go, rangeEvents).
 
 use std::ops::ControlFlow;
@@ -10,12 +10,12 @@ use crate::state::State;
 use crate::tables::{Answer, KEY, Tables, scan_all};
 use crate::wire;
 
-/// Rows fetched at once.
+/// Rows per scan.
 const PAGE_ROWS: u32 = 1000;
 
-/// Answers with a WatchPage: whole revisions, at least one if there is one.
+/// Appends a WatchPage. It holds only complete revisions, and at least one if any exists.
 pub fn page<T: Tables>(tables: &T, answer: &mut impl Answer, view: &State, step: &WatchStep) {
-    // What is compacted may be there in part.
+    // Compacted revisions may be partly removed, so skip them.
     let from = step.revision.max(view.compacted).max(0);
     let start = Revision { main: from, sub: 0 }.key();
     let mut next = from.max(view.revision.saturating_add(1));

@@ -1,16 +1,18 @@
-//! Protobuf's wire format: reading without copying, writing into one buffer.
+//! The protobuf wire format: zero-copy decoding, and encoding into one buffer. The submodules
+//! decode requests.
 //!
-//! Requests are read by hand rather than with prost for three reasons: every put passes here, and a borrowed read
-//! allocates nothing; nested transactions are bounded by our own depth (prost stops at half of what etcd takes); and
-//! Go's leniency is kept, which skips a field of an unexpected wire type where prost refuses the message.
+//! Requests are decoded by hand instead of with prost for three reasons. Every put passes through
+//! here, and borrowed decoding does not allocate. Nested transactions need our own depth limit,
+//! because prost stops at half the depth that etcd accepts. And Go skips a field with an unexpected
+//! wire type, whereas prost rejects the message.
 //!
-//! Nothing here recurses, and no input panics.
+//! Nothing in this file recurses, and no input causes a panic.
 
-/// The bytes are no protobuf message.
+/// The bytes are not a valid protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed;
 
-/// How deep unknown groups may nest: the limit of Go's implementation.
+/// The maximum nesting depth of unknown groups, as in Go.
 const GROUP_DEPTH_MAX: usize = 10_000;
 
 /// The content of one field.
@@ -18,7 +20,7 @@ const GROUP_DEPTH_MAX: usize = 10_000;
 pub enum Content<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
-    /// A fixed-width number or a group: etcd's requests have none, so it is some unknown field.
+    /// A fixed-width number or a group. etcd's requests use neither, so the field is unknown.
     Other,
 }
 
@@ -60,7 +62,7 @@ impl<'a> Fields<'a> {
         Fields { rest: message }
     }
 
-    /// The next field's number and content; none at the end of the message.
+    /// Returns the next field's number and content, or `None` at the end of the message.
     #[inline(always)]
     pub fn next(&mut self) -> Result<Option<(u32, Content<'a>)>, Malformed> {
         if self.rest.is_empty() {
@@ -100,7 +102,7 @@ impl<'a> Fields<'a> {
                 self.rest = rest;
                 Ok(u64::from(*first))
             }
-            // The length of most values.
+            // Two bytes cover the length of most values.
             [first, second, rest @ ..] if *second < 0x80 => {
                 self.rest = rest;
                 Ok(u64::from(first & 0x7f) | u64::from(*second) << 7)
@@ -162,7 +164,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// How many bytes a varint takes.
+/// The encoded length of a varint, in bytes.
 pub fn varint_length(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
@@ -175,7 +177,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends a number; zero, the default, is not written.
+/// Appends an integer field, unless it is zero.
 pub fn put_int64(out: &mut Vec<u8>, field: u32, value: i64) {
     if value != 0 {
         put_varint(out, u64::from(field) << 3);
@@ -183,19 +185,19 @@ pub fn put_int64(out: &mut Vec<u8>, field: u32, value: i64) {
     }
 }
 
-/// Appends a flag; false, the default, is not written.
+/// Appends a boolean field, unless it is false.
 pub fn put_bool(out: &mut Vec<u8>, field: u32, value: bool) {
     put_int64(out, field, i64::from(value));
 }
 
-/// Appends a `bytes` field; an empty one is not written.
+/// Appends a `bytes` field, unless it is empty.
 pub fn put_bytes(out: &mut Vec<u8>, field: u32, value: &[u8]) {
     if !value.is_empty() {
         put_message(out, field, value);
     }
 }
 
-/// Appends a message, or one element of a repeated field: written even if it is empty.
+/// Appends a message or one element of a repeated field, even if it is empty.
 pub fn put_message(out: &mut Vec<u8>, field: u32, message: &[u8]) {
     put_varint(out, u64::from(field) << 3 | 2);
     put_varint(out, message.len() as u64);
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_every_length_survive() {
+    fn varints_of_every_length_round_trip() {
         for shift in 0..64 {
             for value in [1u64 << shift, (1 << shift) - 1, u64::MAX >> shift] {
                 let mut out = Vec::new();
@@ -238,18 +240,18 @@ mod tests {
     }
 
     #[test]
-    fn malformed_bytes_are_refused() {
+    fn malformed_bytes_are_rejected() {
         let cases: [&[u8]; 10] = [
             &[0x08],                                                       // no value
             &[0x0a, 2, b'x'],                                              // too short
             &[0x00, 0],                                                    // field number 0
-            &[0x0c],                                                       // end of no group
-            &[0x0b, 0x14],                                                 // end of another group
-            &[0x0b],                                                       // group without an end
-            &[0x0e],                                                       // wire type 6
-            &[0x0d, 1, 2, 3],                                              // short fixed32
-            &[0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2],       // 65 bits
-            &[0x0a, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1, b'x'], // a length beyond memory
+            &[0x0c],          // group end without a start
+            &[0x0b, 0x14],    // mismatched group end
+            &[0x0b],          // group without an end
+            &[0x0e],          // wire type 6
+            &[0x0d, 1, 2, 3], // short fixed32
+            &[0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2], // 65 bits
+            &[0x0a, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1, b'x'], // length overflows
         ];
         for case in cases {
             assert_eq!(read(case), Err(Malformed), "{case:?}");

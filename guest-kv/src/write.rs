@@ -1,7 +1,8 @@
 //! Put and DeleteRange: the only code that adds revisions (server/storage/mvcc/kvstore_txn.go).
 //!
-//! A `Writer` is one transaction: all its changes have the same main revision, the store's plus one, and count up the
-//! sub revision. It sees its own changes. A transaction without a change leaves the revision as it is.
+//! A `Writer` is one transaction. All its changes share one main revision, the store's revision
+//! plus one, and have increasing sub revisions. It reads its own writes. A transaction without
+//! changes does not advance the revision.
 
 use std::ops::ControlFlow;
 
@@ -18,7 +19,7 @@ use crate::state::State;
 use crate::tables::{CURRENT, KEY, LEASE, Tables};
 use crate::wire;
 
-/// Keys that are collected before they are deleted.
+/// Keys per scan when deleting a range.
 const DELETE_BATCH_ROWS: u32 = 1000;
 
 /// `prev_kv` of a PutResponse.
@@ -33,7 +34,7 @@ pub struct Writer<'t, T> {
     begin: State,
     changes: i64,
     events: Vec<Row>,
-    /// Keys that came and went since the counts were last written.
+    /// Pending changes to the directory counts.
     counts: Option<Changes>,
 }
 
@@ -50,14 +51,14 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.tables
     }
 
-    /// Writes the counts: to be called before the transaction itself counts keys.
-    pub fn settle(&mut self) {
+    /// Writes the pending directory counts. Must be called before the transaction counts keys.
+    pub fn flush_counts(&mut self) {
         if let Some(counts) = self.counts.take() {
             counts.write(self.tables);
         }
     }
 
-    /// Tells watchers of a lease that was written or removed.
+    /// Adds an event for a lease that was written or deleted.
     pub fn note_lease(&mut self, row_key: &[u8]) {
         self.events.push(Row { table: LEASE, key: row_key.to_vec() });
     }
@@ -66,15 +67,15 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.changes > 0
     }
 
-    /// What a read within the transaction sees.
+    /// The state that reads within the transaction see.
     pub fn view(&self) -> State {
         let revision = self.begin.revision + i64::from(self.changes > 0);
         State { revision, ..self.begin }
     }
 
-    /// Ends the transaction. Returns the state after it, and the rows that watchers are told of.
+    /// Ends the transaction. Returns the new state and the events for watchers.
     pub fn finish(mut self) -> (State, Vec<Row>) {
-        self.settle();
+        self.flush_counts();
         let state = self.view();
         if self.changes > 0 {
             state.write(self.tables);
@@ -82,10 +83,10 @@ impl<'t, T: Tables> Writer<'t, T> {
         (state, self.events)
     }
 
-    /// Executes a put that was checked, and appends the body of its response.
+    /// Executes a validated put and appends the response body.
     ///
-    /// A value or lease that is to be kept but that the transaction itself has deleted is empty. (Here etcd's server
-    /// goes down.)
+    /// If the put keeps the value or lease of a key that this transaction has deleted, they are
+    /// empty. (etcd crashes in this case.)
     pub fn put(&mut self, put: &Put<'_>, out: &mut Vec<u8>) {
         let old = index::newest(self.tables, put.key);
         let needs_row = put.prev_kv || put.ignore_value || put.ignore_lease;
@@ -108,7 +109,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         }
     }
 
-    /// Deletes a span, and appends the body of its response.
+    /// Deletes a span and appends the response body.
     pub fn delete_range(&mut self, request: &DeleteRange<'_>, out: &mut Vec<u8>) {
         let mut rows = Vec::new();
         let previous = request.prev_kv.then_some(&mut rows);
@@ -117,7 +118,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         out.extend_from_slice(&rows);
     }
 
-    /// Deletes a key that is known to be alive.
+    /// Deletes a key that is known to be live.
     pub fn delete_key(&mut self, key: &[u8]) {
         match index::newest(self.tables, key) {
             Some(old) => self.delete(key, &old, None),
@@ -183,7 +184,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.events.push(Row { table: KEY, key: row_key.to_vec() });
     }
 
-    /// A key has come to life (1), or has died (-1).
+    /// Records that a key was created (1) or deleted (-1).
     fn count(&mut self, key: &[u8], change: i64) {
         if counters::ENABLED {
             self.counts.get_or_insert_default().note(self.tables, key, change);
@@ -197,7 +198,7 @@ impl<'t, T: Tables> Writer<'t, T> {
     }
 }
 
-/// Refuses a put that the state does not allow, in etcd's order.
+/// Validates a put against the current state, in etcd's order.
 pub fn check_put<T: Tables>(tables: &T, put: &Put<'_>) -> Result<(), Rejection> {
     if put.lease != 0 && !lease::exists(tables, put.lease) {
         return Err(Rejection::lease_not_found());

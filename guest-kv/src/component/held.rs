@@ -1,8 +1,9 @@
-//! What the host has not been told of yet: entries that have ended, and behind them what the one in work has changed.
+//! Output not yet sent to the host: finished entries, followed by the writes of the current entry.
 //!
-//! It is kept as `entries.end` and `tables.write` take it, and told together: most of what a small write costs is the call.
-//! Changed rows of `current` are found here, for an entry may ask for what the one before it wrote. Who asks for rows of other
-//! tables that were changed has to tell the host first.
+//! The data is kept in the format of `entries.end` and `tables.write` and flushed in bulk, because
+//! the host call dominates the cost of a small write. Buffered rows of `current` are indexed, since
+//! an entry often reads what the previous one wrote. Reading any other table that has buffered
+//! writes requires a flush first.
 
 use std::hash::BuildHasher;
 
@@ -13,33 +14,35 @@ use super::bindings::instar::machine::{entries, tables};
 use crate::Outcome;
 use crate::tables::{CURRENT, Table};
 
-/// What is held at most, in bytes, but for the last row or outcome. An instance's memory is cleared after it, and is in no
-/// cache at first: more of it costs more than the calls that it saves.
-const HELD_BYTES: usize = 4 << 10;
-/// Stands for the length of the value where a row is removed.
+/// The flush threshold, in bytes; the last row or outcome may exceed it. Instance memory starts out
+/// cold in the CPU cache and must be zeroed after use, so a larger buffer costs more than the calls
+/// it saves.
+const FLUSH_BYTES: usize = 4 << 10;
+/// The value length that marks a delete.
 const NO_VALUE: u32 = u32::MAX;
-/// Before the changes of an entry: its index, and their length.
-const ENTRY_HEAD_BYTES: usize = 12;
-/// Before each change: the table, the key's length, and the value's.
-const HEAD_BYTES: usize = 12;
+/// The header of an entry: its index and the length of its changes.
+const ENTRY_HEADER_BYTES: usize = 12;
+/// The header of a change: table, key length and value length.
+const CHANGE_HEADER_BYTES: usize = 12;
 
 #[derive(Default)]
-pub struct Held {
+pub struct OutputBuffer {
     bytes: Vec<u8>,
-    /// Where the entry in work begins in them.
+    /// The offset of the current entry in `bytes`.
     entry_at: usize,
-    /// Where the newest change of each row of `current` is in them.
+    /// The offset of the latest change to each row of `current`.
     current: HashTable<usize>,
-    /// The tables that there are changes of, a bit each.
+    /// A bitmap of the tables that have buffered changes.
     tables: u64,
 }
 
-impl Held {
+impl OutputBuffer {
     pub fn has_changes_of(&self, table: Table) -> bool {
         self.tables & bit(table) != 0
     }
 
-    /// What a row of `current` was changed to: its value, or none if it was removed. None at all if the host knows.
+    /// Looks up a buffered row of `current`. Returns `Some(None)` if it was deleted, and `None` if
+    /// it is not buffered.
     pub fn current(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let at = self.current.find(hash(key), |at| change(&self.bytes, *at).0 == key)?;
         Some(change(&self.bytes, *at).1)
@@ -57,10 +60,10 @@ impl Held {
             let is_row = |at: &usize| change(bytes, *at).0 == key;
             self.current.entry(hash(key), is_row, |at| hash(change(bytes, *at).0)).insert(at);
         }
-        self.tell_if_full();
+        self.flush_if_full();
     }
 
-    /// Has `write` append the value that a row is put with, about `bytes` of it.
+    /// Buffers a put whose value, of about `bytes` bytes, is appended by `write`.
     pub fn put_written(
         &mut self,
         table: Table,
@@ -72,23 +75,23 @@ impl Held {
         let value_at = self.bytes.len();
         write(&mut self.bytes);
         self.set_value_length(at, (self.bytes.len() - value_at) as u32);
-        self.tell_if_full();
+        self.flush_if_full();
     }
 
-    /// Ends the entry in work.
+    /// Finishes the current entry with its outcome.
     pub fn end(&mut self, index: u64, outcome: &Outcome) {
         self.begin_changes();
-        let changes_at = self.entry_at + ENTRY_HEAD_BYTES;
+        let changes_at = self.entry_at + ENTRY_HEADER_BYTES;
         let length = (self.bytes.len() - changes_at) as u32;
-        let head = &mut self.bytes[self.entry_at..changes_at];
-        head[..8].copy_from_slice(&index.to_le_bytes());
-        head[8..].copy_from_slice(&length.to_le_bytes());
+        let header = &mut self.bytes[self.entry_at..changes_at];
+        header[..8].copy_from_slice(&index.to_le_bytes());
+        header[8..].copy_from_slice(&length.to_le_bytes());
         let (code, answer) = match &outcome.response {
             Ok(body) => (0, body.as_slice()),
             Err(rejection) => (rejection.code, rejection.message.as_bytes()),
         };
-        // At once: it may be most of what the instance has room for.
-        self.bytes.reserve(answer.len() + HELD_BYTES);
+        // Reserve once: the response may take up most of the instance's memory.
+        self.bytes.reserve(answer.len() + FLUSH_BYTES);
         self.bytes.extend_from_slice(&outcome.revision.to_le_bytes());
         self.numbers([u32::from(outcome.task_pending), code, answer.len() as u32]);
         self.bytes.extend_from_slice(answer);
@@ -98,16 +101,17 @@ impl Held {
             self.bytes.extend_from_slice(&event.key);
         }
         self.entry_at = self.bytes.len();
-        self.tell_if_full();
+        self.flush_if_full();
     }
 
-    /// Tells the host of everything.
-    pub fn tell(&mut self) {
+    /// Sends everything to the host.
+    pub fn flush(&mut self) {
         let (ended, entry) = self.bytes.split_at(self.entry_at);
         if !ended.is_empty() {
             entries::end(ended);
         }
-        if let Some(changes) = entry.get(ENTRY_HEAD_BYTES..).filter(|changes| !changes.is_empty()) {
+        if let Some(changes) = entry.get(ENTRY_HEADER_BYTES..).filter(|changes| !changes.is_empty())
+        {
             tables::write(changes);
         }
         self.bytes.clear();
@@ -116,27 +120,28 @@ impl Held {
         self.tables = 0;
     }
 
-    fn tell_if_full(&mut self) {
-        if self.bytes.len() >= HELD_BYTES {
-            self.tell();
+    fn flush_if_full(&mut self) {
+        if self.bytes.len() >= FLUSH_BYTES {
+            self.flush();
         }
     }
 
-    /// Leaves room for the head of the entry in work, if it has none yet.
+    /// Reserves the header of the current entry, unless that is already done.
     fn begin_changes(&mut self) {
         if self.bytes.len() == self.entry_at {
-            // At once: what grew would leave memory behind that was written to.
-            self.bytes.reserve(2 * HELD_BYTES - self.entry_at);
-            self.bytes.extend_from_slice(&[0; ENTRY_HEAD_BYTES]);
+            // Reserve once: growing the vector would leave dirty pages behind.
+            self.bytes.reserve(2 * FLUSH_BYTES - self.entry_at);
+            self.bytes.extend_from_slice(&[0; ENTRY_HEADER_BYTES]);
         }
     }
 
-    /// Notes a change but for its value, which is to follow, and has `bytes`. Says where it is.
+    /// Appends the header and key of a change and returns its offset. The caller appends the value,
+    /// of `bytes` bytes.
     #[inline]
     fn begin_change(&mut self, table: Table, key: &[u8], bytes: usize) -> usize {
         self.begin_changes();
         let at = self.bytes.len();
-        self.bytes.reserve(HEAD_BYTES + key.len() + bytes);
+        self.bytes.reserve(CHANGE_HEADER_BYTES + key.len() + bytes);
         self.numbers([table, key.len() as u32, bytes as u32]);
         self.bytes.extend_from_slice(key);
         self.tables |= bit(table);
@@ -144,7 +149,7 @@ impl Held {
     }
 
     fn set_value_length(&mut self, at: usize, length: u32) {
-        self.bytes[at + 8..at + HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
+        self.bytes[at + 8..at + CHANGE_HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
     }
 
     #[inline]
@@ -157,19 +162,19 @@ fn bit(table: Table) -> u64 {
     1 << (table % u64::BITS)
 }
 
-/// It decides where a row is looked for, and nothing else.
+/// Used only for lookups, so it cannot affect results.
 fn hash(key: &[u8]) -> u64 {
     FxBuildHasher.hash_one(key)
 }
 
-/// The change that is at a place: the row's key, and what it was changed to.
+/// Decodes the change at offset `at` into its key and value (`None` for a delete).
 fn change(bytes: &[u8], at: usize) -> (&[u8], Option<&[u8]>) {
     let number = |at: usize| {
         let number = [bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]];
         u32::from_le_bytes(number)
     };
     let (key_length, value_length) = (number(at + 4) as usize, number(at + 8));
-    let value_at = at + HEAD_BYTES + key_length;
+    let value_at = at + CHANGE_HEADER_BYTES + key_length;
     let value = (value_length != NO_VALUE).then(|| &bytes[value_at..][..value_length as usize]);
-    (&bytes[at + HEAD_BYTES..value_at], value)
+    (&bytes[at + CHANGE_HEADER_BYTES..value_at], value)
 }

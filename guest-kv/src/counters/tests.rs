@@ -1,4 +1,4 @@
-//! Counts against walks, by rule and at random.
+//! Tests that compare directory counts with scans, in fixed and randomised cases.
 
 use std::cell::Cell;
 
@@ -21,27 +21,27 @@ fn migrated(mut tables: MemoryTables) -> MemoryTables {
     tables
 }
 
-/// Both checks over all rows.
+/// Runs both consistency checks over all rows.
 fn check(tables: &MemoryTables) -> Result<(), String> {
     tables.table(DIRECTORY).try_for_each(|(key, row)| check_row(tables, key, row))?;
     tables.table(CURRENT).try_for_each(|(key, _)| check_key(tables, key))
 }
 
 #[test]
-fn a_directory_has_the_keys_below_it() {
+fn directory_counts_include_nested_keys() {
     let tables = migrated(live(&["/a", "/a/1", "/a/2", "/a/b/1", "/ab/1", "/a0", "top", "x/y"]));
     assert_eq!(count(&tables, b"/a/", b"/a0"), Some(3));
     assert_eq!(count(&tables, b"/a/b/", b"/a/b0"), Some(1));
     assert_eq!(count(&tables, b"/", b"0"), Some(6));
     assert_eq!(count(&tables, b"/none/", b"/none0"), Some(0));
     for (start, end) in [(&b"/a"[..], &b"/b"[..]), (b"/a/", b"/a1"), (b"", b"0"), (b"/", b"")] {
-        assert_eq!(count(&tables, start, end), None, "{start:?} to {end:?} is no directory");
+        assert_eq!(count(&tables, start, end), None, "{start:?} to {end:?} is not a directory");
     }
     assert_eq!(check(&tables), Ok(()));
 }
 
 #[test]
-fn what_is_too_deep_or_too_long_is_counted_otherwise() {
+fn deep_and_long_directories_have_no_count() {
     let deep = "/".repeat(LEVELS + 1);
     let long = format!("{}/x", "l".repeat(DIRECTORY_BYTES));
     let tables = migrated(live(&[&deep, &long]));
@@ -53,7 +53,7 @@ fn what_is_too_deep_or_too_long_is_counted_otherwise() {
 }
 
 #[test]
-fn nothing_counts_before_the_migration() {
+fn no_counts_before_migration() {
     let mut tables = live(&["/a/1"]);
     let mut changes = Changes::default();
     changes.note(&mut tables, b"/a/1", 1);
@@ -62,9 +62,9 @@ fn nothing_counts_before_the_migration() {
     assert_eq!(tables.count(DIRECTORY, &[], &[]), 0);
 }
 
-/// A key with many directories ends a step, as many keys do.
+/// The directory limit ends a step, just like the key limit.
 #[test]
-fn a_step_is_bounded_in_directories() {
+fn migration_step_is_bounded_in_directories() {
     let keys: Vec<String> = (0..2_000).map(|number| format!("{number}/b/c/d/e/f/key")).collect();
     let mut tables = MemoryTables::default();
     for key in &keys {
@@ -86,14 +86,14 @@ fn a_step_is_bounded_in_directories() {
 }
 
 #[test]
-fn damage_is_found() {
-    let damages: [(&[u8], &[u8]); 4] = [
+fn check_detects_corrupt_counts() {
+    let corruptions: [(&[u8], &[u8]); 4] = [
         (b"\x01/a/", &2_u64.to_be_bytes()),
         (b"\x01/x/", &1_u64.to_be_bytes()),
         (b"\x01/a", &1_u64.to_be_bytes()),
         (b"\x01/a/", b"short"),
     ];
-    for (key, row) in damages {
+    for (key, row) in corruptions {
         let mut tables = migrated(live(&["/a/1"]));
         tables.put(DIRECTORY, key, row);
         assert!(check(&tables).is_err(), "{key:?} with {row:?}");
@@ -103,29 +103,29 @@ fn damage_is_found() {
     assert!(check(&tables).is_err(), "a directory is missing");
 }
 
-/// The machine whose rows are migrated step by step between what clients do.
+/// A state machine that runs migration steps between client requests.
 struct Migrating {
     subject: NativeSubject,
-    /// Entries between two steps of the migration.
-    pace: u64,
-    /// From so many entries on.
-    begins: u64,
+    /// Entries between migration steps.
+    interval: u64,
+    /// The index at which the migration starts.
+    start_index: u64,
 }
 
 thread_local! {
-    /// Keys that directories had, in all episodes.
+    /// The sum of all compared counts, over all episodes.
     static COUNTED: Cell<u64> = const { Cell::new(0) };
 }
 
 impl Migrating {
-    /// Every directory that counts itself counts as a walk does.
+    /// Asserts that each available directory count equals the result of a scan.
     fn compare(&mut self) {
         let tables = self.subject.tables_mut();
         for directory in [&b"a/"[..], b"a/b/", b"/", b"//", b"c/", b"none/"] {
             let end = end_of(directory).expect("a directory");
             if let Some(counted) = count(tables, directory, &end) {
-                let walked = tables.count(CURRENT, directory, &end);
-                assert_eq!(counted, walked, "keys of {directory:?}");
+                let scanned = tables.count(CURRENT, directory, &end);
+                assert_eq!(counted, scanned, "keys of {directory:?}");
                 COUNTED.set(COUNTED.get() + counted);
             }
         }
@@ -139,7 +139,7 @@ impl Subject for Migrating {
 
     fn apply(&mut self, entry: Entry<'_>) -> Outcome {
         let outcome = self.subject.apply(entry);
-        if entry.index >= self.begins && entry.index.is_multiple_of(self.pace) {
+        if entry.index >= self.start_index && entry.index.is_multiple_of(self.interval) {
             migrate(self.subject.tables_mut());
         }
         self.compare();
@@ -167,15 +167,15 @@ impl Subject for Migrating {
     }
 }
 
-/// Every answer is that of etcd's rules, and the check holds, wherever the migration is.
+/// Responses match the model and the consistency check passes at every stage of the migration.
 #[test]
-fn counts_are_right_at_every_step_of_the_migration() {
-    for (seed, pace, begins, page_rows) in
+fn counts_are_correct_throughout_migration() {
+    for (seed, interval, start_index, page_rows) in
         [(1, 1, 1, 1000), (2, 7, 60, 3), (3, 40, 300, 2), (4, 150, 900, 1)]
     {
         let new = || {
             let subject = NativeSubject::new(page_rows);
-            Migrating { subject, pace, begins }
+            Migrating { subject, interval, start_index }
         };
         if let Err(difference) = model::run(seed * 1000, 8_000, new) {
             panic!("{difference}");
@@ -185,9 +185,9 @@ fn counts_are_right_at_every_step_of_the_migration() {
     assert!(counted > 10_000, "only {counted} keys were counted");
 }
 
-/// What a client sees of a count does not tell which machine it is.
+/// Clients get the same response with and without counts.
 #[test]
-fn the_answer_to_a_count_is_that_of_a_walk() {
+fn count_response_matches_scan() {
     use prost::Message;
     use proto::etcdserverpb::{InternalRaftRequest, RangeRequest};
     use proto::instar::kv::{Request, request::Kind};
@@ -202,17 +202,16 @@ fn the_answer_to_a_count_is_that_of_a_walk() {
         };
         let etcd = InternalRaftRequest { range: Some(range), ..Default::default() };
         let request = Request { kind: Some(Kind::Etcd(etcd)) }.encode_to_vec();
-        let ask = |tables: &MemoryTables| {
+        let query = |tables: &MemoryTables| {
             let mut answer = MemoryAnswer::new(tables);
             crate::query(tables, &mut answer, &request).map(|answered| (answered, answer.bytes))
         };
-        assert_eq!(ask(&before), ask(&after), "{key} to {range_end}");
+        assert_eq!(query(&before), query(&after), "{key} to {range_end}");
     }
 }
 
-/// A transaction counts its own writes.
 #[test]
-fn a_transaction_counts_what_it_has_written() {
+fn txn_count_includes_own_writes() {
     use prost::Message;
     use proto::etcdserverpb::request_op::Request as Op;
     use proto::etcdserverpb::response_op::Response;
@@ -241,7 +240,8 @@ fn a_transaction_counts_what_it_has_written() {
         let command = Request { kind: Some(Kind::Etcd(etcd)) }.encode_to_vec();
         index += 1;
         let outcome = crate::apply(&mut tables, Entry { index, time_ms: 0, command: &command });
-        let answer = TxnResponse::decode(&*outcome.response.expect("an answer")).expect("a Txn's");
+        let answer = TxnResponse::decode(&*outcome.response.expect("txn succeeds"))
+            .expect("valid TxnResponse");
         let counts = answer.responses.into_iter().filter_map(|response| match response.response {
             Some(Response::ResponseRange(range)) => Some(range.count),
             _ => None,

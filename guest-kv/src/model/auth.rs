@@ -1,7 +1,8 @@
-//! Users, roles and permissions as etcd has them, written down as plainly as they can be, and campaigns that compare a machine
-//! with them: what it answers about them byte for byte, its rows, and whom it lets do what.
+//! A reference model of etcd's auth store, and a randomised test that compares a state machine with
+//! it: auth responses byte for byte, stored rows, and permission decisions.
 //!
-//! What a request does that is permitted is the matter of the other campaigns. This one looks at whether it was.
+//! For other requests it checks only whether they were permitted. The parent module tests their
+//! effects.
 
 mod generate;
 mod permissions;
@@ -21,34 +22,34 @@ use proto::instar::kv::{Asker, AuthUser, Request};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::checks::Refusal;
-use super::{Subject, refusal, same};
+use super::checks::ExpectedError;
+use super::{Subject, rejection, same};
 use crate::tables::META;
 use crate::{Entry, RequestLimits, Route};
 
-const USER_EMPTY: Refusal = (3, "etcdserver: user name is empty");
-const USER_EXISTS: Refusal = (9, "etcdserver: user name already exists");
-const USER_NOT_FOUND: Refusal = (9, "etcdserver: user name not found");
-const ROLE_EMPTY: Refusal = (3, "etcdserver: role name is empty");
-const ROLE_EXISTS: Refusal = (9, "etcdserver: role name already exists");
-const ROLE_NOT_FOUND: Refusal = (9, "etcdserver: role name not found");
-const ROLE_NOT_GRANTED: Refusal = (9, "etcdserver: role is not granted to the user");
-const NO_ROOT_USER: Refusal = (9, "etcdserver: root user does not exist");
-const NO_ROOT_ROLE: Refusal = (9, "etcdserver: root user does not have root role");
-const NOT_GIVEN: Refusal = (3, "etcdserver: permission not given");
-const NOT_GRANTED: Refusal = (9, "etcdserver: permission is not granted to the role");
-const DENIED: Refusal = (7, "etcdserver: permission denied");
-const INVALID: Refusal = (3, "etcdserver: invalid auth management");
-const OLD_REVISION: Refusal = (3, "etcdserver: revision of auth store is old");
+const USER_EMPTY: ExpectedError = (3, "etcdserver: user name is empty");
+const USER_EXISTS: ExpectedError = (9, "etcdserver: user name already exists");
+const USER_NOT_FOUND: ExpectedError = (9, "etcdserver: user name not found");
+const ROLE_EMPTY: ExpectedError = (3, "etcdserver: role name is empty");
+const ROLE_EXISTS: ExpectedError = (9, "etcdserver: role name already exists");
+const ROLE_NOT_FOUND: ExpectedError = (9, "etcdserver: role name not found");
+const ROLE_NOT_GRANTED: ExpectedError = (9, "etcdserver: role is not granted to the user");
+const NO_ROOT_USER: ExpectedError = (9, "etcdserver: root user does not exist");
+const NO_ROOT_ROLE: ExpectedError = (9, "etcdserver: root user does not have root role");
+const NOT_GIVEN: ExpectedError = (3, "etcdserver: permission not given");
+const NOT_GRANTED: ExpectedError = (9, "etcdserver: permission is not granted to the role");
+const DENIED: ExpectedError = (7, "etcdserver: permission denied");
+const INVALID: ExpectedError = (3, "etcdserver: invalid auth management");
+const OLD_REVISION: ExpectedError = (3, "etcdserver: revision of auth store is old");
 
-/// Steps of an episode.
+/// Steps per episode.
 const EPISODE_STEPS: u64 = 1000;
 
-/// What etcd's buckets `auth`, `authUsers` and `authRoles` hold.
+/// The contents of etcd's `auth`, `authUsers` and `authRoles` buckets.
 struct AuthStore {
     enabled: bool,
     revision: u64,
-    /// At which it was last turned off.
+    /// The auth revision at which authentication was last disabled.
     ended_revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
@@ -61,15 +62,15 @@ impl Default for AuthStore {
     }
 }
 
-/// Runs episodes until so many steps were taken. A failure comes back as a text.
+/// Runs episodes until `steps` steps have been taken. An error describes the first mismatch.
 pub fn run<S: Subject>(seed: u64, steps: u64, new: impl Fn() -> S) -> Result<(), String> {
     for episode in 0..steps.div_ceil(EPISODE_STEPS) {
         let mut rng = StdRng::seed_from_u64(seed.wrapping_add(episode));
         let mut pair = Pair { subject: new(), model: AuthStore::default(), index: 0 };
         for step in 0..EPISODE_STEPS {
-            let (request, asker) = generate::request(&mut rng, pair.model.revision);
-            pair.take(&request, &asker).map_err(|difference| {
-                format!("seed {seed}, episode {episode}, step {step}: {difference}\nof {request:?}\nby {asker:?}")
+            let (request, caller) = generate::request(&mut rng, pair.model.revision);
+            pair.take(&request, &caller).map_err(|difference| {
+                format!("seed {seed}, episode {episode}, step {step}: {difference}\nof {request:?}\nby {caller:?}")
             })?;
             if step % 50 == 0 {
                 pair.check().map_err(|it| format!("seed {seed}, episode {episode}: {it}"))?;
@@ -86,19 +87,19 @@ struct Pair<S> {
 }
 
 impl<S: Subject> Pair<S> {
-    fn take(&mut self, request: &Request, asker: &Asker) -> Result<(), String> {
-        let bytes = [request.encode_to_vec(), asker.encode_to_vec()].concat();
-        // What is refused without a look at the state is no matter of who asks.
+    fn take(&mut self, request: &Request, caller: &Asker) -> Result<(), String> {
+        let bytes = [request.encode_to_vec(), caller.encode_to_vec()].concat();
+        // Stateless validation does not depend on the caller.
         let Ok(admission) = self.subject.admit(&bytes, RequestLimits { operations: 128 }) else {
             return Ok(());
         };
         let attached = permissions::attached(&self.subject.rows(crate::tables::KEY));
-        let permitted = match self.model.enabled && !asker.by_host {
-            true => self.model.permit(request, asker.identity.as_ref(), &attached),
+        let permitted = match self.model.enabled && !caller.by_host {
+            true => self.model.permit(request, caller.identity.as_ref(), &attached),
             false => Ok(()),
         };
         let expected = permitted.and_then(|()| self.model.execute(request).transpose());
-        let answered = match admission.route {
+        let actual = match admission.route {
             Route::Write => {
                 self.index += 1;
                 let entry = Entry { index: self.index, time_ms: 0, command: &bytes };
@@ -107,26 +108,26 @@ impl<S: Subject> Pair<S> {
             Route::Read | Route::LocalRead => self.subject.query(&bytes).map(|(_, body)| body),
         };
         match expected {
-            Ok(Some(body)) => same("answer", answered, Ok(body)),
-            Err(refused) => same("answer", answered, refusal(Err(refused))),
-            // Whatever else may be wrong with it, it was permitted.
+            Ok(Some(body)) => same("response", actual, Ok(body)),
+            Err(rejected) => same("response", actual, rejection(Err(rejected))),
+            // The request may fail for other reasons, but not with an auth error.
             Ok(None) => {
-                let refused = answered.err().map(|rejection| rejection.message);
-                let of_auth = [DENIED, OLD_REVISION, USER_EMPTY, USER_NOT_FOUND];
-                let refused = refused.filter(|text| of_auth.iter().any(|(_, it)| it == text));
-                same("refusal", refused, None)
+                let rejected = actual.err().map(|rejection| rejection.message);
+                let auth_errors = [DENIED, OLD_REVISION, USER_EMPTY, USER_NOT_FOUND];
+                let rejected = rejected.filter(|text| auth_errors.iter().any(|(_, it)| it == text));
+                same("rejection", rejected, None)
             }
         }
     }
 
-    /// The rows are the model's, and outlive a restart.
+    /// Checks that the rows match the model and survive a restart.
     fn check(&mut self) -> Result<(), String> {
         self.subject.check()?;
         self.subject.restart()?;
         let mut rows = self.subject.rows(META);
         rows.retain(|(key, _)| key.starts_with(b"auth"));
         let row = |name: &[u8]| rows.iter().find(|(key, _)| key == name).map(|(_, row)| &row[..]);
-        // There is none before the first change.
+        // The row does not exist before the first change.
         let revision = self.model.revision.to_be_bytes();
         let expected = (self.model.revision > 1).then_some(&revision[..]);
         same("revision", row(b"authRevision"), expected)?;
@@ -142,12 +143,12 @@ impl<S: Subject> Pair<S> {
 }
 
 impl AuthStore {
-    /// What becomes of a request that is permitted; none if it is not about users and roles.
-    fn execute(&mut self, request: &Request) -> Option<Result<Vec<u8>, Refusal>> {
+    /// The expected response to a permitted request, or `None` if it is not an auth request.
+    fn execute(&mut self, request: &Request) -> Option<Result<Vec<u8>, ExpectedError>> {
         match &request.kind {
-            Some(Kind::Etcd(etcd)) => match self.answer(etcd) {
+            Some(Kind::Etcd(etcd)) => match self.query(etcd) {
                 None => self.change(etcd).map(|result| result.map(|()| Vec::new())),
-                answered => answered,
+                actual => actual,
             },
             Some(Kind::AuthCheck(_)) => Some(Ok(Vec::new())),
             Some(Kind::AuthUser(query)) => {
@@ -168,7 +169,7 @@ impl AuthStore {
         }
     }
 
-    fn answer(&self, etcd: &InternalRaftRequest) -> Option<Result<Vec<u8>, Refusal>> {
+    fn query(&self, etcd: &InternalRaftRequest) -> Option<Result<Vec<u8>, ExpectedError>> {
         if etcd.auth_status.is_some() {
             let (enabled, auth_revision) = (self.enabled, self.revision);
             let status = AuthStatusResponse { header: None, enabled, auth_revision };
@@ -203,7 +204,7 @@ impl AuthStore {
         }))
     }
 
-    fn change(&mut self, etcd: &InternalRaftRequest) -> Option<Result<(), Refusal>> {
+    fn change(&mut self, etcd: &InternalRaftRequest) -> Option<Result<(), ExpectedError>> {
         if etcd.auth_enable.is_some() {
             return Some(self.enable());
         }
@@ -214,7 +215,7 @@ impl AuthStore {
             }
             return Some(Ok(()));
         }
-        // The only thing that is done again in vain.
+        // Granting a role again is the only change that succeeds without raising the revision.
         let has_role = etcd.auth_user_grant_role.as_ref().is_some_and(|grant| {
             self.users.get(&grant.user).is_some_and(|user| user.roles.contains(&grant.role))
         });
@@ -227,10 +228,10 @@ impl AuthStore {
             }
         } else if let Some(change) = &etcd.auth_user_change_password {
             self.users.get_mut(&change.name).ok_or(USER_NOT_FOUND).map(|user| {
-                let keeps_none = user.options.is_some_and(|options| options.no_password);
-                user.password = match keeps_none {
+                let no_password = user.options.is_some_and(|options| options.no_password);
+                user.password = match no_password {
                     true => Bytes::new(),
-                    false => generate::unhashed(&change.hashed_password),
+                    false => generate::decoded_hash(&change.hashed_password),
                 };
             })
         } else if let Some(grant) = &etcd.auth_user_grant_role {
@@ -252,7 +253,7 @@ impl AuthStore {
         Some(result)
     }
 
-    fn enable(&mut self) -> Result<(), Refusal> {
+    fn enable(&mut self) -> Result<(), ExpectedError> {
         if !self.enabled {
             let root = self.users.get("root").ok_or(NO_ROOT_USER)?;
             if !root.roles.iter().any(|role| role == "root") {
@@ -263,7 +264,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn add_user(&mut self, add: &AuthUserAddRequest) -> Result<(), Refusal> {
+    fn add_user(&mut self, add: &AuthUserAddRequest) -> Result<(), ExpectedError> {
         if add.name.is_empty() {
             return Err(USER_EMPTY);
         }
@@ -273,7 +274,7 @@ impl AuthStore {
         let options = add.options.unwrap_or_default();
         let password = match options.no_password {
             true => Bytes::new(),
-            false => generate::unhashed(&add.hashed_password),
+            false => generate::decoded_hash(&add.hashed_password),
         };
         let name = Bytes::from(add.name.clone());
         let user = User { name, password, roles: Vec::new(), options: Some(options) };
@@ -281,7 +282,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn grant_role(&mut self, name: &str, role: &str) -> Result<(), Refusal> {
+    fn grant_role(&mut self, name: &str, role: &str) -> Result<(), ExpectedError> {
         let user = self.users.get_mut(name).ok_or(USER_NOT_FOUND)?;
         if role != "root" && !self.roles.contains_key(role) {
             return Err(ROLE_NOT_FOUND);
@@ -292,7 +293,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), Refusal> {
+    fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), ExpectedError> {
         if self.enabled && name == "root" && role == "root" {
             return Err(INVALID);
         }
@@ -302,7 +303,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn add_role(&mut self, name: &str) -> Result<(), Refusal> {
+    fn add_role(&mut self, name: &str) -> Result<(), ExpectedError> {
         if name.is_empty() {
             return Err(ROLE_EMPTY);
         }
@@ -314,7 +315,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<(), Refusal> {
+    fn delete_role(&mut self, name: &str) -> Result<(), ExpectedError> {
         if self.enabled && name == "root" {
             return Err(INVALID);
         }
@@ -325,7 +326,10 @@ impl AuthStore {
         Ok(())
     }
 
-    fn grant_permission(&mut self, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Refusal> {
+    fn grant_permission(
+        &mut self,
+        grant: &AuthRoleGrantPermissionRequest,
+    ) -> Result<(), ExpectedError> {
         let new = grant.perm.clone().ok_or(NOT_GIVEN)?;
         let is_range = match &new.range_end[..] {
             b"" | b"\0" => true,
@@ -350,7 +354,7 @@ impl AuthStore {
     fn revoke_permission(
         &mut self,
         revoke: &AuthRoleRevokePermissionRequest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ExpectedError> {
         let role = self.roles.get_mut(&revoke.role).ok_or(ROLE_NOT_FOUND)?;
         let before = role.key_permission.len();
         role.key_permission.retain(|it| it.key != revoke.key || it.range_end != revoke.range_end);

@@ -1,4 +1,4 @@
-//! What etcd refuses without looking at its store.
+//! A reference model of etcd's stateless request validation.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,20 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-/// A refusal: gRPC code and text.
-pub type Refusal = (u32, &'static str);
+/// An expected error: gRPC code and message.
+pub type ExpectedError = (u32, &'static str);
 
-const EMPTY_KEY: Refusal = (3, "etcdserver: key is not provided");
-const KEY_NOT_FOUND: Refusal = (3, "etcdserver: key not found");
-const VALUE_PROVIDED: Refusal = (3, "etcdserver: value is provided");
-const LEASE_PROVIDED: Refusal = (3, "etcdserver: lease is provided");
-const TOO_MANY_OPS: Refusal = (3, "etcdserver: too many operations in txn request");
-const DUPLICATE_KEY: Refusal = (3, "etcdserver: duplicate key given in txn request");
-const INVALID_SORT: Refusal = (3, "etcdserver: invalid sort option");
-const STREAM_SORT: Refusal = (12, "RangeStream does not support custom sort orders");
-const STREAM_FILTERS: Refusal = (12, "RangeStream does not support revision filters");
+const EMPTY_KEY: ExpectedError = (3, "etcdserver: key is not provided");
+const KEY_NOT_FOUND: ExpectedError = (3, "etcdserver: key not found");
+const VALUE_PROVIDED: ExpectedError = (3, "etcdserver: value is provided");
+const LEASE_PROVIDED: ExpectedError = (3, "etcdserver: lease is provided");
+const TOO_MANY_OPS: ExpectedError = (3, "etcdserver: too many operations in txn request");
+const DUPLICATE_KEY: ExpectedError = (3, "etcdserver: duplicate key given in txn request");
+const INVALID_SORT: ExpectedError = (3, "etcdserver: invalid sort option");
+const STREAM_SORT: ExpectedError = (12, "RangeStream does not support custom sort orders");
+const STREAM_FILTERS: ExpectedError = (12, "RangeStream does not support revision filters");
 
-pub fn check_range(r: &RangeRequest) -> Result<(), Refusal> {
+pub fn check_range(r: &RangeRequest) -> Result<(), ExpectedError> {
     if r.key.is_empty() {
         return Err(EMPTY_KEY);
     }
@@ -30,7 +30,7 @@ pub fn check_range(r: &RangeRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-pub fn check_range_stream(r: &RangeRequest) -> Result<(), Refusal> {
+pub fn check_range_stream(r: &RangeRequest) -> Result<(), ExpectedError> {
     check_range(r)?;
     let key_ascending =
         r.sort_target == SortTarget::Key as i32 && r.sort_order == SortOrder::Ascend as i32;
@@ -45,7 +45,7 @@ pub fn check_range_stream(r: &RangeRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-pub fn check_put(p: &PutRequest) -> Result<(), Refusal> {
+pub fn check_put(p: &PutRequest) -> Result<(), ExpectedError> {
     if p.key.is_empty() {
         return Err(EMPTY_KEY);
     }
@@ -58,11 +58,11 @@ pub fn check_put(p: &PutRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-pub fn check_delete_range(d: &DeleteRangeRequest) -> Result<(), Refusal> {
+pub fn check_delete_range(d: &DeleteRangeRequest) -> Result<(), ExpectedError> {
     if d.key.is_empty() { Err(EMPTY_KEY) } else { Ok(()) }
 }
 
-pub fn check_txn(t: &TxnRequest, operations: i64) -> Result<(), Refusal> {
+pub fn check_txn(t: &TxnRequest, operations: i64) -> Result<(), ExpectedError> {
     let longest = t.compare.len().max(t.success.len()).max(t.failure.len()) as i64;
     if longest > operations {
         return Err(TOO_MANY_OPS);
@@ -84,9 +84,9 @@ pub fn check_txn(t: &TxnRequest, operations: i64) -> Result<(), Refusal> {
 
 type Deletes = Vec<(Bytes, Bytes)>;
 
-/// What a list of operations puts, and what it deletes.
-pub fn check_overlaps(ops: &[RequestOp]) -> Result<(BTreeSet<Bytes>, Deletes), Refusal> {
-    // Unlike anywhere else, an end of one zero byte is no more than that.
+/// Rejects overlapping writes. Returns the keys that `ops` puts and the ranges that it deletes.
+pub fn check_overlaps(ops: &[RequestOp]) -> Result<(BTreeSet<Bytes>, Deletes), ExpectedError> {
+    // Only here, a range end of one zero byte is taken literally.
     let deleted = |deletes: &Deletes, key: &Bytes| {
         deletes.iter().any(
             |(from, end)| {

@@ -1,4 +1,5 @@
-//! Random steps: requests of every kind over few keys, so that they meet; most of them valid, some barely not.
+//! Generates random steps. Requests of every type use few keys, so that they interact. Most are
+//! valid, and some are just barely invalid.
 
 use bytes::Bytes;
 use proto::etcdserverpb::compare::TargetUnion;
@@ -17,7 +18,7 @@ use rand::seq::IndexedRandom;
 
 use super::Step;
 
-/// Keys that are prefixes of each other, with slashes, with zero bytes and with the greatest byte.
+/// Keys that are prefixes of each other, or contain slashes, 0x00 or 0xff.
 const KEYS: [&[u8]; 26] = [
     b"a",
     b"aa",
@@ -47,21 +48,21 @@ const KEYS: [&[u8]; 26] = [
     b"c/d",
 ];
 
-/// What the generator knows of the store.
+/// Facts about the store that guide the generator.
 pub struct Hints {
     pub revision: i64,
     pub compacted: i64,
-    /// Keys to choose from.
+    /// The number of keys to choose from.
     pub keys: usize,
     pub compactions: bool,
-    /// The leases that there are, each with the index of the entry that granted it.
+    /// The existing leases, each with the log index that granted it.
     pub leases: Vec<(i64, u64)>,
 }
 
-/// Ids of leases: small, negative, with every byte.
+/// Lease IDs: small, negative, and one that uses all eight bytes.
 const LEASES: [i64; 6] = [1, 2, 7, -1, i64::MIN, 0x0102_0304_0506_0708];
 
-/// The next step.
+/// Returns a random step.
 pub fn step(rng: &mut StdRng, hints: &Hints) -> Step {
     match rng.random_range(0..1000) {
         0..60 => lease(rng, hints),
@@ -147,7 +148,7 @@ fn revision(rng: &mut StdRng, hints: &Hints) -> i64 {
         4 => hints.compacted - 1,
         5..8 => hints.compacted,
         8 => hints.revision,
-        // Few changes ago.
+        // A recent revision.
         9..13 => hints.revision - rng.random_range(1..5),
         _ => rng.random_range(hints.compacted.max(0)..=hints.revision),
     }
@@ -195,7 +196,7 @@ fn lease(rng: &mut StdRng, hints: &Hints) -> Step {
             r.lease_checkpoint = Some(LeaseCheckpointRequest { checkpoints });
         })),
         65..75 => {
-            // Mostly leases that are there, sometimes earlier ones of the same id, sometimes twice.
+            // Mostly existing leases; sometimes an earlier grant of the same ID, or a duplicate.
             let count = rng.random_range(0..4);
             let leases = (0..count).filter_map(|_| hints.leases.choose(rng).copied()).collect();
             let leases: Vec<(i64, u64)> = leases;
@@ -216,7 +217,7 @@ fn lease(rng: &mut StdRng, hints: &Hints) -> Step {
 }
 
 fn delete_range(rng: &mut StdRng, hints: &Hints) -> DeleteRangeRequest {
-    // Most of them small, or nothing would live long.
+    // Mostly single keys, or no key would live long.
     let range_end = if rng.random_bool(0.7) { Bytes::new() } else { range_end(rng, hints) };
     DeleteRangeRequest { key: key(rng, hints), range_end, prev_kv: rng.random_bool(0.3) }
 }
@@ -259,7 +260,7 @@ fn range(rng: &mut StdRng, hints: &Hints) -> RangeRequest {
 fn compare(rng: &mut StdRng, hints: &Hints) -> Compare {
     let number = if rng.random_bool(0.6) { rng.random_range(0..4) } else { revision(rng, hints) };
     let target = rng.random_range(0..5);
-    // Mostly the operand that belongs to the target.
+    // Mostly an operand that matches the target.
     let operand = if rng.random_bool(0.9) { target } else { rng.random_range(0..6) };
     Compare {
         result: if rng.random_bool(0.98) { rng.random_range(0..4) } else { 9 },

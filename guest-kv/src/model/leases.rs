@@ -1,4 +1,4 @@
-//! etcd's rules for leases, as plainly as they can be.
+//! A reference model of etcd's leases.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,15 @@ use proto::etcdserverpb::{
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{LeaseExpiry, LeaseExpiryProgress, Request};
 
-use super::checks::Refusal;
+use super::checks::ExpectedError;
 use super::store::Store;
 use crate::tables::{KEY, LEASE, Table};
 
-const LEASE_NOT_FOUND: Refusal = (5, "etcdserver: requested lease not found");
-const LEASE_EXISTS: Refusal = (9, "etcdserver: lease already exists");
-const TTL_TOO_LARGE: Refusal = (11, "etcdserver: too large lease TTL");
+const LEASE_NOT_FOUND: ExpectedError = (5, "etcdserver: requested lease not found");
+const LEASE_EXISTS: ExpectedError = (9, "etcdserver: lease already exists");
+const TTL_TOO_LARGE: ExpectedError = (11, "etcdserver: too large lease TTL");
 
-/// leasepb.Lease, which is in no .proto of etcd's API.
+/// leasepb.Lease, which etcd's public .proto files do not include.
 #[derive(Clone, PartialEq, Message)]
 struct Row {
     #[prost(int64, tag = "1")]
@@ -29,18 +29,18 @@ struct Row {
     remaining_ttl: i64,
 }
 
-/// Names of rows, in the order in which watchers are told of them.
+/// Changed rows, in event order.
 type Events = Vec<(Table, Vec<u8>)>;
 
-/// All leases: id -> row, and the index of the entry that granted it.
+/// All leases: ID -> row and the log index that granted it.
 #[derive(Debug, Clone, Default)]
 pub struct Leases(BTreeMap<i64, (Row, u64)>);
 
-pub fn check_grant(grant: &LeaseGrantRequest) -> Result<(), Refusal> {
+pub fn check_grant(grant: &LeaseGrantRequest) -> Result<(), ExpectedError> {
     if grant.ttl > 9_000_000_000 { Err(TTL_TOO_LARGE) } else { Ok(()) }
 }
 
-/// Ids in the order of the `lease` table, which has them as unsigned numbers.
+/// The leases in the order of the `lease` table, which sorts IDs as unsigned.
 fn in_order(leases: &Leases) -> Vec<&Row> {
     let mut rows: Vec<&Row> = leases.0.values().map(|(row, _)| row).collect();
     rows.sort_by_key(|row| row.id as u64);
@@ -69,12 +69,12 @@ impl Leases {
 }
 
 impl Store {
-    /// Executes a command that is about leases; none for any other.
+    /// Executes a lease command. Returns `None` for other requests.
     pub fn lease_command(
         &mut self,
         request: &Request,
         index: u64,
-    ) -> Option<Result<(Vec<u8>, Events), Refusal>> {
+    ) -> Option<Result<(Vec<u8>, Events), ExpectedError>> {
         match &request.kind {
             Some(Kind::LeaseExpiry(expiry)) => Some(Ok(self.expire(expiry))),
             Some(Kind::Etcd(etcd)) => {
@@ -103,7 +103,7 @@ impl Store {
         &mut self,
         grant: &LeaseGrantRequest,
         index: u64,
-    ) -> Result<(Vec<u8>, Events), Refusal> {
+    ) -> Result<(Vec<u8>, Events), ExpectedError> {
         check_grant(grant)?;
         let LeaseGrantRequest { id, ttl } = *grant;
         if id == 0 {
@@ -139,22 +139,22 @@ impl Store {
                 events.extend(self.revoke(lease.id).into_iter().flatten());
             }
         }
-        // There are not enough keys for an expiry to be cut short.
+        // The generator uses too few keys for an expiry to reach its key limit.
         let handled = expiry.leases.len() as u32;
         (LeaseExpiryProgress { handled }.encode_to_vec(), events)
     }
 
     pub fn time_to_live(
         &self,
-        ask: &LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse, Refusal> {
-        let (row, _) = self.leases.0.get(&ask.id).ok_or(LEASE_NOT_FOUND)?;
+        request: &LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, ExpectedError> {
+        let (row, _) = self.leases.0.get(&request.id).ok_or(LEASE_NOT_FOUND)?;
         Ok(LeaseTimeToLiveResponse {
             header: None,
             id: row.id,
             ttl: 0,
             granted_ttl: row.ttl,
-            keys: if ask.keys { self.attached(row.id) } else { Vec::new() },
+            keys: if request.keys { self.attached(row.id) } else { Vec::new() },
         })
     }
 }

@@ -1,11 +1,13 @@
-//! A naive model of etcd's rules, and campaigns that compare a machine with it.
+//! A reference model of etcd's semantics, and a randomised test that compares a state machine with
+//! it.
 //!
-//! A campaign generates steps from a seed, takes them with the machine under test and with the model, and compares
-//! all that can be seen: admissions, responses byte by byte, revisions, events, rows. It runs in episodes, each with a
-//! fresh machine, so that a failure can be shrunk by repeating its episode with steps left out.
+//! A run generates steps from a seed, executes them on both, and compares everything observable:
+//! admissions, responses (byte for byte), revisions, events and rows. It is split into episodes
+//! that each start with a fresh state machine, so a failure can be shrunk by replaying its episode
+//! with steps removed.
 //!
-//! The machine is anything that implements `Subject`: the library over tables in memory here, the component under the
-//! real host in the host's tests.
+//! The state machine is any `Subject`: this library on in-memory tables, or, in the host's tests,
+//! the component running in the real host.
 
 pub mod auth;
 mod checks;
@@ -28,23 +30,23 @@ use rand::{Rng, SeedableRng};
 
 use crate::tables::{KEY, LEASE, Table};
 use crate::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits, Route};
-use checks::Refusal;
+use checks::ExpectedError;
 
-/// Steps of an episode.
+/// Steps per episode.
 const EPISODE_STEPS: u64 = 2000;
-/// How often a failing episode is repeated to make it shorter.
+/// The maximum number of replays when shrinking a failed episode.
 const SHRINK_REPLAYS: u32 = 400;
 
-/// A machine under test, with an empty store to begin with.
+/// A state machine under test. It starts with an empty store.
 pub trait Subject {
     fn admit(&mut self, request: &[u8], limits: RequestLimits) -> Result<Admission, Rejection>;
     fn apply(&mut self, entry: Entry<'_>) -> Outcome;
-    /// Returns the answer's body as well.
+    /// Also returns the response body.
     fn query(&mut self, request: &[u8]) -> Result<(Answered, Vec<u8>), Rejection>;
     fn next_task(&mut self) -> Option<Vec<u8>>;
-    /// Throws the derived tables away and rebuilds them. An error if they differ from what was there.
+    /// Discards and rebuilds the derived tables. Fails if the result differs from the original.
     fn restart(&mut self) -> Result<(), String>;
-    /// Runs the machine's own check to its end.
+    /// Runs the state machine's consistency check to completion.
     fn check(&mut self) -> Result<(), String>;
     /// The rows of a durable table.
     fn rows(&mut self, table: Table) -> Vec<(Vec<u8>, Vec<u8>)>;
@@ -53,19 +55,20 @@ pub trait Subject {
 /// One step of an episode.
 #[derive(Debug, Clone)]
 pub enum Step {
-    /// Served as admission says.
+    /// A request, routed as admission decides.
     Request(Request),
-    /// Applied without having been admitted.
+    /// A request that is applied without admission.
     Apply(Request),
-    /// Handed over without its last byte.
+    /// A request with its last byte removed.
     Truncated(Request),
-    /// Whatever the machine wants proposed next.
+    /// The command returned by `next_task`, if any.
     Task,
     Restart,
     Check,
 }
 
-/// Runs episodes until so many steps were taken. A failure comes back as a text: seed, shrunk steps, difference.
+/// Runs episodes until `steps` steps have been taken. An error gives the seed, the mismatch and the
+/// shrunk steps.
 pub fn run<S: Subject>(seed: u64, steps: u64, new: impl Fn() -> S) -> Result<(), String> {
     let episodes = steps.div_ceil(EPISODE_STEPS);
     for episode in 0..episodes {
@@ -83,7 +86,8 @@ pub fn run<S: Subject>(seed: u64, steps: u64, new: impl Fn() -> S) -> Result<(),
     Ok(())
 }
 
-/// As `run`, on all cores. A subject is made for the seed of its episode, which repeats that episode as the first.
+/// Like `run`, on all cores. `new` receives the episode's seed; a run with that seed starts with
+/// the same episode.
 pub fn run_on_all_cores<S: Subject>(
     seed: u64,
     steps: u64,
@@ -92,12 +96,12 @@ pub fn run_on_all_cores<S: Subject>(
     let next = AtomicU64::new(0);
     let work = || {
         loop {
-            let begun = next.fetch_add(EPISODE_STEPS, Ordering::Relaxed);
-            if begun >= steps {
+            let first_step = next.fetch_add(EPISODE_STEPS, Ordering::Relaxed);
+            if first_step >= steps {
                 return Ok(());
             }
-            let seed = seed.wrapping_add(begun / EPISODE_STEPS);
-            run(seed, EPISODE_STEPS.min(steps - begun), || new(seed)).inspect_err(|_| {
+            let seed = seed.wrapping_add(first_step / EPISODE_STEPS);
+            run(seed, EPISODE_STEPS.min(steps - first_step), || new(seed)).inspect_err(|_| {
                 next.store(steps, Ordering::Relaxed);
             })?;
         }
@@ -105,8 +109,8 @@ pub fn run_on_all_cores<S: Subject>(
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        let ended: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
-        ended
+        let results: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
+        results
             .into_iter()
             .try_for_each(|one| one.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
@@ -130,7 +134,7 @@ fn generate_episode<S: Subject>(
             leases: pair.model.leases.granted(),
         };
         let step = generate::step(&mut rng, &hints);
-        // Some episodes run into the limit, most do not.
+        // Only some episodes reach the operation limit.
         pair.operations = if seed.is_multiple_of(4) { 3 } else { 128 };
         taken.push(step.clone());
         if rng.random_bool(0.01) {
@@ -149,27 +153,28 @@ fn replay<S: Subject>(steps: &[Step], subject: S) -> Result<(), String> {
     steps.iter().try_for_each(|step| pair.take(step))
 }
 
-/// Leaves steps out, in ever smaller pieces, as long as the rest still fails and there is patience left.
+/// Removes ever smaller chunks of steps while the rest still fails, for at most `SHRINK_REPLAYS`
+/// replays.
 fn shrink<S: Subject>(mut steps: Vec<Step>, new: &impl Fn() -> S) -> Vec<Step> {
-    let mut patience = SHRINK_REPLAYS;
-    let mut piece = steps.len().div_ceil(2);
-    while piece > 0 {
+    let mut replays_left = SHRINK_REPLAYS;
+    let mut chunk = steps.len().div_ceil(2);
+    while chunk > 0 {
         let mut at = 0;
-        while at < steps.len() && patience > 0 {
-            patience -= 1;
-            let rest = [&steps[..at], &steps[steps.len().min(at + piece)..]].concat();
+        while at < steps.len() && replays_left > 0 {
+            replays_left -= 1;
+            let rest = [&steps[..at], &steps[steps.len().min(at + chunk)..]].concat();
             if replay(&rest, new()).is_err() {
                 steps = rest;
             } else {
-                at += piece;
+                at += chunk;
             }
         }
-        piece /= 2;
+        chunk /= 2;
     }
     steps
 }
 
-/// The machine and the model, side by side.
+/// The state machine under test and the model.
 struct Pair<S> {
     subject: S,
     model: Store,
@@ -186,7 +191,7 @@ fn same<T: PartialEq + std::fmt::Debug>(what: &str, machine: T, model: T) -> Res
     Err(format!("{what}:\n  machine {machine:?}\n  model   {model:?}"))
 }
 
-fn refusal<T>(result: Result<T, Refusal>) -> Result<T, Rejection> {
+fn rejection<T>(result: Result<T, ExpectedError>) -> Result<T, Rejection> {
     result.map_err(|(code, message)| Rejection { code, message: message.to_owned() })
 }
 
@@ -199,7 +204,7 @@ impl<S: Subject> Pair<S> {
         match step {
             Step::Request(request) => self.serve(request),
             Step::Apply(request) => self.apply(request),
-            Step::Truncated(request) => self.refuse_truncated(request),
+            Step::Truncated(request) => self.check_truncated(request),
             Step::Task => self.take_task(),
             Step::Restart => self.subject.restart(),
             Step::Check => self.check(),
@@ -210,17 +215,17 @@ impl<S: Subject> Pair<S> {
         let bytes = request.encode_to_vec();
         let limits = RequestLimits { operations: self.operations };
         let admission = self.subject.admit(&bytes, limits);
-        let expected = refusal(admit(request, self.operations));
+        let expected = rejection(admit(request, self.operations));
         same("route", admission.clone().map(|a| a.route), expected)?;
         match admission.map(|a| a.route) {
             Ok(Route::Write) => self.apply(request),
             Ok(Route::Read | Route::LocalRead) => self.query(request, &bytes),
             Err(_) => {
-                // What is refused at the door is refused behind it, the operator's limit aside.
+                // `apply` must reject whatever `admit` rejects, except for the operation limit.
                 let unlimited = RequestLimits { operations: u32::MAX };
                 if self.subject.admit(&bytes, unlimited).is_err() {
                     let outcome = self.apply_bytes(&bytes);
-                    same("refused", outcome.response.is_err(), true)?;
+                    same("rejected", outcome.response.is_err(), true)?;
                     same("revision", outcome.revision, self.model.revision as u64)?;
                 }
                 Ok(())
@@ -232,8 +237,8 @@ impl<S: Subject> Pair<S> {
         let before = self.model.revision;
         let (response, lease_events) = match self.model.lease_command(request, self.index + 1) {
             Some(Ok((body, events))) => (Ok(body), Some(events)),
-            Some(Err(refused)) => (refusal(Err(refused)), None),
-            None => (refusal(self.model_apply(request)), None),
+            Some(Err(rejected)) => (rejection(Err(rejected)), None),
+            None => (rejection(self.model_apply(request)), None),
         };
         let outcome = self.apply_bytes(&request.encode_to_vec());
         same("response", outcome.response, response)?;
@@ -253,9 +258,9 @@ impl<S: Subject> Pair<S> {
         self.subject.apply(Entry { index: self.index, time_ms: self.index, command })
     }
 
-    fn model_apply(&mut self, request: &Request) -> Result<Vec<u8>, Refusal> {
+    fn model_apply(&mut self, request: &Request) -> Result<Vec<u8>, ExpectedError> {
         let Some(Kind::Etcd(etcd)) = &request.kind else {
-            return Err((3, "not a command of etcd's"));
+            return Err((3, "not an etcd command"));
         };
         if let Some(put) = &etcd.put {
             let response = self.model.put(put)?;
@@ -289,51 +294,51 @@ impl<S: Subject> Pair<S> {
                     response.header = None;
                     response.encode_to_vec()
                 });
-                self.compare_answer(answered, expected)
+                self.compare_response(answered, expected)
             }
             Some(Kind::Etcd(InternalRaftRequest { txn: Some(txn), .. })) => {
                 let expected = self.model.txn(txn).map(|mut response| {
                     response.header = None;
                     response.encode_to_vec()
                 });
-                self.compare_answer(answered, expected)
+                self.compare_response(answered, expected)
             }
             Some(Kind::HashKv(hash)) => {
                 let expected = self.model.hash_kv(hash.revision).map(|hash| hash.encode_to_vec());
-                self.compare_answer(answered, expected)
+                self.compare_response(answered, expected)
             }
             Some(Kind::RangeStreamStep(step)) => {
                 let range = step.range.clone().unwrap_or_default();
                 let expected = self.model.range_stream(&range, step.target_bytes);
                 self.compare_stream(answered, expected)
             }
-            Some(Kind::LeaseTimeToLive(ask)) => {
-                let expected = self.model.time_to_live(ask).map(|answer| answer.encode_to_vec());
-                self.compare_answer(answered, expected)
+            Some(Kind::LeaseTimeToLive(ttl)) => {
+                let expected = self.model.time_to_live(ttl).map(|answer| answer.encode_to_vec());
+                self.compare_response(answered, expected)
             }
             Some(Kind::LeaseLeases(_)) => {
                 let expected = self.model.leases.list().encode_to_vec();
-                self.compare_answer(answered, Ok(expected))
+                self.compare_response(answered, Ok(expected))
             }
-            // Hash is no more than said: some number.
-            _ => answered.map(|_| ()).map_err(|rejection| format!("refused: {rejection:?}")),
+            // The model does not predict the value of Hash.
+            _ => answered.map(|_| ()).map_err(|rejection| format!("rejected: {rejection:?}")),
         }
     }
 
-    fn compare_answer(
+    fn compare_response(
         &self,
         answered: Result<(Answered, Vec<u8>), Rejection>,
-        expected: Result<Vec<u8>, Refusal>,
+        expected: Result<Vec<u8>, ExpectedError>,
     ) -> Result<(), String> {
         let answered = answered.map(|(answered, body)| (answered.revision, answered.next, body));
         let revision = self.model.revision as u64;
-        same("answer", answered, refusal(expected).map(|body| (revision, None, body)))
+        same("response", answered, rejection(expected).map(|body| (revision, None, body)))
     }
 
     fn compare_stream(
         &mut self,
         first: Result<(Answered, Vec<u8>), Rejection>,
-        expected: Result<Vec<proto::etcdserverpb::RangeResponse>, Refusal>,
+        expected: Result<Vec<proto::etcdserverpb::RangeResponse>, ExpectedError>,
     ) -> Result<(), String> {
         let (mut bodies, mut step) = (Vec::new(), first);
         let machine = loop {
@@ -353,10 +358,10 @@ impl<S: Subject> Pair<S> {
             let body = |message| proto::etcdserverpb::RangeResponse { header: None, ..message };
             messages.into_iter().map(|message| body(message).encode_to_vec()).collect()
         });
-        same("stream", machine, refusal(expected))
+        same("stream", machine, rejection(expected))
     }
 
-    fn refuse_truncated(&mut self, request: &Request) -> Result<(), String> {
+    fn check_truncated(&mut self, request: &Request) -> Result<(), String> {
         let mut bytes = request.encode_to_vec();
         bytes.pop();
         let limits = RequestLimits { operations: self.operations };
@@ -369,10 +374,10 @@ impl<S: Subject> Pair<S> {
         let task = self.subject.next_task();
         same("task", task.is_some(), self.pending)?;
         if let Some(command) = task {
-            // Any number of rows a step must do.
+            // A step must work with any row limit.
             let command = self.shorten_step(&command)?;
             let outcome = self.apply_bytes(&command);
-            same("step refused", outcome.response.is_err(), false)?;
+            same("step rejected", outcome.response.is_err(), false)?;
             same("step events", outcome.events.len(), 0)?;
             same("step revision", outcome.revision, self.model.revision as u64)?;
             self.pending = outcome.task_pending;
@@ -389,7 +394,7 @@ impl<S: Subject> Pair<S> {
         Ok(request.encode_to_vec())
     }
 
-    /// The rows are the model's, at least once the compaction is over.
+    /// Finishes any compaction, then checks that the rows match the model.
     fn check(&mut self) -> Result<(), String> {
         self.subject.check()?;
         while self.pending {
@@ -401,8 +406,8 @@ impl<S: Subject> Pair<S> {
     }
 }
 
-/// How a request is to be served.
-fn admit(request: &Request, operations: u32) -> Result<Route, Refusal> {
+/// The expected route of a request.
+fn admit(request: &Request, operations: u32) -> Result<Route, ExpectedError> {
     let route = |serializable| if serializable { Route::LocalRead } else { Route::Read };
     match &request.kind {
         Some(Kind::Etcd(etcd)) => admit_etcd(etcd, operations),
@@ -419,7 +424,7 @@ fn admit(request: &Request, operations: u32) -> Result<Route, Refusal> {
     }
 }
 
-fn admit_etcd(etcd: &InternalRaftRequest, operations: u32) -> Result<Route, Refusal> {
+fn admit_etcd(etcd: &InternalRaftRequest, operations: u32) -> Result<Route, ExpectedError> {
     use proto::etcdserverpb::request_op::Request as Op;
     if let Some(range) = &etcd.range {
         checks::check_range(range)?;

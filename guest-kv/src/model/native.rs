@@ -1,4 +1,4 @@
-//! The library over tables in memory, as the subject of a campaign.
+//! A `Subject` that runs the library natively on in-memory tables.
 
 use crate::memory::{MemoryAnswer, MemoryTables};
 use crate::tables::Table;
@@ -6,13 +6,13 @@ use crate::{Admission, Answered, Entry, Outcome, Progress, Rejection, RequestLim
 
 use super::Subject;
 
-/// The library itself.
+/// The library on in-memory tables.
 pub struct NativeSubject {
     tables: MemoryTables,
 }
 
 impl NativeSubject {
-    /// `page_rows` ends pages early, as a host does with large rows.
+    /// `page_rows` caps the page size, as a host does when rows are large.
     pub fn new(page_rows: u32) -> Self {
         NativeSubject { tables: MemoryTables::with_page_rows(page_rows) }
     }
@@ -34,7 +34,7 @@ impl Subject for NativeSubject {
         let before = self.tables.writes();
         let outcome = crate::apply(&mut self.tables, entry);
         if outcome.response.is_err() {
-            assert_eq!(before, self.tables.writes(), "a refused command has written");
+            assert_eq!(before, self.tables.writes(), "a rejected command wrote to the tables");
         }
         outcome
     }

@@ -1,6 +1,6 @@
-//! etcd's rules, written down as plainly as they can be: a list of all changes, searched from end to end.
+//! A reference model of etcd's MVCC store: a list of all changes, searched linearly.
 //!
-//! Nothing here shares code with the machine, and nothing is clever.
+//! It shares no code with the state machine and is deliberately unoptimised.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,15 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 
 use super::checks::{
-    Refusal, check_delete_range, check_overlaps, check_put, check_range, check_range_stream,
+    ExpectedError, check_delete_range, check_overlaps, check_put, check_range, check_range_stream,
     check_txn,
 };
 use super::leases::Leases;
 
-const KEY_NOT_FOUND: Refusal = (3, "etcdserver: key not found");
-const LEASE_NOT_FOUND: Refusal = (5, "etcdserver: requested lease not found");
-const COMPACTED: Refusal = (11, "etcdserver: mvcc: required revision has been compacted");
-const FUTURE: Refusal = (11, "etcdserver: mvcc: required revision is a future revision");
+const KEY_NOT_FOUND: ExpectedError = (3, "etcdserver: key not found");
+const LEASE_NOT_FOUND: ExpectedError = (5, "etcdserver: requested lease not found");
+const COMPACTED: ExpectedError = (11, "etcdserver: mvcc: required revision has been compacted");
+const FUTURE: ExpectedError = (11, "etcdserver: mvcc: required revision is a future revision");
 
 /// One change of one key.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ struct Change {
     main: i64,
     sub: i64,
     key: Bytes,
-    /// None: deleted.
+    /// `None` for a delete.
     kv: Option<KeyValue>,
 }
 
@@ -54,12 +54,12 @@ impl Change {
     }
 }
 
-/// The store: what etcd's would hold, with every compaction carried out on the spot.
+/// The model store. Compactions take full effect immediately.
 #[derive(Debug, Clone)]
 pub struct Store {
     changes: Vec<Change>,
     pub revision: i64,
-    /// -1: never.
+    /// -1 if the store was never compacted.
     pub compacted: i64,
     pub leases: Leases,
 }
@@ -103,14 +103,14 @@ impl Store {
         self.alive(revision, key, b"").pop()
     }
 
-    /// A range as etcd executes it. `now` is the revision that a read sees as the newest.
+    /// Executes a range as etcd does. `now` is the newest revision visible to the read.
     fn execute_range(
         &self,
         now: i64,
         r: &RangeRequest,
         total_count: bool,
         stream: bool,
-    ) -> Result<RangeResponse, Refusal> {
+    ) -> Result<RangeResponse, ExpectedError> {
         if r.revision > now {
             return Err(FUTURE);
         }
@@ -133,7 +133,7 @@ impl Store {
             && r.max_create_revision == 0;
         let mut more = false;
         if r.limit > 0 && unsorted && unfiltered {
-            // One more than asked for is fetched, to know whether there is more; it is sorted with the others.
+            // etcd fetches one extra key to compute `more`, and sorts it with the others.
             let fetched = r.limit.saturating_add(1);
             if !total_count {
                 count = count.min(fetched);
@@ -161,7 +161,7 @@ impl Store {
         Ok(RangeResponse { header, kvs, more, count })
     }
 
-    pub fn range(&self, r: &RangeRequest) -> Result<RangeResponse, Refusal> {
+    pub fn range(&self, r: &RangeRequest) -> Result<RangeResponse, ExpectedError> {
         check_range(r)?;
         self.execute_range(self.revision, r, true, false)
     }
@@ -171,7 +171,7 @@ impl Store {
         &self,
         r: &RangeRequest,
         target_bytes: u64,
-    ) -> Result<Vec<RangeResponse>, Refusal> {
+    ) -> Result<Vec<RangeResponse>, ExpectedError> {
         check_range_stream(r)?;
         let mut r = r.clone();
         if r.count_only {
@@ -185,7 +185,7 @@ impl Store {
             let mut message = self.execute_range(self.revision, &r, false, true)?;
             sent += message.kvs.len() as i64;
             let size = message.encoded_len() as u64;
-            // The next message begins behind the greatest key of this one.
+            // The next message starts after the greatest key of this one.
             let greatest = message.kvs.iter().map(|kv| kv.key.clone()).max().unwrap_or_default();
             let next: Bytes = [&greatest[..], b"\0"].concat().into();
             if message.more && sent < total_limit {
@@ -209,7 +209,7 @@ impl Store {
         }
     }
 
-    pub fn put(&mut self, p: &PutRequest) -> Result<PutResponse, Refusal> {
+    pub fn put(&mut self, p: &PutRequest) -> Result<PutResponse, ExpectedError> {
         check_put(p)?;
         self.check_put_state(self.revision, p)?;
         let mut changes = 0;
@@ -218,7 +218,7 @@ impl Store {
         Ok(response)
     }
 
-    fn check_put_state(&self, begin: i64, p: &PutRequest) -> Result<(), Refusal> {
+    fn check_put_state(&self, begin: i64, p: &PutRequest) -> Result<(), ExpectedError> {
         if p.lease != 0 && !self.leases.has(p.lease) {
             return Err(LEASE_NOT_FOUND);
         }
@@ -248,7 +248,10 @@ impl Store {
         }
     }
 
-    pub fn delete_range(&mut self, d: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Refusal> {
+    pub fn delete_range(
+        &mut self,
+        d: &DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, ExpectedError> {
         check_delete_range(d)?;
         let mut changes = 0;
         let response = self.execute_delete_range(self.revision, &mut changes, d);
@@ -276,7 +279,7 @@ impl Store {
         }
     }
 
-    pub fn txn(&mut self, t: &TxnRequest) -> Result<TxnResponse, Refusal> {
+    pub fn txn(&mut self, t: &TxnRequest) -> Result<TxnResponse, ExpectedError> {
         check_txn(t, i64::MAX)?;
         check_overlaps(&t.success)?;
         check_overlaps(&t.failure)?;
@@ -294,7 +297,7 @@ impl Store {
         (succeeded, if succeeded { &t.success } else { &t.failure })
     }
 
-    fn check_txn_state(&self, begin: i64, t: &TxnRequest) -> Result<(), Refusal> {
+    fn check_txn_state(&self, begin: i64, t: &TxnRequest) -> Result<(), ExpectedError> {
         for op in self.branch(begin, t).1 {
             match op.request.as_ref() {
                 Some(Op::RequestRange(r)) => match r.revision {
@@ -353,7 +356,7 @@ impl Store {
         alive.into_iter().filter(|kv| kv.lease == lease).map(|kv| kv.key).collect()
     }
 
-    /// Deletes keys that are alive, in one revision.
+    /// Deletes live keys in one revision.
     pub fn delete_keys(&mut self, keys: Vec<Bytes>) {
         let main = self.revision + 1;
         for (key, sub) in keys.into_iter().zip(0..) {
@@ -362,7 +365,7 @@ impl Store {
         }
     }
 
-    pub fn compact(&mut self, revision: i64) -> Result<(), Refusal> {
+    pub fn compact(&mut self, revision: i64) -> Result<(), ExpectedError> {
         if revision <= self.compacted {
             return Err(COMPACTED);
         }
@@ -381,7 +384,7 @@ impl Store {
         Ok(())
     }
 
-    pub fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Refusal> {
+    pub fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, ExpectedError> {
         if revision > 0 && revision < self.compacted {
             return Err(COMPACTED);
         }
@@ -418,7 +421,7 @@ fn sort(kvs: &mut [KeyValue], r: &RangeRequest) {
     if descending && r.sort_target == SortTarget::Key as i32 {
         kvs.reverse();
     }
-    // Equals stay in the order of their keys.
+    // Ties stay in key order.
     kvs.sort_by(|a, b| {
         let order = match SortTarget::try_from(r.sort_target) {
             Ok(SortTarget::Version) => a.version.cmp(&b.version),

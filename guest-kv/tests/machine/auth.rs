@@ -1,5 +1,8 @@
-//! Who may do what: against the naive model, and rule by rule where a model would say nothing. `INSTAR_SEED` and
-//! `INSTAR_AUTH_OPERATIONS` choose another campaign, `INSTAR_CAMPAIGN` makes it so many times as long.
+//! Auth tests: randomised runs against the reference model, and cases that the model does not
+//! cover.
+//!
+//! `INSTAR_SEED` sets the seed and `INSTAR_AUTH_OPERATIONS` the length; `INSTAR_CAMPAIGN`
+//! multiplies the default length.
 
 use guest_kv::model::{self, NativeSubject};
 use guest_kv::{Outcome, RequestLimits, Route};
@@ -17,7 +20,7 @@ use proto::instar::kv::{Also, Asker, AuthUser, AuthUserQuery, Identity, RangeStr
 use crate::store::{Store, all_at, etcd, op, put};
 use crate::{length, number};
 
-fn campaign(seed_offset: u64, page_rows: u32) {
+fn run_model(seed_offset: u64, page_rows: u32) {
     let seed = number("INSTAR_SEED", rand::random());
     let operations = length("INSTAR_AUTH_OPERATIONS", 50_000);
     println!("INSTAR_SEED={seed}, {operations} operations");
@@ -28,13 +31,13 @@ fn campaign(seed_offset: u64, page_rows: u32) {
 }
 
 #[test]
-fn users_and_permissions_are_the_models() {
-    campaign(0, 1000);
+fn auth_matches_model() {
+    run_model(0, 1000);
 }
 
 #[test]
-fn users_and_permissions_are_the_models_with_small_pages() {
-    campaign(1 << 32, 3);
+fn auth_matches_model_with_small_pages() {
+    run_model(1 << 32, 3);
 }
 
 fn by_host() -> Asker {
@@ -45,19 +48,19 @@ fn user(name: &str, auth_revision: u64) -> Asker {
     Asker { identity: Some(Identity { user: name.to_owned(), auth_revision }), by_host: false }
 }
 
-fn asked(kind: Kind, asker: &Asker) -> Vec<u8> {
-    [Request { kind: Some(kind) }.encode_to_vec(), asker.encode_to_vec()].concat()
+fn encode_as(kind: Kind, caller: &Asker) -> Vec<u8> {
+    [Request { kind: Some(kind) }.encode_to_vec(), caller.encode_to_vec()].concat()
 }
 
-fn apply(store: &mut Store, kind: Kind, asker: &Asker) -> Outcome {
-    store.apply_bytes(&asked(kind, asker))
+fn apply(store: &mut Store, kind: Kind, caller: &Asker) -> Outcome {
+    store.apply_bytes(&encode_as(kind, caller))
 }
 
-fn refusal(outcome: Outcome) -> Option<(u32, String)> {
+fn rejection(outcome: Outcome) -> Option<(u32, String)> {
     outcome.response.err().map(|rejection| (rejection.code, rejection.message))
 }
 
-fn told(code: u32, message: &str) -> Option<(u32, String)> {
+fn error(code: u32, message: &str) -> Option<(u32, String)> {
     Some((code, message.to_owned()))
 }
 
@@ -67,8 +70,9 @@ fn add_user(name: &str) -> Kind {
     })
 }
 
-/// Authentication is on, for root, and ann, who may read everything and write what begins with `a`.
-fn guarded() -> Store {
+/// A store with authentication enabled and two users: root, and ann, who may read all keys and
+/// write those with the prefix `a`.
+fn store_with_auth() -> Store {
     let mut store = Store::default();
     let grant = |user: &str, role: &str| {
         let (user, role) = (user.to_owned(), role.to_owned());
@@ -95,46 +99,46 @@ fn guarded() -> Store {
         assert_eq!(outcome.response, Ok(Vec::new()));
         assert_eq!((outcome.revision, outcome.events), (1, Vec::new()));
     }
-    store.check().expect("the invariants");
+    store.check().expect("invariants hold");
     store
 }
 
-fn known(store: &Store, name: &str) -> AuthUser {
+fn auth_user(store: &Store, name: &str) -> AuthUser {
     let query = Kind::AuthUser(AuthUserQuery { name: name.to_owned() });
-    let (_, body) = store.query(query).expect("the host may always ask");
+    let (_, body) = store.query(query).expect("AuthUser needs no permission");
     AuthUser::decode(&body[..]).expect("an AuthUser")
 }
 
 #[test]
-fn a_put_looks_at_nothing_more_while_authentication_is_off() {
+fn put_reads_no_extra_rows_while_auth_is_disabled() {
     let reads_of_a_put = |store: &mut Store| {
         let before = store.tables.reads();
         store.put("a", "1");
         store.tables.reads() - before
     };
-    let mut guarded = guarded();
+    let mut store_with_auth = store_with_auth();
     let disable = etcd(|r| r.auth_disable = Some(AuthDisableRequest {}));
-    assert_eq!(refusal(apply(&mut guarded, disable, &by_host())), None);
-    assert_eq!(reads_of_a_put(&mut guarded), reads_of_a_put(&mut Store::default()));
+    assert_eq!(rejection(apply(&mut store_with_auth, disable, &by_host())), None);
+    assert_eq!(reads_of_a_put(&mut store_with_auth), reads_of_a_put(&mut Store::default()));
 }
 
-/// etcd asks who somebody is before it looks at alarms, and for permissions behind them.
+/// etcd checks the caller's identity first, then alarms, then key permissions.
 #[test]
-fn alarms_stand_between_the_person_and_the_keys() {
-    let mut store = guarded();
+fn alarms_are_checked_between_caller_and_keys() {
+    let mut store = store_with_auth();
     let alarm = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: 1,
         alarm: AlarmType::Corrupt.into(),
     };
     let raise = || etcd(|r| r.alarm = Some(alarm));
-    let empty = told(3, "etcdserver: user name is empty");
-    let denied = told(7, "etcdserver: permission denied");
-    let corrupt = told(15, "etcdserver: corrupt cluster");
-    let revision = known(&store, "ann").auth_revision;
-    assert_eq!(refusal(store.apply(raise())), empty);
-    assert_eq!(refusal(apply(&mut store, raise(), &user("ann", revision))), denied);
-    assert_eq!(refusal(apply(&mut store, raise(), &by_host())), None);
+    let empty = error(3, "etcdserver: user name is empty");
+    let denied = error(7, "etcdserver: permission denied");
+    let corrupt = error(15, "etcdserver: corrupt cluster");
+    let revision = auth_user(&store, "ann").auth_revision;
+    assert_eq!(rejection(store.apply(raise())), empty);
+    assert_eq!(rejection(apply(&mut store, raise(), &user("ann", revision))), denied);
+    assert_eq!(rejection(apply(&mut store, raise(), &by_host())), None);
 
     let put_b = || etcd(|r| r.put = Some(put("b", "1")));
     let compact = || {
@@ -142,56 +146,56 @@ fn alarms_stand_between_the_person_and_the_keys() {
         etcd(|r| r.compaction = Some(compaction))
     };
     let grant = || etcd(|r| r.lease_grant = Some(LeaseGrantRequest { ttl: 10, id: 1 }));
-    assert_eq!(refusal(store.apply(put_b())), corrupt);
-    assert_eq!(refusal(store.apply(grant())), empty);
-    assert_eq!(refusal(store.apply(compact())), empty);
+    assert_eq!(rejection(store.apply(put_b())), corrupt);
+    assert_eq!(rejection(store.apply(grant())), empty);
+    assert_eq!(rejection(store.apply(compact())), empty);
     let ann = user("ann", revision);
-    assert_eq!(refusal(apply(&mut store, put_b(), &ann)), corrupt);
-    assert_eq!(refusal(apply(&mut store, grant(), &ann)), corrupt);
-    assert_eq!(refusal(apply(&mut store, compact(), &ann)), denied);
-    assert_eq!(refusal(apply(&mut store, compact(), &user("root", 1))), corrupt);
+    assert_eq!(rejection(apply(&mut store, put_b(), &ann)), corrupt);
+    assert_eq!(rejection(apply(&mut store, grant(), &ann)), corrupt);
+    assert_eq!(rejection(apply(&mut store, compact(), &ann)), denied);
+    assert_eq!(rejection(apply(&mut store, compact(), &user("root", 1))), corrupt);
 }
 
 #[test]
-fn a_stream_ends_where_the_right_to_read_does() {
-    let mut store = guarded();
+fn stream_ends_when_read_permission_is_lost() {
+    let mut store = store_with_auth();
     for key in 0..25 {
         let put = etcd(|r| r.put = Some(put(&format!("a{key:02}"), "x")));
-        assert_eq!(refusal(apply(&mut store, put, &by_host())), None);
+        assert_eq!(rejection(apply(&mut store, put, &by_host())), None);
     }
     let step = || {
         let range = Some(all_at(0));
         Kind::RangeStreamStep(RangeStreamStep { range, target_bytes: 1000, ..Default::default() })
     };
-    assert_eq!(store.query(step()).map_err(|refused| refused.code), Err(3));
-    let ann = user("ann", known(&store, "ann").auth_revision);
-    let (first, _) = store.query_bytes(&asked(step(), &ann)).expect("a message");
+    assert_eq!(store.query(step()).map_err(|rejected| rejected.code), Err(3));
+    let ann = user("ann", auth_user(&store, "ann").auth_revision);
+    let (first, _) = store.query_bytes(&encode_as(step(), &ann)).expect("a message");
     let next = first.next.expect("a next message");
     let (last, _) = store.query_bytes(&next).expect("another message");
     assert_eq!(last.next, None);
     let name = "ann".to_owned();
     let delete = etcd(|r| r.auth_user_delete = Some(AuthUserDeleteRequest { name }));
-    assert_eq!(refusal(apply(&mut store, delete, &by_host())), None);
-    let refused = store.query_bytes(&next).expect_err("ann is gone");
-    assert_eq!(refused.message, "etcdserver: revision of auth store is old");
+    assert_eq!(rejection(apply(&mut store, delete, &by_host())), None);
+    let rejected = store.query_bytes(&next).expect_err("ann was deleted");
+    assert_eq!(rejected.message, "etcdserver: revision of auth store is old");
 }
 
 #[test]
-fn what_modules_add_needs_no_permission() {
-    let mut store = guarded();
-    let ann = user("ann", known(&store, "ann").auth_revision);
+fn module_writes_need_no_permission() {
+    let mut store = store_with_auth();
+    let ann = user("ann", auth_user(&store, "ann").auth_revision);
     let also = Also { operations: vec![op(Op::RequestPut(put("log", "ann")))] };
-    let mut command = asked(etcd(|r| r.put = Some(put("a", "1"))), &ann);
+    let mut command = encode_as(etcd(|r| r.put = Some(put("a", "1"))), &ann);
     command.extend(also.encode_to_vec());
-    assert_eq!(refusal(store.apply_bytes(&command)), None);
+    assert_eq!(rejection(store.apply_bytes(&command)), None);
     assert_eq!(store.rows_of("log"), [(2, 1, false)]);
     let put_log = etcd(|r| r.put = Some(put("log", "ann")));
-    let denied = told(7, "etcdserver: permission denied");
-    assert_eq!(refusal(apply(&mut store, put_log, &ann)), denied);
+    let denied = error(7, "etcdserver: permission denied");
+    assert_eq!(rejection(apply(&mut store, put_log, &ann)), denied);
 }
 
 #[test]
-fn what_must_not_come_into_the_log_is_not_admitted() {
+fn plaintext_passwords_and_long_names_are_not_admitted() {
     let admit = |add: AuthUserAddRequest| {
         let request = Request { kind: Some(etcd(|r| r.auth_user_add = Some(add))) };
         let limits = RequestLimits { operations: 128 };
@@ -200,14 +204,14 @@ fn what_must_not_come_into_the_log_is_not_admitted() {
     let named = |name: String| AuthUserAddRequest { name, ..Default::default() };
     let plain = AuthUserAddRequest { password: "secret".to_owned(), ..named("ann".to_owned()) };
     assert_eq!(admit(plain), Err(3));
-    // A key in a backup is no longer than this.
+    // The maximum key length in a backup.
     assert_eq!(admit(named("n".repeat(32_768))), Ok(Route::Write));
     assert_eq!(admit(named("n".repeat(32_769))), Err(3));
 }
 
-/// What a host asks before a machine takes over where authentication is on.
+/// The host sends this probe before it activates a state machine while authentication is enabled.
 #[test]
-fn a_machine_says_that_it_knows_users() {
+fn auth_support_probe_is_admitted() {
     let query = Request { kind: Some(Kind::AuthUser(AuthUserQuery::default())) }.encode_to_vec();
     let admission = guest_kv::admit(&query, RequestLimits { operations: 128 });
     assert_eq!(admission.map(|it| it.route), Ok(Route::LocalRead));

@@ -1,6 +1,8 @@
-//! Requests whose bytes are damaged, repeated or out of order: never a panic, and never another meaning than
-//! protobuf's own. `INSTAR_SEED` and `INSTAR_MUTATIONS` choose another campaign, `INSTAR_CAMPAIGN` makes it so many times
-//! as long.
+//! Mutation tests of request decoding. Corrupted, repeated or reordered bytes must never cause a
+//! panic, and must mean the same as they do to prost.
+//!
+//! `INSTAR_SEED` sets the seed and `INSTAR_MUTATIONS` the length; `INSTAR_CAMPAIGN` multiplies the
+//! default length.
 
 use guest_kv::memory::MemoryTables;
 use guest_kv::{RequestLimits, Route};
@@ -19,7 +21,7 @@ const RANGE: u8 = 3;
 const PUT: u8 = 4;
 const TXN: u8 = 6;
 
-/// Wraps a request of etcd's into the machine's.
+/// Wraps an encoded etcd request in an `instar.kv.Request`.
 fn envelope(field: u8, message: &[u8]) -> Vec<u8> {
     let wrap = |field: u8, message: &[u8]| {
         let mut out = vec![field << 3 | 2];
@@ -64,14 +66,14 @@ fn mutate(rng: &mut StdRng, mut bytes: Vec<u8>) -> Vec<u8> {
             1 if at < bytes.len() => bytes[at] = rng.random(),
             2 => bytes.insert(at, rng.random()),
             3 => drop(bytes.drain(at..to)),
-            // Fields that come twice are merged.
+            // Repeated fields are merged.
             _ => bytes.extend_from_within(at..to),
         }
     }
     bytes
 }
 
-/// The message as prost reads and writes it again; none if it refuses the bytes.
+/// Decodes and re-encodes a message with prost. Returns `None` if prost rejects it.
 fn canonical(field: u8, bytes: &[u8]) -> Option<Vec<u8>> {
     Some(match field {
         RANGE => RangeRequest::decode(bytes).ok()?.encode_to_vec(),
@@ -80,7 +82,7 @@ fn canonical(field: u8, bytes: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// All that can be seen of a request.
+/// Serves a request and returns everything observable about it.
 fn serve(tables: &MemoryTables, request: &[u8]) -> (String, MemoryTables) {
     let mut store = Store { tables: tables.clone(), ..Store::default() };
     let admission = guest_kv::admit(request, RequestLimits { operations: 128 });
@@ -92,7 +94,7 @@ fn serve(tables: &MemoryTables, request: &[u8]) -> (String, MemoryTables) {
 }
 
 #[test]
-fn damaged_requests_mean_what_protobuf_says() {
+fn mutated_requests_decode_like_prost() {
     let seed = number("INSTAR_SEED", rand::random());
     println!("INSTAR_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
@@ -101,17 +103,17 @@ fn damaged_requests_mean_what_protobuf_says() {
         store.put(key, "x");
     }
     let samples = samples();
-    let mut understood = 0;
+    let mut decoded = 0;
     for _ in 0..length("INSTAR_MUTATIONS", 100_000) {
         let (field, sample) = &samples[rng.random_range(0..samples.len())];
         let bytes = mutate(&mut rng, sample.clone());
         let served = serve(&store.tables, &envelope(*field, &bytes));
         if let Some(canonical) = canonical(*field, &bytes) {
-            understood += 1;
+            decoded += 1;
             let expected = serve(&store.tables, &envelope(*field, &canonical));
             assert!(served == expected, "seed {seed}: {bytes:?}\n{}\n{}", served.0, expected.0);
         }
     }
-    assert!(understood > 0);
-    println!("{understood} requests were understood");
+    assert!(decoded > 0);
+    println!("{decoded} requests were decodable");
 }

@@ -1,4 +1,5 @@
-//! The library's tests, over tables in memory: against the naive model, rule by rule, and with damaged bytes.
+//! Tests of the library on in-memory tables: against the reference model, for specific etcd
+//! behaviours, and with malformed input.
 
 mod alarms;
 mod auth;
@@ -7,12 +8,13 @@ mod model;
 mod rules;
 mod store;
 
-/// A number from the environment.
+/// Reads a number from an environment variable.
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }
 
-/// How long a campaign is: as the variable says, or `INSTAR_CAMPAIGN` times as long as usual.
-fn length(variable: &str, usual: u64) -> u64 {
-    number(variable, usual * number("INSTAR_CAMPAIGN", 1).max(1))
+/// The length of a randomised run: the value of `variable`, or else `default` times
+/// `INSTAR_CAMPAIGN`.
+fn length(variable: &str, default: u64) -> u64 {
+    number(variable, default * number("INSTAR_CAMPAIGN", 1).max(1))
 }

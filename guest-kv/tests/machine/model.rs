@@ -1,11 +1,11 @@
-//! The library against the naive model. `INSTAR_SEED` and `INSTAR_OPERATIONS` choose another campaign,
-//! `INSTAR_CAMPAIGN` makes it so many times as long.
+//! Randomised tests against the reference model. `INSTAR_SEED` sets the seed and
+//! `INSTAR_OPERATIONS` the length; `INSTAR_CAMPAIGN` multiplies the default length.
 
 use guest_kv::model::{self, NativeSubject};
 
 use crate::{length, number};
 
-fn campaign(seed_offset: u64, operations_share: u64, page_rows: u32) {
+fn run_model(seed_offset: u64, operations_share: u64, page_rows: u32) {
     let seed = number("INSTAR_SEED", rand::random());
     let operations = length("INSTAR_OPERATIONS", 200_000) / operations_share;
     println!("INSTAR_SEED={seed}, {operations} operations");
@@ -16,12 +16,12 @@ fn campaign(seed_offset: u64, operations_share: u64, page_rows: u32) {
 }
 
 #[test]
-fn library_is_the_model() {
-    campaign(0, 2, 1000);
+fn library_matches_model() {
+    run_model(0, 2, 1000);
 }
 
-/// Pages of few rows: every loop over pages turns.
+/// Small pages exercise every pagination loop.
 #[test]
-fn library_is_the_model_with_small_pages() {
-    campaign(1 << 32, 2, 3);
+fn library_matches_model_with_small_pages() {
+    run_model(1 << 32, 2, 3);
 }

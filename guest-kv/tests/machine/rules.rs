@@ -1,4 +1,5 @@
-//! Rules of etcd's one by one: what a random campaign would meet too rarely, or cannot know without etcd itself.
+//! Tests of specific etcd behaviours that random runs rarely reach, or whose expected values come
+//! from etcd itself.
 
 use crate::store::{Store, all_at, delete_range, etcd, op, put};
 use guest_kv::memory::MemoryTables;
@@ -16,9 +17,9 @@ fn hash(store: &Store, revision: i64) -> (u32, i64, i64) {
     (hash.hash, hash.compact_revision, hash.hash_revision)
 }
 
-/// The numbers are those that etcd 3.7.1 answers to the same commands.
+/// The expected values come from etcd 3.7.1, given the same commands.
 #[test]
-fn hashes_are_those_of_etcd() {
+fn hashes_match_etcd() {
     let mut store = Store::default();
     assert_eq!(hash(&store, 0), (1084519789, -1, 1));
     store.put("a", "1");
@@ -33,7 +34,7 @@ fn hashes_are_those_of_etcd() {
     }
     assert_eq!(hash(&store, 0), (2159105203, -1, 7));
 
-    // The removal of rows changes nothing.
+    // Removing the dead rows does not change the hash.
     for finish in [false, true] {
         if finish {
             assert_eq!(store.finish_compaction(), 1);
@@ -45,7 +46,7 @@ fn hashes_are_those_of_etcd() {
     }
     store.put("a", "7");
     assert_eq!(hash(&store, 0), (3956386521, 5, 8));
-    // Nothing is alive: etcd's keep-set is empty.
+    // No key is live, so etcd's keep set is empty.
     store.delete_range("\0", "\0");
     assert_eq!(hash(&store, 0), (1737652254, 5, 9));
     store.put("z", "1");
@@ -87,7 +88,7 @@ fn foo() -> Store {
 }
 
 #[test]
-fn compaction_keeps_what_etcd_keeps() {
+fn compaction_keeps_same_revisions_as_etcd() {
     let all = [2, 4, 6, 8, 10, 12, 14, 15, 16];
     let first_kept = [2, 2, 2, 4, 4, 6, 8, 8, 8, 10, 10, 12, 14, 14, 15, 16, 17];
     let mut continuous = foo();
@@ -110,7 +111,7 @@ fn compaction_keeps_what_etcd_keeps() {
 }
 
 #[test]
-fn compaction_is_refused_and_taken_over() {
+fn compaction_is_validated_and_can_be_superseded() {
     let mut store = foo();
     assert_eq!(store.compact(-1).response.map_err(|r| r.code), Err(11));
     let future = store.compact(17).response.expect_err("a future revision");
@@ -119,13 +120,13 @@ fn compaction_is_refused_and_taken_over() {
     let compacted = store.compact(0).response.expect_err("a compacted revision");
     assert_eq!(compacted.message, "etcdserver: mvcc: required revision has been compacted");
     assert!(store.compact(3).response.is_ok());
-    // Unreadable at once, whatever is removed.
+    // Compacted revisions are unreadable even before their rows are removed.
     assert!(store.query(etcd(|r| r.range = Some(all_at(3)))).is_ok());
     assert_eq!(store.query(etcd(|r| r.range = Some(all_at(2)))).map_err(|r| r.code), Err(11));
     let step = |revision, row_limit| Kind::CompactionStep(CompactionStep { revision, row_limit });
     assert!(store.apply(step(3, 2)).task_pending);
     assert!(store.compact(10).task_pending);
-    // A step of the earlier compaction is late.
+    // A late step of the superseded compaction does nothing.
     let outcome = store.apply(step(3, 1000));
     let expected =
         CompactionProgress { scheduled_revision: 10, finished_revision: 0, pending: true };
@@ -144,9 +145,9 @@ fn compaction_is_refused_and_taken_over() {
     assert_eq!(store.check(), Ok(()));
 }
 
-/// A key with many revisions is looked up rather than walked.
+/// Covers the seek that replaces a scan for a key with many revisions.
 #[test]
-fn busy_keys_are_listed_at_every_revision() {
+fn hot_keys_are_listed_at_every_revision() {
     let mut store = Store::default();
     for round in 0..100 {
         store.put("busy", &round.to_string());
@@ -184,7 +185,8 @@ fn nested(depth: usize) -> Request {
     Request { kind: Some(etcd(|r| r.txn = Some(txn))) }
 }
 
-/// etcd's default limit of 128 operations lets transactions nest 128 times. The stack is the component's.
+/// etcd's default limit of 128 operations allows 128 levels of nesting. Release builds use the
+/// component's stack size.
 #[test]
 fn transactions_nest_as_deep_as_in_etcd() {
     let stack_bytes = if cfg!(debug_assertions) { 1 << 20 } else { 128 << 10 };
@@ -198,11 +200,11 @@ fn transactions_nest_as_deep_as_in_etcd() {
         }
         assert_eq!(store.rows_of("deep").len(), 2);
         for request in &requests[2..] {
-            let refused = guest_kv::admit(request, limits).expect_err("too deep");
-            assert_eq!(refused.message, "etcdserver: too many operations in txn request");
-            assert_eq!(store.apply_bytes(request).response, Err(refused));
+            let rejected = guest_kv::admit(request, limits).expect_err("too deep");
+            assert_eq!(rejected.message, "etcdserver: too many operations in txn request");
+            assert_eq!(store.apply_bytes(request).response, Err(rejected));
         }
-        // The innermost has two operations where only one is left.
+        // The innermost list has two operations, but only one is left of the limit.
         let limits = RequestLimits { operations: 128 };
         assert!(guest_kv::admit(&requests[0], limits).is_ok());
         assert!(guest_kv::admit(&requests[1], limits).is_err());
@@ -211,9 +213,9 @@ fn transactions_nest_as_deep_as_in_etcd() {
     thread.join().expect("no overflow, no panic");
 }
 
-/// What the overlap check lets pass: an end of one zero byte, which it takes literally.
+/// The overlap check misses this case, because it takes a range end of one zero byte literally.
 #[test]
-fn a_key_may_change_twice_in_one_revision() {
+fn key_can_change_twice_in_one_revision() {
     let mut store = Store::default();
     store.put("k", "old");
     let mut keep = put("k", "");
@@ -228,7 +230,7 @@ fn a_key_may_change_twice_in_one_revision() {
 }
 
 #[test]
-fn a_stream_keeps_its_revision() {
+fn stream_stays_at_pinned_revision() {
     let mut store = Store::default();
     for key in 0..25 {
         store.put(&format!("k{key:02}"), "x");
@@ -251,7 +253,7 @@ fn a_stream_keeps_its_revision() {
 }
 
 #[test]
-fn rebuilding_is_done_in_steps() {
+fn rebuild_runs_in_steps() {
     let mut store = Store::default();
     for key in 0..5000 {
         store.put(&(key % 700).to_string(), "x");
@@ -265,11 +267,11 @@ fn rebuilding_is_done_in_steps() {
     assert!(tables.has_rows_of(&store.tables));
 }
 
-/// The check must see what it is there for.
+/// The consistency check must detect each kind of corruption.
 #[test]
-fn damage_is_found() {
-    type Damage = fn(&mut MemoryTables);
-    let damages: [Damage; 7] = [
+fn check_detects_corruption() {
+    type Corruption = fn(&mut MemoryTables);
+    let corruptions: [Corruption; 7] = [
         |tables| tables.put(STATE, b"state", &[0; 18]),
         |tables| remove_first(tables, KEY),
         |tables| remove_first(tables, CURRENT),
@@ -278,11 +280,11 @@ fn damage_is_found() {
         |tables| change_first(tables, CURRENT),
         |tables| change_first(tables, HISTORY),
     ];
-    for (number, damage) in damages.into_iter().enumerate() {
+    for (number, corrupt) in corruptions.into_iter().enumerate() {
         let mut store = foo();
         assert_eq!(store.check(), Ok(()));
-        damage(&mut store.tables);
-        assert!(store.check().is_err(), "damage {number} is not found");
+        corrupt(&mut store.tables);
+        assert!(store.check().is_err(), "corruption {number} was not detected");
     }
 }
 
@@ -298,11 +300,11 @@ fn remove_first(tables: &mut MemoryTables, table: u32) {
 
 fn change_first(tables: &mut MemoryTables, table: u32) {
     let (key, mut value) = first_row(tables, table);
-    let place = match table {
+    let offset = match table {
         KEY => 2,      // a byte of the user key
         CURRENT => 32, // the last byte of the version
-        _ => 15,       // the same, in the history
+        _ => 15,       // the last byte of the version, in `history`
     };
-    value[place] ^= 1;
+    value[offset] ^= 1;
     tables.put(table, &key, &value);
 }

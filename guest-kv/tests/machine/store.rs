@@ -1,4 +1,4 @@
-//! A machine over tables in memory, spoken to with etcd's messages.
+//! Test fixture: a state machine on in-memory tables, driven with etcd requests.
 
 use guest_kv::memory::{MemoryAnswer, MemoryTables};
 use guest_kv::tables::KEY;
@@ -34,7 +34,7 @@ pub fn delete_range(key: &str, range_end: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key, range_end, ..Default::default() }
 }
 
-/// Everything, at a revision.
+/// A range over all keys at `revision`.
 pub fn all_at(revision: i64) -> RangeRequest {
     RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() }
 }
@@ -67,13 +67,13 @@ impl Store {
         self.apply(etcd(|r| r.txn = Some(TxnRequest { success, ..Default::default() })))
     }
 
-    /// Begins a compaction, and takes no step.
+    /// Starts a compaction without running any step.
     pub fn compact(&mut self, revision: i64) -> Outcome {
         let compaction = CompactionRequest { revision, physical: false };
         self.apply(etcd(|r| r.compaction = Some(compaction)))
     }
 
-    /// Takes the steps that the machine asks for. Returns how many.
+    /// Runs compaction steps until none is left. Returns their number.
     pub fn finish_compaction(&mut self) -> usize {
         let mut steps = 0;
         while let Some(command) = guest_kv::next_task(&self.tables) {
@@ -93,7 +93,7 @@ impl Store {
         self.query_bytes(&Request { kind: Some(kind) }.encode_to_vec())
     }
 
-    /// The revision keys of the rows that a key has, without `_` and the leading zeros.
+    /// The main revision, sub revision and tombstone flag of each row of a key.
     pub fn rows_of(&self, user_key: &str) -> Vec<(i64, i64, bool)> {
         let number = |bytes: &[u8]| bytes.iter().fold(0, |n, byte| n << 8 | i64::from(*byte));
         let rows = self.tables.table(KEY).filter(|(_, row)| {

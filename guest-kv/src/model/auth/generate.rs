@@ -1,4 +1,4 @@
-//! Random requests about few users, roles and keys, and random people who make them.
+//! Generates random requests and callers over a small set of users, roles and keys.
 
 use bytes::Bytes;
 use proto::authpb::{Permission, UserAddOptions};
@@ -22,24 +22,24 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-/// Every key and every end of a range is one of them.
+/// All keys and range ends are drawn from this set.
 pub const KEYS: [&[u8]; 8] = [b"\0", b"a", b"a\0", b"b", b"b\0", b"c", b"d", b"\xff"];
 const USERS: [&str; 5] = ["", "ann", "bob", "root", "\u{e9}ve"];
 const ROLES: [&str; 5] = ["", "one", "root", "two", "\u{e9}"];
-/// Hashes as they come, and what they stand for.
+/// Password hashes, base64-encoded and decoded.
 const PASSWORDS: [(&str, &[u8]); 3] = [("", b""), ("JDJhJDEw", b"$2a$10"), ("YQ==", b"a")];
 
-/// What stands behind the base64 of a hash.
-pub fn unhashed(hashed: &str) -> Bytes {
+/// Decodes one of the hashes in `PASSWORDS`.
+pub fn decoded_hash(hashed: &str) -> Bytes {
     let known = PASSWORDS.iter().find(|(base64, _)| *base64 == hashed);
     Bytes::from_static(known.map_or(b"", |(_, password)| *password))
 }
 
-/// A request, and who makes it. `revision` is that of users and roles.
+/// Returns a random request and its caller. `revision` is the current auth revision.
 pub fn request(rng: &mut StdRng, revision: u64) -> (Request, Asker) {
     let kind = match rng.random_range(0..100) {
         0..40 => change(rng),
-        40..50 => question(rng),
+        40..50 => query(rng),
         50..60 => check(rng),
         60..80 => etcd(|r| match rng.random_range(0..4) {
             0 => r.range = Some(range(rng)),
@@ -49,10 +49,10 @@ pub fn request(rng: &mut StdRng, revision: u64) -> (Request, Asker) {
         }),
         _ => other(rng),
     };
-    (Request { kind: Some(kind) }, asker(rng, revision))
+    (Request { kind: Some(kind) }, caller(rng, revision))
 }
 
-fn asker(rng: &mut StdRng, revision: u64) -> Asker {
+fn caller(rng: &mut StdRng, revision: u64) -> Asker {
     let identity = rng.random_bool(0.9).then(|| Identity {
         user: user(rng),
         auth_revision: match rng.random_range(0..20) {
@@ -115,7 +115,7 @@ fn change(rng: &mut StdRng) -> Kind {
         }
         33..50 => {
             let (user, mut role) = (user(rng), role(rng));
-            // Whoever has this one is refused nothing.
+            // The root role bypasses all checks, so grant it rarely.
             if role == "root" && user != "root" && rng.random_bool(0.9) {
                 role = "one".to_owned();
             }
@@ -142,7 +142,7 @@ fn change(rng: &mut StdRng) -> Kind {
     })
 }
 
-fn question(rng: &mut StdRng) -> Kind {
+fn query(rng: &mut StdRng) -> Kind {
     etcd(|r| match rng.random_range(0..5) {
         0 => r.auth_status = Some(AuthStatusRequest {}),
         1 => r.auth_user_list = Some(AuthUserListRequest {}),
@@ -169,7 +169,7 @@ fn other(rng: &mut StdRng) -> Kind {
         0 | 1 => etcd(|r| r.lease_grant = Some(LeaseGrantRequest { ttl: 10, id })),
         2 => etcd(|r| r.lease_revoke = Some(LeaseRevokeRequest { id })),
         3 => {
-            // Alarms would refuse what is looked at here.
+            // Never activate an alarm: it would mask the permission errors under test.
             let action = if rng.random_bool(0.5) { 0 } else { 2 };
             etcd(|r| r.alarm = Some(AlarmRequest { action, ..Default::default() }))
         }

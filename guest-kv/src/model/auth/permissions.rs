@@ -1,4 +1,4 @@
-//! Whom etcd permits what, asked key by key.
+//! A reference model of etcd's permission checks, evaluated key by key.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,12 @@ use proto::mvccpb::KeyValue;
 
 use super::generate::KEYS;
 use super::{AuthStore, DENIED, OLD_REVISION, USER_EMPTY, USER_NOT_FOUND};
-use crate::model::checks::Refusal;
+use crate::model::checks::ExpectedError;
 
-/// Live keys with their leases.
+/// Live keys that have a lease, with its ID.
 pub type Attached = BTreeMap<Bytes, i64>;
 
-/// What the rows of `key` come to.
+/// Computes the lease attachments from the rows of `key`.
 pub fn attached(rows: &[(Vec<u8>, Vec<u8>)]) -> Attached {
     let mut attached = Attached::new();
     for (_, row) in rows {
@@ -38,8 +38,8 @@ fn has(key: &[u8], range_end: &[u8], at: &[u8]) -> bool {
     }
 }
 
-/// Somebody who asks.
-struct Person<'a> {
+/// The caller of a request.
+struct Caller<'a> {
     store: &'a AuthStore,
     identity: Option<&'a Identity>,
     attached: &'a Attached,
@@ -51,30 +51,30 @@ impl AuthStore {
         request: &Request,
         identity: Option<&Identity>,
         attached: &Attached,
-    ) -> Result<(), Refusal> {
-        let person = Person { store: self, identity, attached };
+    ) -> Result<(), ExpectedError> {
+        let caller = Caller { store: self, identity, attached };
         match &request.kind {
-            Some(Kind::Etcd(etcd)) => person.etcd(etcd),
+            Some(Kind::Etcd(etcd)) => caller.etcd(etcd),
             Some(Kind::RangeStreamStep(step)) => {
                 let range = step.range.clone().unwrap_or_default();
-                person.may_read(&range.key, &range.range_end)
+                caller.may_read(&range.key, &range.range_end)
             }
-            Some(Kind::HashKv(_) | Kind::Hash(_)) => person.administers(),
-            Some(Kind::LeaseTimeToLive(ask)) => {
-                person.is_known()?;
-                if ask.keys { person.may_read_lease(Some(ask.id)) } else { Ok(()) }
+            Some(Kind::HashKv(_) | Kind::Hash(_)) => caller.is_admin(),
+            Some(Kind::LeaseTimeToLive(ttl)) => {
+                caller.is_authenticated()?;
+                if ttl.keys { caller.may_read_lease(Some(ttl.id)) } else { Ok(()) }
             }
             Some(Kind::LeaseLeases(_)) => {
-                person.is_known()?;
-                person.may_read_lease(None)
+                caller.is_authenticated()?;
+                caller.may_read_lease(None)
             }
             Some(Kind::AuthCheck(check)) => match &check.right {
-                Some(Right::BeKnown(_)) => person.is_known(),
-                Some(Right::Administer(_)) => person.administers(),
-                Some(Right::Read(range)) => person.may_read(&range.key, &range.range_end),
+                Some(Right::BeKnown(_)) => caller.is_authenticated(),
+                Some(Right::Administer(_)) => caller.is_admin(),
+                Some(Right::Read(range)) => caller.may_read(&range.key, &range.range_end),
                 Some(Right::RenewLease(id)) => {
-                    person.is_known()?;
-                    person.may_write_lease(*id)
+                    caller.is_authenticated()?;
+                    caller.may_write_lease(*id)
                 }
                 None => Err(DENIED),
             },
@@ -83,16 +83,16 @@ impl AuthStore {
     }
 }
 
-impl Person<'_> {
+impl Caller<'_> {
     fn name(&self) -> &str {
         self.identity.map_or("", |identity| &identity.user)
     }
 
-    fn is_known(&self) -> Result<(), Refusal> {
+    fn is_authenticated(&self) -> Result<(), ExpectedError> {
         self.identity.map(|_| ()).ok_or(USER_EMPTY)
     }
 
-    fn administers(&self) -> Result<(), Refusal> {
+    fn is_admin(&self) -> Result<(), ExpectedError> {
         if self.name().is_empty() {
             return Err(USER_EMPTY);
         }
@@ -100,7 +100,7 @@ impl Person<'_> {
         if user.roles.iter().any(|role| role == "root") { Ok(()) } else { Err(DENIED) }
     }
 
-    fn etcd(&self, etcd: &InternalRaftRequest) -> Result<(), Refusal> {
+    fn etcd(&self, etcd: &InternalRaftRequest) -> Result<(), ExpectedError> {
         if let Some(range) = &etcd.range {
             return self.may_read(&range.key, &range.range_end);
         }
@@ -114,38 +114,43 @@ impl Person<'_> {
             return self.may_txn(txn);
         }
         if etcd.lease_grant.is_some() {
-            return self.is_known();
+            return self.is_authenticated();
         }
         if let Some(revoke) = &etcd.lease_revoke {
-            self.is_known()?;
+            self.is_authenticated()?;
             return self.may_write_lease(revoke.id);
         }
         if let Some(alarm) = &etcd.alarm {
-            return if alarm.action == 0 { self.is_known() } else { self.administers() };
+            return if alarm.action == 0 { self.is_authenticated() } else { self.is_admin() };
         }
         if let Some(get) = &etcd.auth_user_get {
-            return if get.name == self.name() { Ok(()) } else { self.administers() };
+            return if get.name == self.name() { Ok(()) } else { self.is_admin() };
         }
         if let Some(get) = &etcd.auth_role_get {
             let user = self.store.users.get(self.name());
-            let has_it = user.is_some_and(|user| user.roles.contains(&get.role));
-            return if has_it { Ok(()) } else { self.administers() };
+            let has_role = user.is_some_and(|user| user.roles.contains(&get.role));
+            return if has_role { Ok(()) } else { self.is_admin() };
         }
         if etcd.auth_status.is_some() || etcd.lease_checkpoint.is_some() {
             return Ok(());
         }
-        self.administers()
+        self.is_admin()
     }
 
-    fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Refusal> {
+    fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), ExpectedError> {
         self.may(permission::Type::Read, key, range_end)
     }
 
-    fn may_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Refusal> {
+    fn may_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), ExpectedError> {
         self.may(permission::Type::Write, key, range_end)
     }
 
-    fn may(&self, kind: permission::Type, key: &[u8], range_end: &[u8]) -> Result<(), Refusal> {
+    fn may(
+        &self,
+        kind: permission::Type,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), ExpectedError> {
         let revision = self.identity.map_or(0, |identity| identity.auth_revision);
         if revision == 0 {
             return Err(USER_EMPTY);
@@ -164,16 +169,16 @@ impl Person<'_> {
             .filter(|granted| granted.perm_type == kind as i32 || granted.perm_type == both)
             .collect();
         let may = |at: &[u8]| granted.iter().any(|it| has(&it.key, &it.range_end, at));
-        // Where a right ends is one of these keys, or right behind one.
-        let behind = KEYS.iter().map(|key| [key, &b"\0"[..]].concat());
-        let mut asked = KEYS.iter().map(|key| key.to_vec()).chain(behind);
-        match may(key) && asked.all(|at| !has(key, range_end, &at) || may(&at)) {
+        // Every permission ends at one of `KEYS` or at its successor.
+        let successors = KEYS.iter().map(|key| [key, &b"\0"[..]].concat());
+        let mut probes = KEYS.iter().map(|key| key.to_vec()).chain(successors);
+        match may(key) && probes.all(|at| !has(key, range_end, &at) || may(&at)) {
             true => Ok(()),
             false => Err(DENIED),
         }
     }
 
-    fn may_put(&self, put: &PutRequest) -> Result<(), Refusal> {
+    fn may_put(&self, put: &PutRequest) -> Result<(), ExpectedError> {
         self.may_write(&put.key, b"")?;
         if put.lease != 0 {
             self.may_write_lease(put.lease)?;
@@ -181,12 +186,12 @@ impl Person<'_> {
         if put.prev_kv { self.may_read(&put.key, b"") } else { Ok(()) }
     }
 
-    fn may_delete(&self, delete: &DeleteRangeRequest) -> Result<(), Refusal> {
+    fn may_delete(&self, delete: &DeleteRangeRequest) -> Result<(), ExpectedError> {
         self.may_write(&delete.key, &delete.range_end)?;
         if delete.prev_kv { self.may_read(&delete.key, &delete.range_end) } else { Ok(()) }
     }
 
-    fn may_txn(&self, txn: &TxnRequest) -> Result<(), Refusal> {
+    fn may_txn(&self, txn: &TxnRequest) -> Result<(), ExpectedError> {
         for compare in &txn.compare {
             self.may_read(&compare.key, &compare.range_end)?;
         }
@@ -207,13 +212,12 @@ impl Person<'_> {
         keys.map(|(key, _)| key)
     }
 
-    fn may_write_lease(&self, lease: i64) -> Result<(), Refusal> {
-        self.administers()
+    fn may_write_lease(&self, lease: i64) -> Result<(), ExpectedError> {
+        self.is_admin()
             .or_else(|_| self.keys_of(Some(lease)).try_for_each(|key| self.may_write(key, b"")))
     }
 
-    fn may_read_lease(&self, lease: Option<i64>) -> Result<(), Refusal> {
-        self.administers()
-            .or_else(|_| self.keys_of(lease).try_for_each(|key| self.may_read(key, b"")))
+    fn may_read_lease(&self, lease: Option<i64>) -> Result<(), ExpectedError> {
+        self.is_admin().or_else(|_| self.keys_of(lease).try_for_each(|key| self.may_read(key, b"")))
     }
 }
