@@ -1,5 +1,5 @@
-//! Users of a cluster: whoever has shown one member who they are is known to all, and nobody else is, whatever happens to the
-//! members; and no secret is written down.
+//! Authentication in a cluster. A token from one member is valid on all members, unauthenticated
+//! clients are rejected across failures and restarts, and no secret is written to disk.
 
 mod backups;
 mod commands;
@@ -22,16 +22,16 @@ pub use commands::what_users_do_prints_the_same;
 pub use secrets::secrets_are_in_no_file;
 pub use web_tokens::web_tokens_are_taken_by_both;
 
-/// The least that there is: what a password costs is not tested here.
+/// The minimum cost: these tests do not measure password hashing.
 const BCRYPT_COST: u32 = 4;
 const ROOT: (&str, &str) = ("root", "root's");
-/// She may read and write below `alice/`, and nothing else.
+/// May read and write under `alice/` only.
 const ALICE: (&str, &str) = ("alice", "alice's");
-/// He has no password, and so no token.
+/// Has no password, so he cannot get a token.
 const BOB: &str = "bob";
-/// How many entries the members' logs keep, and how many a member misses.
+/// The number of entries that the members' logs keep.
 const SNAPSHOT_COUNT: u64 = 100;
-/// More than the log keeps.
+/// Together, the writers put more entries than the log keeps.
 const MISSED_WRITERS: u64 = 32;
 const MISSED_PUTS: u64 = 200;
 
@@ -58,8 +58,8 @@ fn change_password((name, password): (&str, &str)) -> AuthCall {
 const ENABLE: AuthCall = AuthCall::Enable(pb::AuthEnableRequest {});
 const DISABLE: AuthCall = AuthCall::Disable(pb::AuthDisableRequest {});
 
-/// The users above, and authentication on.
-async fn protect(client: &Client) -> Result<()> {
+/// Creates the users above and enables authentication.
+async fn enable_auth(client: &Client) -> Result<()> {
     let perm = Permission { perm_type: 2, key: "alice/".into(), range_end: "alice0".into() };
     let granted = pb::AuthRoleGrantPermissionRequest { name: "own".into(), perm: Some(perm) };
     let without_password = pb::AuthUserAddRequest {
@@ -82,142 +82,144 @@ async fn protect(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Protects a cluster; from now on its clients are root.
-async fn protected(plan: Plan) -> Result<Cluster> {
+/// Starts a cluster with authentication on. Its clients act as root.
+async fn start_with_auth(plan: Plan) -> Result<Cluster> {
     let mut cluster = plan.start().await?;
-    protect(&cluster.client(0)).await?;
-    be_root(&mut cluster, 0).await?;
+    enable_auth(&cluster.client(0)).await?;
+    act_as_root(&mut cluster, 0).await?;
     Ok(cluster)
 }
 
-/// Clients of all members are root from now on, with a token of one.
-async fn be_root(cluster: &mut Cluster, at: usize) -> Result<()> {
+/// Makes the clients of all members act as root, with a token from member `at`.
+async fn act_as_root(cluster: &mut Cluster, at: usize) -> Result<()> {
     let token = sign_in(cluster, at, ROOT).await?;
     cluster.members.iter_mut().for_each(|member| member.token = Some(token.clone()));
     Ok(())
 }
 
-/// A token from this member, as soon as it serves.
+/// Gets a token from member `at`, retrying until the member serves.
 async fn sign_in(cluster: &Cluster, at: usize, (user, password): (&str, &str)) -> Result<String> {
-    // Who asks may show a token that is over: that is how clients notice.
+    // Authenticate accepts a request that carries an expired token, as real clients send one.
     let client = cluster.client(at);
     cluster.members[at].wait_answer(async || client.authenticate(user, password).await).await
 }
 
-/// What the users above may do and may not, with a token that Alice was given.
-async fn must_hold(client: &Client, token: &str) -> Result<()> {
+/// Checks the permissions of the users above. `token` is Alice's.
+async fn check_permissions(client: &Client, token: &str) -> Result<()> {
     let alice = client.with_token(token);
     alice.put("alice/a", "hers").await.context("Alice writes her own key")?;
     let read = alice.get("alice/a").await.context("Alice reads her own key")?;
     ensure!(read.kvs.first().is_some_and(|kv| kv.value == "hers"), "{read:?}");
-    let refused = alice.put("other", "").await.err().context("Alice writes everybody's keys")?;
-    ensure!(refused.message() == "etcdserver: permission denied", "{refused}");
+    let rejected = alice.put("other", "").await.err().context("Alice wrote a foreign key")?;
+    ensure!(rejected.message() == "etcdserver: permission denied", "{rejected}");
     let anonymous = client.without_token();
-    let refused = anonymous.get("alice/a").await.err().context("anybody reads Alice's key")?;
-    ensure!(refused.message() == "etcdserver: user name is empty", "{refused}");
+    let rejected = anonymous.get("alice/a").await.err().context("read without a token")?;
+    ensure!(rejected.message() == "etcdserver: user name is empty", "{rejected}");
     for (user, password) in [(ALICE.0, "wrong"), (BOB, ""), ("nobody", "")] {
-        let let_in = anonymous.authenticate(user, password).await;
-        ensure!(let_in.is_err(), "{user} gets a token for {password:?}");
+        let authenticated = anonymous.authenticate(user, password).await;
+        ensure!(authenticated.is_err(), "{user} got a token with password {password:?}");
     }
     Ok(())
 }
 
-/// Waits until no member takes a token any more. One that has not heard of it yet may say that the users have changed; what it
-/// must not do is to serve a linearizable read.
-async fn wait_refused(cluster: &Cluster, token: &str) -> Result<()> {
-    let is_refused = |status: &Status| {
+/// Waits until every member rejects `token` as invalid. A lagging member may first report that the
+/// auth revision is old, but it must never serve a linearizable read.
+async fn wait_rejected(cluster: &Cluster, token: &str) -> Result<()> {
+    let is_rejected = |status: &Status| {
         (status.code(), status.message())
             == (Code::Unauthenticated, "etcdserver: invalid auth token")
     };
     for member in &cluster.members {
         let client = member.client().with_token(token);
-        let refused = async {
+        let rejected = async {
             loop {
                 match client.get("alice/a").await {
-                    Ok(_) => bail!("{} goes on taking the token", member.name),
-                    Err(status) if is_refused(&status) => return Ok(()),
+                    Ok(_) => bail!("{} still accepts the token", member.name),
+                    Err(status) if is_rejected(&status) => return Ok(()),
                     Err(_) => tokio::time::sleep(POLL_EVERY).await,
                 }
             }
         };
-        let refused = tokio::time::timeout(READY_WITHIN, refused).await;
-        refused.with_context(|| format!("{} does not say why", member.name))??;
+        let rejected = tokio::time::timeout(READY_WITHIN, rejected).await;
+        rejected.with_context(|| format!("{} never reported an invalid token", member.name))??;
     }
     Ok(())
 }
 
-/// A token of one member is good for all at once, also after another leads and after all have started again. It ends with a
-/// new password, with its user, and when authentication is turned off.
+/// A token from one member is valid on all members at once, after a leader change, and after a full
+/// restart. It is invalidated by a password change, by deleting the user, and by disabling
+/// authentication.
 pub async fn tokens_are_the_clusters(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("a member of etcd's that restarts forgets all tokens".into()));
+        return Ok(Verdict::Skipped("an etcd member loses its tokens on restart".into()));
     }
-    let mut cluster = protected(plan(&scene, 3)).await?;
+    let mut cluster = start_with_auth(plan(&scene, 3)).await?;
     for at in 0..3 {
         let token = cluster.client(at).authenticate(ALICE.0, ALICE.1).await?;
         for other in 0..3 {
-            let held = must_hold(&cluster.client(other), &token).await;
-            held.with_context(|| format!("a token of member {at} at member {other}"))?;
+            let held = check_permissions(&cluster.client(other), &token).await;
+            held.with_context(|| format!("token from member {at}, sent to member {other}"))?;
         }
     }
     let token = cluster.client(0).authenticate(ALICE.0, ALICE.1).await?;
     let leader = cluster.leader().await?;
     let next = (leader + 1) % 3;
     cluster.client(leader).move_leader(cluster.id(leader, next).await?).await?;
-    must_hold_everywhere(&cluster, &token).await.context("after another leads")?;
+    check_permissions_on_all(&cluster, &token).await.context("after a leader change")?;
     cluster.members.iter_mut().for_each(|member| member.kill());
     cluster.start_all().await?;
-    must_hold_everywhere(&cluster, &token).await.context("after a restart")?;
-    tokens_end(&cluster, token).await?;
+    check_permissions_on_all(&cluster, &token).await.context("after a restart")?;
+    check_token_invalidation(&cluster, token).await?;
     Ok(Verdict::Passed)
 }
 
-/// The same at every member, as soon as there is a leader again.
-async fn must_hold_everywhere(cluster: &Cluster, token: &str) -> Result<()> {
+/// Runs `check_permissions` on every member once there is a leader again.
+async fn check_permissions_on_all(cluster: &Cluster, token: &str) -> Result<()> {
     for member in &cluster.members {
         let alice = member.client().with_token(token);
         member.wait_answer(async || alice.put("alice/a", "hers").await).await?;
-        must_hold(&member.client(), token).await.with_context(|| member.name.clone())?;
+        check_permissions(&member.client(), token).await.with_context(|| member.name.clone())?;
     }
     Ok(())
 }
 
-async fn tokens_end(cluster: &Cluster, first: String) -> Result<()> {
+async fn check_token_invalidation(cluster: &Cluster, first: String) -> Result<()> {
     let root = cluster.client(0);
     change_password((ALICE.0, "new")).send(&root).await?;
-    wait_refused(cluster, &first).await.context("after a new password")?;
-    // The same password is a new one as well.
+    wait_rejected(cluster, &first).await.context("after a password change")?;
+    // Changing back to the old password also invalidates tokens.
     let second = root.with_token(&first).authenticate(ALICE.0, "new").await?;
     change_password(ALICE).send(&root).await?;
-    wait_refused(cluster, &second).await.context("after the old password again")?;
+    wait_rejected(cluster, &second).await.context("after restoring the old password")?;
     let third = root.authenticate(ALICE.0, ALICE.1).await?;
     let delete = pb::AuthUserDeleteRequest { name: ALICE.0.into() };
     AuthCall::UserDelete(delete).send(&root).await?;
-    wait_refused(cluster, &third).await.context("without the user")?;
+    wait_rejected(cluster, &third).await.context("after deleting the user")?;
     user_add(ALICE).send(&root).await?;
     grant_role(ALICE.0, "own").send(&root).await?;
-    wait_refused(cluster, &third).await.context("with another user of that name")?;
+    wait_rejected(cluster, &third).await.context("after re-creating the user")?;
     let fourth = root.authenticate(ALICE.0, ALICE.1).await?;
-    must_hold(&root, &fourth).await?;
+    check_permissions(&root, &fourth).await?;
     DISABLE.send(&root).await?;
     root.without_token().get("alice/a").await.context("with authentication off")?;
     ENABLE.send(&root).await?;
-    wait_refused(cluster, &fourth).await.context("with authentication off and on again")
+    wait_rejected(cluster, &fourth).await.context("after disabling and enabling authentication")
 }
 
-/// Users outlive kill -9 of everybody, and come with a snapshot: to a member that was away for long, and to a new one.
+/// Users survive `kill -9` of all members, and reach a lagging member and a new member through a
+/// snapshot.
 pub async fn members_know_users(scene: Scene) -> Result<Verdict> {
     let mut plan = plan(&scene, 3).flag("snapshot-count", SNAPSHOT_COUNT);
     if !scene.is_instar() {
         plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
     }
     let mut cluster = plan.start().await?;
-    let behind = (cluster.leader().await? + 1) % 3;
-    let last_index = cluster.client(behind).status().await?.raft_index;
-    cluster.members[behind].kill();
-    let through = (behind + 1) % 3;
-    // What it misses is how everybody got their rights.
-    protect(&cluster.client(through)).await?;
+    let lagging = (cluster.leader().await? + 1) % 3;
+    let last_index = cluster.client(lagging).status().await?.raft_index;
+    cluster.members[lagging].kill();
+    let through = (lagging + 1) % 3;
+    // The stopped member misses all user and role changes.
+    enable_auth(&cluster.client(through)).await?;
     let root = cluster.client(through).as_user(ROOT.0, ROOT.1).await?;
     let writers = (0..MISSED_WRITERS).map(|writer| {
         let root = root.clone();
@@ -231,24 +233,24 @@ pub async fn members_know_users(scene: Scene) -> Result<Verdict> {
     for writer in writers.collect::<Vec<_>>() {
         writer.await??;
     }
-    until_left_behind(&cluster, behind, last_index).await?;
-    cluster.members[behind].start().await?;
-    let alice = sign_in(&cluster, behind, ALICE).await?;
-    must_hold(&cluster.client(behind), &alice).await.context("after a snapshot")?;
-    ensure!(got_snapshot(&cluster.members[behind].log()), "it was sent no snapshot");
+    until_left_behind(&cluster, lagging, last_index).await?;
+    cluster.members[lagging].start().await?;
+    let alice = sign_in(&cluster, lagging, ALICE).await?;
+    check_permissions(&cluster.client(lagging), &alice).await.context("after a snapshot")?;
+    ensure!(got_snapshot(&cluster.members[lagging].log()), "no snapshot was sent");
 
     cluster.members.iter_mut().for_each(|member| member.kill());
     cluster.start_all().await?;
     for at in 0..3 {
         let alice = sign_in(&cluster, at, ALICE).await?;
-        must_hold(&cluster.client(at), &alice).await.context("after kill -9")?;
+        check_permissions(&cluster.client(at), &alice).await.context("after kill -9")?;
     }
-    be_root(&mut cluster, 0).await?;
-    let newcomer = cluster.grow(0, false).await?;
-    let alice = sign_in(&cluster, newcomer, ALICE).await?;
-    must_hold(&cluster.client(newcomer), &alice).await.context("at a new member")?;
-    // etcd's newcomer has not heard of tokens that were given before.
-    be_root(&mut cluster, newcomer).await?;
+    act_as_root(&mut cluster, 0).await?;
+    let new_member = cluster.grow(0, false).await?;
+    let alice = sign_in(&cluster, new_member, ALICE).await?;
+    check_permissions(&cluster.client(new_member), &alice).await.context("on a new member")?;
+    // A new etcd member does not know the tokens that were issued before it joined.
+    act_as_root(&mut cluster, new_member).await?;
     let revision = cluster.wait_equal().await?;
     scene.note(format!("equal at revision {revision}"));
     Ok(Verdict::Passed)

@@ -1,6 +1,8 @@
-//! The benchmark's streams and phases run to their ends, on three members. What they measure on a busy
-//! machine is judged nowhere; that no event is lost or repeated, and that no request fails while the state
-//! machine is switched, the benchmark checks itself.
+//! Smoke test: the benchmark's streaming and multi-phase workloads run to completion on three
+//! members.
+//!
+//! The measurements are not checked, because the host may be busy. The benchmark itself checks that
+//! no event is lost or duplicated, and that no request fails during a state machine switch.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -17,12 +19,12 @@ const WORKLOADS: [&str; 7] = [
     "lease-expiry",
 ];
 
-/// What etcd does not have.
-const INSTARS_OWN: [&str; 3] = ["machine-switch", "machine-prepare", "modules-5"];
+/// Workloads that etcd cannot run.
+const INSTAR_ONLY: [&str; 3] = ["machine-switch", "machine-prepare", "modules-5"];
 
 pub async fn streams_and_phases(scene: Scene) -> Result<Verdict> {
     let (program, own) =
-        if scene.is_instar() { ("instar", &INSTARS_OWN[..]) } else { ("etcd", &[][..]) };
+        if scene.is_instar() { ("instar", &INSTAR_ONLY[..]) } else { ("etcd", &[][..]) };
     let workloads = [&WORKLOADS[..], own].concat();
     let output = Command::new(env!("CARGO_BIN_EXE_bench"))
         .args(["--quick", "--json", "--members", "3", "--program", program])
@@ -33,7 +35,7 @@ pub async fn streams_and_phases(scene: Scene) -> Result<Verdict> {
         .context("bench")?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{error}");
-    let report: Value = serde_json::from_slice(&output.stdout).context("its report")?;
+    let report: Value = serde_json::from_slice(&output.stdout).context("parse the report")?;
     let comparisons = report["comparisons"].as_array().context("comparisons")?;
     ensure!(comparisons.len() == workloads.len(), "{report}");
     for (comparison, name) in comparisons.iter().zip(&workloads) {

@@ -1,4 +1,4 @@
-//! Requests of web pages: `--cors` and `--host-whitelist` hold on every route and port.
+//! Requests from web pages: `--cors` and `--host-whitelist` apply to every route and port.
 
 use std::time::Duration;
 
@@ -31,35 +31,38 @@ pub async fn unlisted_origins_and_hosts_are_rejected(scene: Scene) -> Result<Ver
         };
         for path in [MODULE, "/v3/kv/put", "/v3beta/kv/put"] {
             for origin in ["http://other:1", "http://listed:2", "null"] {
-                let answer = post(path, ("Origin", origin)).await?;
-                let is_rejected = answer.status == "403" && answer.body.contains("--cors");
-                ensure!(is_rejected, "{path} from {origin}: {answer:?}");
+                let response = post(path, ("Origin", origin)).await?;
+                let is_rejected = response.status == "403" && response.body.contains("--cors");
+                ensure!(is_rejected, "{path} from {origin}: {response:?}");
             }
-            let answer = post(path, ("Host", "other")).await?;
-            ensure!(answer.status == "421", "{path} under another name: {answer:?}");
+            let response = post(path, ("Host", "other")).await?;
+            ensure!(
+                response.status == "{path} with an unlisted host: {response:?}",
+                "{path} under another name: {response:?}"
+            );
         }
         ensure!(cluster.client(0).get("a").await?.kvs.is_empty(), "a rejected put was applied");
         ensure!(websocket_status(address, "http://other:1").await? == "403");
 
-        // A listed origin and a client that is no browser reach the services.
+        // A listed origin and a non-browser client both reach the services.
         for header in [("Origin", LISTED), ("User-Agent", "curl")] {
-            let answer = post(MODULE, header).await?;
-            ensure!(answer.body.starts_with(r#"{"code":"#), "{header:?}: {answer:?}");
-            let answer = post("/v3/kv/put", header).await?;
-            ensure!(answer.status == if has_gateway { "200" } else { "404" }, "{answer:?}");
+            let response = post(MODULE, header).await?;
+            ensure!(response.body.starts_with(r#"{"code":"#), "{header:?}: {response:?}");
+            let response = post("/v3/kv/put", header).await?;
+            ensure!(response.status == if has_gateway { "200" } else { "404" }, "{response:?}");
         }
         ensure!(!has_gateway || websocket_status(address, LISTED).await? == "101");
 
         for (agent, status) in [("Mozilla/5.0", "421"), ("kube-probe/1.34", "200")] {
             let headers = [("Host", "other"), ("User-Agent", agent)];
-            let answer = raw::http_with(&metrics, "GET", "/livez", &headers, "").await?;
-            ensure!(answer.status == status, "{agent} on the metrics port: {answer:?}");
+            let response = raw::http_with(&metrics, "GET", "/livez", &headers, "").await?;
+            ensure!(response.status == status, "{agent} on the metrics port: {response:?}");
         }
     }
     Ok(Verdict::Passed)
 }
 
-/// The status of the response to a websocket handshake.
+/// Returns the HTTP status of a WebSocket handshake.
 async fn websocket_status(address: &str, origin: &str) -> Result<String> {
     let request = format!(
         "GET /v3/watch HTTP/1.1\r\nHost: {address}\r\nOrigin: {origin}\r\nConnection: Upgrade\r\n\

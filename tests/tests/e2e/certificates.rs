@@ -1,4 +1,4 @@
-//! Certificates for the cases with TLS, made for each of them.
+//! Generates certificates for the TLS tests. Each test makes its own.
 
 use std::path::{Path, PathBuf};
 
@@ -8,26 +8,26 @@ use rcgen::{
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
 };
 
-/// The name that clients have to have where names are looked at.
+/// The host name that a client certificate needs when the server checks names.
 pub const CLIENT: &str = "client.test";
-/// The serial number that `revocations` names.
+/// The serial number that `revocations` lists.
 pub const REVOKED: u64 = 0x0bad;
 
-/// Signs certificates. All files are in one directory.
+/// A certificate authority (CA). It writes all files to one directory.
 pub struct Authority {
     pub directory: PathBuf,
-    /// Its own certificate.
+    /// The path of the CA certificate.
     pub file: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate and its key.
+/// The paths of a certificate and its key.
 pub struct Identity {
     pub cert: String,
     pub key: String,
 }
 
-/// Gives the file's name.
+/// Writes a file and returns its path.
 pub fn write(path: PathBuf, bytes: impl AsRef<[u8]>) -> Result<String> {
     std::fs::write(&path, bytes)?;
     Ok(path.display().to_string())
@@ -45,7 +45,8 @@ impl Authority {
         Ok(Self { directory: directory.to_owned(), file, issuer })
     }
 
-    /// Signs for `name` on this machine; what was there under this name is replaced.
+    /// Issues a localhost certificate with the common name `name`, replacing any earlier one of
+    /// that name.
     pub fn sign(
         &self,
         name: &str,
@@ -81,7 +82,7 @@ impl Authority {
         write(self.directory.join("crl"), list.signed_by(&self.issuer)?.der())
     }
 
-    /// Flags of etcdctl.
+    /// Returns the etcdctl flags that trust this CA and present `client`.
     pub fn flags(&self, client: &Identity) -> Vec<String> {
         let Identity { cert, key } = client;
         vec![format!("--cacert={}", self.file), format!("--cert={cert}"), format!("--key={key}")]

@@ -1,8 +1,10 @@
-//! The image: `compose/compose.yaml` makes the tutorial's cluster of it, from nothing. It plays the tutorial, loses a
-//! container by force, and is taken down. And it takes the place of etcd's image, in the words that start that one.
+//! Tests of the container image. One starts the tutorial's cluster from `compose/compose.yaml`,
+//! runs the tutorial, kills a container and tears the cluster down. The other starts the image with
+//! the commands used for etcd's image.
 //!
-//! `INSTAR_IMAGE` names the image, which the file takes from there as well, `INSTAR_ENGINE` the program that runs it
-//! (docker or podman). Names, volumes and ports are those of the file: no other cluster of it may run here.
+//! `INSTAR_IMAGE` names the image (the Compose file reads it too) and `INSTAR_ENGINE` the container
+//! engine, docker or podman. Names, volumes and ports come from the Compose file, so no other
+//! cluster from that file may be running on this host.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,36 +21,36 @@ use super::tutorial::{Members, play};
 pub const IMAGE: &str = "INSTAR_IMAGE";
 const ENGINE: &str = "INSTAR_ENGINE";
 const COMPOSE_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../compose/compose.yaml");
-/// So that volumes of it are nobody's.
+/// A separate project name, so that the test does not touch a user's volumes.
 const PROJECT: &str = "instar-test";
 const NAMES: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
-/// Where the file has the members' client ports.
+/// The client addresses that the Compose file publishes.
 const ADDRESSES: [&str; 3] = ["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"];
-/// Where the tutorial's leader is among the members.
+/// The index of the member that leads in the tutorial.
 const LEADER: usize = 1;
-/// What podman starts containers with; its own default is not there, or not allowed, everywhere.
+/// Selects runc, because podman's default runtime is missing or forbidden on some hosts.
 const PODMAN: &str = "[engine]\nruntime = \"runc\"\n";
 const PODMAN_FILE: &str = "CONTAINERS_CONF";
-/// What a member may have, where this process may have as much.
+/// The open file limit of a member, capped by the hard limit of this process.
 const FILES: u64 = 65_536;
 const FILES_VARIABLE: &str = "INSTAR_OPEN_FILES";
-const LONE: &str = "instar-test-lone";
-/// How containers of etcd are started, each with the folder that a volume is mounted on.
-const ETCDS_COMMANDS: [(&str, &[&str]); 2] = [
+const STANDALONE: &str = "instar-test-lone";
+/// Common commands for starting etcd's image, each with the mount point of its volume.
+const ETCD_COMMANDS: [(&str, &[&str]); 2] = [
     ("/etcd-data", &["/usr/local/bin/etcd", "--name=s1", "--data-dir=/etcd-data"]),
     ("/var/lib/etcd", &["etcd", "--name=s1"]),
 ];
 
-/// The program that runs containers.
+/// The container engine.
 #[derive(Clone)]
 struct Engine {
     program: String,
-    /// Its settings are here, and the terminals at home.
+    /// Holds the engine's settings, and is the home directory of the tutorial's terminals.
     directory: PathBuf,
 }
 
 impl Engine {
-    /// The one that was asked for.
+    /// Uses the engine that `INSTAR_ENGINE` names.
     fn new(directory: &Path) -> Result<Self> {
         let engine = Self { program: variable(ENGINE)?, directory: directory.to_owned() };
         std::fs::write(engine.settings(), PODMAN).context("write podman's settings")?;
@@ -65,13 +67,13 @@ impl Engine {
         command
     }
 
-    /// Runs a command of it to its end.
-    fn run(&self, words: &[&str]) -> Result<String> {
-        run(self.command(&self.program).args(words))
+    /// Runs an engine command to completion and returns its stdout.
+    fn run(&self, args: &[&str]) -> Result<String> {
+        run(self.command(&self.program).args(args))
     }
 
-    /// Runs a command of the program that reads the compose file.
-    fn compose(&self, words: &[&str]) -> Result<String> {
+    /// Runs a Compose command.
+    fn compose(&self, args: &[&str]) -> Result<String> {
         let mut command = match self.is_podman() {
             true => self.command("podman-compose"),
             false => self.command(&self.program),
@@ -80,10 +82,10 @@ impl Engine {
             command.arg("compose");
         }
         command.env(FILES_VARIABLE, open_files()?.to_string());
-        run(command.args(["-f", COMPOSE_FILE, "-p", PROJECT]).args(words))
+        run(command.args(["-f", COMPOSE_FILE, "-p", PROJECT]).args(args))
     }
 
-    /// The last lines that a container has logged.
+    /// Returns the last lines of a container's log.
     fn log(&self, container: &str) -> String {
         let output = self.command(&self.program).args(["logs", "--tail=12", container]).output();
         let text = output.map(|output| [output.stdout, output.stderr].concat());
@@ -110,16 +112,16 @@ fn run(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Containers, their volumes and their network: gone when this is dropped.
+/// The Compose cluster. Dropping it removes the containers, volumes and network.
 struct Containers {
     engine: Engine,
 }
 
 impl Containers {
     fn up(engine: Engine) -> Result<Self> {
-        let there = engine.run(&["ps", "--all", "--format", "{{.Names}}"])?;
-        let taken = NAMES.iter().find(|name| there.lines().any(|line| line == **name));
-        ensure!(taken.is_none(), "there is a container {taken:?} already: take it down first");
+        let existing = engine.run(&["ps", "--all", "--format", "{{.Names}}"])?;
+        let taken = NAMES.iter().find(|name| existing.lines().any(|line| line == **name));
+        ensure!(taken.is_none(), "container {taken:?} already exists; remove it first");
         let containers = Self { engine };
         containers.engine.compose(&[&["up", "-d", "--no-build"][..], &NAMES].concat())?;
         Ok(containers)
@@ -129,10 +131,10 @@ impl Containers {
         Client::new(ADDRESSES[at])
     }
 
-    /// Waits until all members follow the same one, and makes it the tutorial's.
-    async fn lead(&self) -> Result<()> {
-        let began = Instant::now();
-        while began.elapsed() < READY_WITHIN {
+    /// Waits until all members agree on a leader, then transfers leadership to `LEADER`.
+    async fn set_leader(&self) -> Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < READY_WITHIN {
             let mut statuses = Vec::new();
             for at in 0..NAMES.len() {
                 statuses.extend(Self::member(at).status().await);
@@ -161,9 +163,10 @@ impl Containers {
 
 impl Drop for Containers {
     fn drop(&mut self) {
-        // What was never made cannot be removed; the test looks afterwards for what is left.
+        // Removal fails for anything that was never created. The test checks for leftovers
+        // afterwards.
         self.engine.compose(&["down", "-v"]).ok();
-        // podman-compose leaves it.
+        // podman-compose does not remove the network.
         self.engine.run(&["network", "rm", &format!("{PROJECT}_cluster")]).ok();
     }
 }
@@ -191,12 +194,13 @@ impl Members for Containers {
         let at = NAMES.iter().position(|other| *other == name).context("no such member")?;
         let stopped = Self::member(at).status().await?.header.unwrap_or_default().member_id;
         self.engine.run(&["stop", name])?;
-        // Whoever follows it still would try to reach it, and tell of that.
-        let began = Instant::now();
+        // Wait for a new leader: a member that still follows the stopped one would try to reach it
+        // and report the failure.
+        let started = Instant::now();
         for other in (0..NAMES.len()).filter(|other| *other != at) {
             let client = Self::member(other);
             while client.status().await.is_ok_and(|status| status.leader == stopped) {
-                ensure!(began.elapsed() < READY_WITHIN, "{} follows {name}", NAMES[other]);
+                ensure!(started.elapsed() < READY_WITHIN, "{} still follows {name}", NAMES[other]);
                 tokio::time::sleep(POLL_EVERY).await;
             }
         }
@@ -212,20 +216,21 @@ impl Members for Containers {
     }
 }
 
-/// From nothing to a cluster, through the tutorial, through the death of a container, to nothing.
+/// Starts the Compose cluster, runs the tutorial, kills and restarts a container, and tears
+/// everything down.
 pub async fn an_image_is_a_cluster(scene: Scene) -> Result<Verdict> {
     let (image, engine) = (variable(IMAGE)?, Engine::new(&scene.directory)?);
     if let Err(error) = engine.compose(&["version"]) {
-        return Ok(Verdict::Skipped(format!("nothing here reads compose files: {error:#}")));
+        return Ok(Verdict::Skipped(format!("Compose is not available: {error:#}")));
     }
     scene.note(format!("{image} with {}", engine.run(&["--version"])?));
     let user = engine.run(&["image", "inspect", "--format", "{{.Config.User}}", &image])?;
     ensure!(!matches!(user.as_str(), "" | "0" | "root"), "the image runs as {user:?}");
-    let began = Instant::now();
+    let started = Instant::now();
     let mut containers = Containers::up(engine.clone())?;
-    containers.lead().await?;
-    scene.note(format!("three containers serve after {:.1} s", began.elapsed().as_secs_f64()));
-    if let Err(error) = be_used(&scene, &mut containers).await {
+    containers.set_leader().await?;
+    scene.note(format!("three containers serve after {:.1} s", started.elapsed().as_secs_f64()));
+    if let Err(error) = exercise(&scene, &mut containers).await {
         for name in NAMES {
             scene.note(format!("{name}\n{}", engine.log(name)));
         }
@@ -233,19 +238,19 @@ pub async fn an_image_is_a_cluster(scene: Scene) -> Result<Verdict> {
     }
     drop(containers);
     let left = engine.run(&["ps", "--all", "--format", "{{.Names}}"])?;
-    ensure!(!left.lines().any(|line| NAMES.contains(&line)), "left: {left}");
+    ensure!(!left.lines().any(|line| NAMES.contains(&line)), "leftover containers: {left}");
     Ok(Verdict::Passed)
 }
 
-async fn be_used(scene: &Scene, containers: &mut Containers) -> Result<()> {
-    is_healthy(&containers.engine)?;
+async fn exercise(scene: &Scene, containers: &mut Containers) -> Result<()> {
+    check_health(&containers.engine)?;
     let commands = play(containers).await?;
-    scene.note(format!("{commands} commands of the tutorial"));
+    scene.note(format!("ran {commands} tutorial commands"));
     survive_a_kill(&containers.engine).await
 }
 
-/// The file's own health check.
-fn is_healthy(engine: &Engine) -> Result<()> {
+/// Runs the Compose file's health check.
+fn check_health(engine: &Engine) -> Result<()> {
     for name in NAMES {
         engine.run(&["exec", name, "instarctl", "endpoint", "health", "--command-timeout=2s"])?;
         if engine.is_podman() {
@@ -255,13 +260,13 @@ fn is_healthy(engine: &Engine) -> Result<()> {
     Ok(())
 }
 
-/// A container that is killed misses writes, and has them soon after it was started again.
+/// A killed container catches up on missed writes soon after it restarts.
 async fn survive_a_kill(engine: &Engine) -> Result<()> {
     engine.run(&["kill", NAMES[0]])?;
     let put = |at: usize| async move { Containers::member(at).put("killed", "missed").await };
-    let began = Instant::now();
+    let started = Instant::now();
     while put(1).await.is_err() {
-        ensure!(began.elapsed() < READY_WITHIN, "no write without the killed one");
+        ensure!(started.elapsed() < READY_WITHIN, "no write succeeded after the kill");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     engine.run(&["start", NAMES[0]])?;
@@ -270,47 +275,51 @@ async fn survive_a_kill(engine: &Engine) -> Result<()> {
         if found.is_ok_and(|found| found.kvs.first().is_some_and(|pair| pair.value == "missed")) {
             return Ok(());
         }
-        ensure!(began.elapsed() < READY_WITHIN, "the killed one lacks what it missed");
+        ensure!(started.elapsed() < READY_WITHIN, "the restarted member did not catch up");
         tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
-/// A container by itself with a new volume, both gone when this is dropped.
-struct Lone(Engine);
+/// A single container with a new volume. Dropping it removes both.
+struct Standalone(Engine);
 
-impl Lone {
+impl Standalone {
     fn start(engine: Engine, volume: &str, command: &[&str]) -> Result<Self> {
         let (image, volume) = (variable(IMAGE)?, format!("--volume={volume}"));
         let files = format!("--ulimit=nofile={0}:{0}", open_files()?);
-        let run = ["run", "--detach", "--name", LONE, "--network=none", "--ulimit=nproc=4096:4096"];
+        let run =
+            ["run", "--detach", "--name", STANDALONE, "--network=none", "--ulimit=nproc=4096:4096"];
         let with = [files.as_str(), volume.as_str(), image.as_str()];
-        let lone = Self(engine);
-        lone.0.run(&[&run[..], &with, command].concat())?;
-        Ok(lone)
+        let standalone = Self(engine);
+        standalone.0.run(&[&run[..], &with, command].concat())?;
+        Ok(standalone)
     }
 }
 
-impl Drop for Lone {
+impl Drop for Standalone {
     fn drop(&mut self) {
-        // What never started cannot be removed.
-        self.0.run(&["rm", "--force", "--volumes", LONE]).ok();
+        // Removal fails if the container never started.
+        self.0.run(&["rm", "--force", "--volumes", STANDALONE]).ok();
     }
 }
 
-/// etcd's image has no entrypoint, so whoever starts it names the program. Ours had one, which refused that name as an
-/// argument; and a new volume where etcd's users mount it was root's, who does not run here.
+/// etcd's image has no entrypoint, so its users name the binary in the command. This image must
+/// accept those commands, and a new volume at etcd's usual mount points must be writable by the
+/// non-root user.
 pub async fn etcds_commands_start_it(scene: Scene) -> Result<Verdict> {
     let engine = Engine::new(&scene.directory)?;
-    for (volume, command) in ETCDS_COMMANDS {
-        let _lone = Lone::start(engine.clone(), volume, command)?;
-        let began = Instant::now();
-        while let Err(error) = engine.run(&["exec", LONE, "etcdctl", "put", "greeting", "hello"]) {
-            let log = engine.log(LONE);
-            ensure!(began.elapsed() < READY_WITHIN, "{command:?}: {error:#}\n{log}");
+    for (volume, command) in ETCD_COMMANDS {
+        let _standalone = Standalone::start(engine.clone(), volume, command)?;
+        let started = Instant::now();
+        while let Err(error) =
+            engine.run(&["exec", STANDALONE, "etcdctl", "put", "greeting", "hello"])
+        {
+            let log = engine.log(STANDALONE);
+            ensure!(started.elapsed() < READY_WITHIN, "{command:?}: {error:#}\n{log}");
             tokio::time::sleep(POLL_EVERY).await;
         }
-        let files = engine.run(&["exec", LONE, "ls", volume])?;
-        ensure!(!files.is_empty(), "{command:?} has its data elsewhere than in {volume}");
+        let files = engine.run(&["exec", STANDALONE, "ls", volume])?;
+        ensure!(!files.is_empty(), "{command:?} wrote no data to {volume}");
     }
     Ok(Verdict::Passed)
 }

@@ -1,5 +1,5 @@
-//! `instarctl` beside the real etcdctl and etcdutl: the same command lines against the real etcd, whose
-//! standard output, standard error and exit code must be equal.
+//! Compares `instarctl` with the real etcdctl and etcdutl. The same command lines run against a
+//! real etcd, and stdout, stderr and the exit code must be equal.
 
 mod checks;
 mod doctor;

@@ -1,4 +1,5 @@
-//! Instar's answers beside etcd's.
+//! Differential tests: Instar and etcd receive the same random requests and must return the same
+//! responses.
 
 use std::time::{Duration, Instant};
 
@@ -9,27 +10,29 @@ use tests::client::everything;
 use tests::cluster::{Program, etcd_programs};
 use tests::differential::{Call, EtcdEnded, Generator, Message, Pair, Reply, Users, shrink};
 
-/// Requests in CI.
+/// The number of requests in CI.
 const REQUESTS: u64 = 24_000;
-/// Fresh servers are started now and then: some bugs show only while there is little data.
+/// The servers are replaced after this many requests, because some bugs appear only with little
+/// data.
 const REQUESTS_PER_PAIR: u64 = 6_000;
-/// How often etcd may end in a run.
-const ENDS_OF_ETCD: u64 = 2;
-/// Far enough from a seed to be none of its parts'.
-const OTHER_SEEDS: u64 = 1_000_000;
-/// Requests in CI that are about leases, half of them.
+/// How many times etcd may crash in one run.
+const MAX_ETCD_CRASHES: u64 = 2;
+/// Added to the seed after an etcd crash. Large enough not to collide with the seed of another
+/// part.
+const RETRY_SEED_OFFSET: u64 = 1_000_000;
+/// The number of requests of the lease test in CI. Half of them are lease requests.
 const LEASE_REQUESTS: u64 = 10_000;
-/// Fresh servers whose users are played, and how many requests each gets.
-const PAIRS_WITH_USERS: u64 = 3;
-const REQUESTS_OF_USERS: u64 = 2_000;
-/// How long a reproduction is shrunk.
-const SHRINK_WITHIN: Duration = Duration::from_secs(90);
+/// The number of server pairs in the permission test, and the requests per pair.
+const AUTH_PAIRS: u64 = 3;
+const AUTH_REQUESTS: u64 = 2_000;
+/// The time budget for shrinking a failing sequence.
+const SHRINK_BUDGET: Duration = Duration::from_secs(90);
 
-const PLANTED_SHRINK_WITHIN: Duration = Duration::from_secs(20);
-/// Two puts of one key would do; a busy machine may not get quite there.
+const PLANTED_SHRINK_BUDGET: Duration = Duration::from_secs(20);
+/// The minimal sequence is two puts of one key, but a busy host may run out of time before that.
 const PLANTED_CALLS_MAX: usize = 4;
 
-/// A random stream of requests is answered alike by both, and leaves both with equal keys.
+/// Both servers return the same responses to random requests and end up with the same keys.
 pub async fn same_answers(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
@@ -38,26 +41,27 @@ pub async fn same_answers(scene: Scene) -> Result<Verdict> {
     let pair = Pair { subject: scene.subject, directory, planted: None };
     let requests = REQUESTS * scene.campaign;
     let started = Instant::now();
-    let (mut part, mut ended) = (0, 0);
+    let (mut part, mut crashes) = (0, 0);
     while part < requests.div_ceil(REQUESTS_PER_PAIR) {
-        let mut generator = Generator::new(scene.seed.wrapping_add(part + ended * OTHER_SEEDS));
+        let mut generator =
+            Generator::new(scene.seed.wrapping_add(part + crashes * RETRY_SEED_OFFSET));
         let next = || generator.call();
         match compare(&scene, &pair, next, REQUESTS_PER_PAIR, &[]).await {
             Ok(()) => part += 1,
-            // Some requests end etcd 3.7.1 itself, and then there is nothing to compare with.
-            Err(error) if ended < ENDS_OF_ETCD && error.is::<EtcdEnded>() => {
-                scene.note(format!("begun again with another seed: {error}"));
-                ended += 1;
+            // Some requests crash etcd 3.7.1, which leaves nothing to compare with.
+            Err(error) if crashes < MAX_ETCD_CRASHES && error.is::<EtcdEnded>() => {
+                scene.note(format!("retrying with another seed: {error}"));
+                crashes += 1;
             }
             Err(error) => return Err(error),
         }
     }
     let rate = requests as f64 / started.elapsed().as_secs_f64();
-    scene.note(format!("{requests} requests, seed {}, {rate:.0} a second", scene.seed));
+    scene.note(format!("{requests} requests, seed {}, {rate:.0} per second", scene.seed));
     Ok(Verdict::Passed)
 }
 
-/// Leases are granted, used, renewed, asked about and revoked alike by both.
+/// Both servers grant, attach, renew, query and revoke leases in the same way.
 pub async fn same_leases(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
@@ -74,25 +78,26 @@ pub async fn same_leases(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Users, roles and permissions are changed alike by both, and whoever then reads, writes, watches or maintains is served or
-/// refused alike.
+/// Both servers change users, roles and permissions in the same way, and then accept or reject the
+/// same reads, writes, watches and maintenance requests.
 pub async fn same_permissions(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let directory = scene.directory.clone();
     let pair = Pair { subject: scene.subject, directory, planted: None };
-    let pairs = PAIRS_WITH_USERS * scene.campaign;
+    let pairs = AUTH_PAIRS * scene.campaign;
     for part in 0..pairs {
         let mut users = Users::new(scene.seed.wrapping_add(part));
         let next = || users.call();
-        compare(&scene, &pair, next, REQUESTS_OF_USERS, &Users::end()).await?;
+        compare(&scene, &pair, next, AUTH_REQUESTS, &Users::end()).await?;
     }
-    scene.note(format!("{} requests, seed {}", pairs * REQUESTS_OF_USERS, scene.seed));
+    scene.note(format!("{} requests, seed {}", pairs * AUTH_REQUESTS, scene.seed));
     Ok(Verdict::Passed)
 }
 
-/// Sends what is drawn and then the `last` ones to both, and compares what they have at the end.
+/// Sends `requests` generated calls and then `last` to both servers, and compares their final
+/// state.
 async fn compare(
     scene: &Scene,
     pair: &Pair,
@@ -103,15 +108,15 @@ async fn compare(
     let seed = scene.seed;
     let mut running = pair.start().await?;
     let mut sent = Vec::new();
-    let drawn = std::iter::repeat_with(next).take(requests as usize);
-    for call in drawn.chain(last.iter().cloned()) {
+    let generated = std::iter::repeat_with(next).take(requests as usize);
+    for call in generated.chain(last.iter().cloned()) {
         sent.push(call.clone());
         if let Some(difference) = running.send(&call).await? {
-            scene.note(format!("seed {seed}: {difference}the end of the log here:"));
+            scene.note(format!("seed {seed}: {difference}end of the subject's log:"));
             scene.note(running.subject_log_end());
             drop(running);
-            match shrink(pair, &sent, SHRINK_WITHIN).await? {
-                None => scene.note("fresh servers do not show it again"),
+            match shrink(pair, &sent, SHRINK_BUDGET).await? {
+                None => scene.note("not reproducible on fresh servers"),
                 Some(shrunk) => {
                     scene.note(
                         "shrunk; revisions from 2^40 on are relative to the latest, from 2^41 on",
@@ -121,7 +126,7 @@ async fn compare(
                     scene.note(shrunk.difference.to_string());
                 }
             }
-            bail!("answers differ (seed {seed})");
+            bail!("responses differ (seed {seed})");
         }
     }
     let [etcd, subject] = running.clients();
@@ -136,7 +141,8 @@ async fn compare(
     Ok(())
 }
 
-/// etcd beside itself with a fault in its answers: the test above would see it and shrink it.
+/// Self-test: compares etcd with an etcd whose responses have an injected bug. The harness must
+/// find and shrink the difference.
 pub async fn a_planted_difference_is_found(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
@@ -144,22 +150,26 @@ pub async fn a_planted_difference_is_found(scene: Scene) -> Result<Verdict> {
     let pair = Pair {
         subject: Program::Etcd,
         directory: scene.directory.clone(),
-        planted: Some(forget_former),
+        planted: Some(drop_prev_kv),
     };
     let mut generator = Generator::new(scene.seed);
     let calls: Vec<Call> = (0..3000).map(|_| generator.call()).collect();
     let Some(difference) = pair.first_difference(&calls).await? else {
-        bail!("3,000 requests and nobody noticed")
+        bail!("the injected bug was not found in 3,000 requests")
     };
-    let shrunk = shrink(&pair, &calls[..=difference.at], PLANTED_SHRINK_WITHIN).await?;
-    let Some(shrunk) = shrunk else { bail!("fresh servers do not show it again") };
+    let shrunk = shrink(&pair, &calls[..=difference.at], PLANTED_SHRINK_BUDGET).await?;
+    let Some(shrunk) = shrunk else { bail!("not reproducible on fresh servers") };
     scene.note(format!("found at request {}, shrunk to {}", difference.at, shrunk.calls.len()));
-    ensure!(shrunk.calls.len() <= PLANTED_CALLS_MAX, "shrunk to as many as {:#?}", shrunk.calls);
+    ensure!(
+        shrunk.calls.len() <= PLANTED_CALLS_MAX,
+        "too many calls after shrinking: {:#?}",
+        shrunk.calls
+    );
     Ok(Verdict::Passed)
 }
 
-/// A put that is asked for the former row does not tell it.
-fn forget_former(_: &Call, reply: &mut Reply) {
+/// The injected bug: drops `prev_kv` from put responses.
+fn drop_prev_kv(_: &Call, reply: &mut Reply) {
     for message in &mut reply.messages {
         if let Message::Put(put) = message {
             put.prev_kv = None;

@@ -1,4 +1,5 @@
-//! New members whose flags do not name each other: they meet in the registry that another cluster keeps.
+//! v3 discovery: new members find each other through a registry in another cluster instead of
+//! `--initial-cluster`.
 
 use std::process::Command;
 use std::time::Instant;
@@ -13,8 +14,8 @@ use crate::ctl::Files;
 
 const SIZE: &str = "/_etcd/registry/blue/_config/size";
 
-/// Members that are told of the registry, and of nobody else. They are not started.
-fn strangers(scene: &Scene, name: &str, count: usize, flags: &[String]) -> Result<Cluster> {
+/// Prepares members that know only the discovery service. Does not start them.
+fn prepare_members(scene: &Scene, name: &str, count: usize, flags: &[String]) -> Result<Cluster> {
     let mut cluster = Plan::new(scene.subject, count, &scene.directory.join(name)).prepare()?;
     for member in &mut cluster.members {
         member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
@@ -24,20 +25,20 @@ fn strangers(scene: &Scene, name: &str, count: usize, flags: &[String]) -> Resul
     Ok(cluster)
 }
 
-/// What a member says that is not let in.
-async fn refusal(member: &mut Member) -> Result<String> {
+/// Starts a member that discovery must reject, and returns its log.
+async fn expect_rejection(member: &mut Member) -> Result<String> {
     member.spawn()?;
     let exit = member.wait_exit(READY_WITHIN).await?;
-    ensure!(!exit.status.success(), "it ended without an error: {}", member.log());
+    ensure!(!exit.status.success(), "the member exited successfully: {}", member.log());
     Ok(member.log())
 }
 
-/// Starts a member that has entered, and waits for the others.
-async fn start_to_wait(member: &mut Member) -> Result<()> {
+/// Starts a member and returns once it has registered and is waiting for its peers.
+async fn start_until_waiting(member: &mut Member) -> Result<()> {
     member.spawn()?;
     let started = Instant::now();
     while !member.log().contains("waiting for peers from discovery service") {
-        ensure!(started.elapsed() < READY_WITHIN, "it does not wait: {}", member.log());
+        ensure!(started.elapsed() < READY_WITHIN, "not waiting for peers: {}", member.log());
         tokio::time::sleep(POLL_EVERY).await;
     }
     Ok(())
@@ -50,20 +51,22 @@ async fn names(cluster: &Cluster) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Three members become a cluster, the fourth is told that it is full, and who has data needs no registry.
+/// Three members form a cluster, a fourth is rejected because it is full, and a member with data
+/// restarts without the registry.
 pub async fn through_a_registry(scene: Scene) -> Result<Verdict> {
     let registry = Plan::new(scene.subject, 1, &scene.directory.join("registry"));
     let mut registry = registry.start().await?;
     let endpoints = format!("--discovery-endpoints=http://{}", registry.members[0].address);
-    let mut late = strangers(&scene, "late", 1, std::slice::from_ref(&endpoints))?;
-    let said = refusal(&mut late.members[0]).await?;
-    ensure!(said.contains("discovery: size key not found"), "{said}");
+    let mut late = prepare_members(&scene, "late", 1, std::slice::from_ref(&endpoints))?;
+    let log = expect_rejection(&mut late.members[0]).await?;
+    ensure!(log.contains("discovery: size key not found"), "{log}");
 
     registry.client(0).put(SIZE, "3").await?;
-    let mut cluster = strangers(&scene, "cluster", 3, &[endpoints])?;
+    let mut cluster = prepare_members(&scene, "cluster", 3, &[endpoints])?;
     if scene.is_instar() {
-        // Who waits can be told to stop: a container's first process has to see to that itself.
-        start_to_wait(&mut cluster.members[1]).await?;
+        // A waiting member must handle SIGTERM itself, because PID 1 in a container has no default
+        // handler.
+        start_until_waiting(&mut cluster.members[1]).await?;
         let exit = cluster.members[1].terminate().await?;
         ensure!(exit.status.success(), "{exit:?}: {}", cluster.members[1].log());
     }
@@ -73,10 +76,10 @@ pub async fn through_a_registry(scene: Scene) -> Result<Verdict> {
     let names = names(&cluster).await?;
     ensure!(names == ["m0", "m1", "m2"], "{names:?}");
 
-    let said = refusal(&mut late.members[0]).await?;
-    ensure!(said.contains("discovery: cluster is full"), "{said}");
+    let log = expect_rejection(&mut late.members[0]).await?;
+    ensure!(log.contains("discovery: cluster is full"), "{log}");
     let has_data = late.members[0].data_directory.exists();
-    ensure!(!has_data || !scene.is_instar(), "a member that was not let in has left data");
+    ensure!(!has_data || !scene.is_instar(), "a rejected member left a data directory");
 
     registry.members[0].kill();
     cluster.members[0].kill();
@@ -85,8 +88,8 @@ pub async fn through_a_registry(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A registry that lets in who has a certificate, and says who it is. It may forget that while the member waits for others,
-/// which once ended the member.
+/// The registry requires a client certificate and a password. The member must survive the
+/// invalidation of its token while it waits for peers.
 pub async fn over_tls_and_as_a_user(scene: Scene) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
@@ -107,32 +110,32 @@ pub async fn over_tls_and_as_a_user(scene: Scene) -> Result<Verdict> {
         let flags = [("endpoints", &url), ("cacert", authority), ("cert", cert), ("key", key)];
         flags.map(|(name, value)| format!("--{prefix}{name}={value}"))
     };
-    let etcdctl = |words: &[&str]| {
-        let output = Command::new(&programs.etcdctl).args(secured("")).args(words).output()?;
-        ensure!(output.status.success(), "{words:?}: {output:?}");
+    let etcdctl = |args: &[&str]| {
+        let output = Command::new(&programs.etcdctl).args(secured("")).args(args).output()?;
+        ensure!(output.status.success(), "{args:?}: {output:?}");
         Ok(())
     };
-    for words in [
+    for args in [
         &["put", SIZE, "2"][..],
         &["user", "add", "root:secret"],
         &["role", "add", "root"],
         &["user", "grant-role", "root", "root"],
         &["auth", "enable"],
     ] {
-        etcdctl(words)?;
+        etcdctl(args)?;
     }
     let mut flags = secured("discovery-").to_vec();
     flags.push("--discovery-user=root".to_owned());
     let with_password =
         |password: &str| [&flags[..], &[format!("--discovery-password={password}")]].concat();
     if scene.is_instar() {
-        let mut stranger = strangers(&scene, "stranger", 1, &with_password("wrong"))?;
-        let said = refusal(&mut stranger.members[0]).await?;
-        ensure!(said.contains("check --discovery-user and --discovery-password"), "{said}");
+        let mut unauthorized = prepare_members(&scene, "stranger", 1, &with_password("wrong"))?;
+        let log = expect_rejection(&mut unauthorized.members[0]).await?;
+        ensure!(log.contains("check --discovery-user and --discovery-password"), "{log}");
     }
-    let mut cluster = strangers(&scene, "cluster", 2, &with_password("secret"))?;
-    start_to_wait(&mut cluster.members[0]).await?;
-    // No token outlives this.
+    let mut cluster = prepare_members(&scene, "cluster", 2, &with_password("secret"))?;
+    start_until_waiting(&mut cluster.members[0]).await?;
+    // This invalidates all tokens.
     etcdctl(&["--user=root:secret", "auth", "disable"])?;
     etcdctl(&["auth", "enable"])?;
     cluster.members[1].spawn()?;

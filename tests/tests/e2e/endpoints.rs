@@ -1,4 +1,5 @@
-//! Where and how clients are served: configuration files, further listeners, unix sockets, keep-alive.
+//! Client endpoints: configuration files, additional listeners, Unix sockets and the keepalive
+//! policy.
 
 use std::time::Duration;
 
@@ -10,9 +11,9 @@ use tokio::net::UnixStream;
 
 use crate::raw;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A member that has everything from a file serves gRPC, HTTP and metrics where the file says.
+/// A member configured only by a file serves gRPC, HTTP and metrics on the URLs in that file.
 pub async fn a_file_and_its_listeners(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
     let member = &mut cluster.members[0];
@@ -45,7 +46,7 @@ pub async fn a_file_and_its_listeners(scene: Scene) -> Result<Verdict> {
     let status = async |address: &str, path: &str| -> Result<String> {
         Ok(raw::http(address, "GET", path).await?.status)
     };
-    for (address, path, wanted) in [
+    for (address, path, expected) in [
         (&http, "/version", "200"),
         (&http, "/health", "200"),
         (&http, "/metrics", "200"),
@@ -56,19 +57,19 @@ pub async fn a_file_and_its_listeners(scene: Scene) -> Result<Verdict> {
         (&metrics, "/debug/vars", "404"),
         (&metrics, "/v3/kv/range", "404"),
     ] {
-        let told = status(address, path).await?;
-        ensure!(told == wanted, "{path} is {told}, not {wanted}");
+        let actual = status(address, path).await?;
+        ensure!(actual == expected, "{path}: expected {expected}, got {actual}");
     }
-    // The client port is for gRPC only now, and the others are not.
-    ensure!(status(&member.address, "/health").await.is_err(), "HTTP on the port for gRPC");
+    // The client port now serves only gRPC, and the other ports serve no gRPC.
+    ensure!(status(&member.address, "/health").await.is_err(), "the gRPC port served HTTP");
     let empty = raw::framed(&[]);
-    let told = raw::grpc_answer(&http, "/etcdserverpb.KV/Range", empty).await?;
-    ensure!(told.starts_with("broken off"), "gRPC on the port for HTTP: {told}");
+    let actual = raw::grpc_answer(&http, "/etcdserverpb.KV/Range", empty).await?;
+    ensure!(actual.starts_with("broken off"), "the HTTP port served gRPC: {actual}");
     Ok(Verdict::Passed)
 }
 
-/// A file with every key that etcd's own sample of a configuration file has, those of long past versions included, starts a
-/// member. Only places are ours.
+/// A member starts from a file with every key of etcd's sample configuration, including obsolete
+/// ones. Only paths and URLs are changed.
 pub async fn etcds_sample_file(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
     let member = &mut cluster.members[0];
@@ -87,7 +88,7 @@ pub async fn etcds_sample_file(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A unix socket serves gRPC and HTTP, and its file is gone afterwards.
+/// A Unix socket serves gRPC and HTTP, and its file is removed at shutdown.
 pub async fn a_unix_socket(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
     let member = &mut cluster.members[0];
@@ -97,23 +98,23 @@ pub async fn a_unix_socket(scene: Scene) -> Result<Verdict> {
     member.start().await?;
     let mut stream = UnixStream::connect(&path).await.context("connect")?;
     stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await?;
-    let mut answer = String::new();
-    tokio::time::timeout(ANSWER_WITHIN, stream.read_to_string(&mut answer)).await??;
-    ensure!(answer.ends_with(r#"{"health":"true","reason":""}"#), "{answer}");
+    let mut response = String::new();
+    tokio::time::timeout(RESPONSE_TIMEOUT, stream.read_to_string(&mut response)).await??;
+    ensure!(response.ends_with(r#"{"health":"true","reason":""}"#), "{response}");
     let stream = UnixStream::connect(&path).await?;
     let (sender, connection) = h2::client::handshake(stream).await?;
     tokio::spawn(async move { drop(connection.await) });
     let request = raw::grpc_request("localhost", "/etcdserverpb.Maintenance/Status")?;
     let (response, mut body) = sender.ready().await?.send_request(request, false)?;
     body.send_data(raw::framed(&[]), true)?;
-    ensure!(response.await?.status() == 200, "gRPC on a unix socket");
+    ensure!(response.await?.status() == 200, "gRPC failed on the Unix socket");
     member.terminate().await?;
     // etcd leaves the file behind.
-    ensure!(!scene.is_instar() || !path.exists(), "the socket's file is left behind");
+    ensure!(!scene.is_instar() || !path.exists(), "the socket file was not removed");
     Ok(Verdict::Passed)
 }
 
-/// What a connection is told after so many pings at once, without a call.
+/// Sends a burst of pings on a connection with no active call, and returns the bytes received.
 async fn after_pings(address: &str, pings: usize) -> Result<Vec<u8>> {
     let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     sent.extend(b"\0\0\0\x04\0\0\0\0\0");
@@ -123,7 +124,7 @@ async fn after_pings(address: &str, pings: usize) -> Result<Vec<u8>> {
     raw::exchange(address, &sent, Duration::from_secs(2)).await
 }
 
-/// A client that pings too often is told so, as by etcd, and not before.
+/// A client that pings too often gets a GOAWAY, at the same threshold as in etcd.
 pub async fn too_many_pings(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
@@ -131,12 +132,13 @@ pub async fn too_many_pings(scene: Scene) -> Result<Verdict> {
     for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
         let cluster = Plan::new(program, 1, &scene.directory.join(name)).start().await?;
         let address = &cluster.members[0].address;
-        let said = |answer: &[u8]| answer.windows(14).any(|part| part == b"too_many_pings");
-        ensure!(!said(&after_pings(address, 3).await?), "{name}: three pings are forgiven");
-        let answer = after_pings(address, 4).await?;
-        ensure!(said(&answer), "{name}: four pings are too many: {answer:?}");
-        // ENHANCE_YOUR_CALM, as the error code in front of the text.
-        ensure!(answer.ends_with(b"\0\0\0\x0btoo_many_pings"), "{name}: {answer:?}");
+        let has_goaway =
+            |response: &[u8]| response.windows(14).any(|part| part == b"too_many_pings");
+        ensure!(!has_goaway(&after_pings(address, 3).await?), "{name}: GOAWAY after three pings");
+        let response = after_pings(address, 4).await?;
+        ensure!(has_goaway(&response), "{name}: no GOAWAY after four pings: {response:?}");
+        // The error code ENHANCE_YOUR_CALM precedes the debug text.
+        ensure!(response.ends_with(b"\0\0\0\x0btoo_many_pings"), "{name}: {response:?}");
     }
     Ok(Verdict::Passed)
 }

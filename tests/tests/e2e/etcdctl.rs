@@ -1,4 +1,4 @@
-//! The real etcdctl, against both programs: it must print the same.
+//! The real etcdctl must print the same output against etcd and against Instar.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 use crate::ctl::runner::prepared;
 use crate::ctl::scenes::{interrupt, next_lines, printed};
 
-/// Command lines, and what goes to their standard input.
+/// Command lines and their stdin.
 const COMMANDS: [(&str, &str); 60] = [
     ("put greeting hello", ""),
     ("put greeting again --prev-kv", ""),
@@ -77,7 +77,8 @@ const COMMANDS: [(&str, &str); 60] = [
     ("put leased x --lease=7b", ""),
     ("put leased --ignore-lease", ""),
 ];
-/// Commands whose output holds times and sizes: only how they end is compared, and that they print.
+/// Commands whose output contains times and sizes. Only the exit code, line count and JSON keys are
+/// compared.
 const LOOSE_COMMANDS: [&str; 6] = [
     "endpoint health",
     "endpoint health -w json",
@@ -94,7 +95,7 @@ struct Printed {
     error: String,
 }
 
-/// Every command prints the same with both servers, ids and addresses aside.
+/// Every command prints the same against both servers, apart from IDs and addresses.
 pub async fn prints_the_same(scene: Scene) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
@@ -113,10 +114,10 @@ pub async fn prints_the_same(scene: Scene) -> Result<Verdict> {
     for command in LOOSE_COMMANDS {
         let expected = run(&etcdctl, &etcd, command, "").await?;
         let printed = run(&etcdctl, &subject, command, "").await?;
-        let alike = expected.code == printed.code
+        let is_similar = expected.code == printed.code
             && expected.out.lines().count() == printed.out.lines().count()
-            && keys_of(&expected.out) == keys_of(&printed.out);
-        ensure!(alike, "etcdctl {command}\n  etcd: {expected:#?}\n  here: {printed:#?}");
+            && json_keys(&expected.out) == json_keys(&printed.out);
+        ensure!(is_similar, "etcdctl {command}\n  etcd: {expected:#?}\n  here: {printed:#?}");
     }
     Ok(Verdict::Passed)
 }
@@ -131,8 +132,8 @@ async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> R
         .stderr(std::process::Stdio::piped())
         .spawn()
         .context("start etcdctl")?;
-    let mut stdin = child.stdin.take().context("its standard input")?;
-    // It may have ended without reading.
+    let mut stdin = child.stdin.take().context("no stdin")?;
+    // etcdctl may exit without reading.
     drop(stdin.write_all(input.as_bytes()).await);
     drop(stdin);
     let output = child.wait_with_output().await.context("etcdctl")?;
@@ -141,7 +142,7 @@ async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> R
         .flags
         .iter()
         .find_map(|flag| flag.strip_prefix("--listen-peer-urls="))
-        .context("the peer address")?;
+        .context("no --listen-peer-urls flag")?;
     let text = |bytes: &[u8]| {
         String::from_utf8_lossy(bytes)
             .replace(address.as_str(), "ADDRESS")
@@ -154,7 +155,7 @@ async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> R
             .replace(&format!("\"RaftTerm\" : {}", header.raft_term), "\"RaftTerm\" : TERM")
     };
     let error = text(&output.stderr);
-    // Its own log lines begin with the time.
+    // etcdctl's log lines contain timestamps, so keep only the last line.
     let error = match error.find("\"msg\"").or_else(|| error.find("\"level\"")) {
         Some(_) => error.lines().last().unwrap_or_default().to_owned(),
         None => error,
@@ -162,7 +163,8 @@ async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> R
     Ok(Printed { code: output.status.code(), out: text(&output.stdout), error })
 }
 
-/// Leases, locks and elections by the commands that operators know, and etcd's own load generator, against three members.
+/// Runs etcdctl's lease, lock and election commands, and etcd's `benchmark` tool, against three
+/// members.
 pub async fn leases_and_locks(scene: Scene) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
@@ -175,7 +177,7 @@ pub async fn leases_and_locks(scene: Scene) -> Result<Verdict> {
         Ok(printed.out)
     };
     let granted = etcdctl("lease grant 100").await?;
-    let id = granted.split(' ').nth(1).context("an id")?.to_owned();
+    let id = granted.split(' ').nth(1).context("no lease ID")?.to_owned();
     ensure!(granted == format!("lease {id} granted with TTL(100s)\n"), "{granted}");
     etcdctl(&format!("put leased x --lease={id}")).await?;
     let left = etcdctl(&format!("lease timetolive {id} --keys")).await?;
@@ -183,13 +185,13 @@ pub async fn leases_and_locks(scene: Scene) -> Result<Verdict> {
     ensure!(left.ends_with("attached keys([leased])\n"), "{left}");
     let renewed = etcdctl(&format!("lease keep-alive --once {id}")).await?;
     ensure!(renewed == format!("lease {id} keepalived with TTL(100)\n"), "{renewed}");
-    ensure!(etcdctl("lease list").await?.contains(&id), "the list lacks it");
+    ensure!(etcdctl("lease list").await?.contains(&id), "the lease is not listed");
     let revoked = etcdctl(&format!("lease revoke {id}")).await?;
     ensure!(revoked == format!("lease {id} revoked\n"), "{revoked}");
-    ensure!(etcdctl("get leased").await?.is_empty(), "its key has outlived it");
+    ensure!(etcdctl("get leased").await?.is_empty(), "a key outlived its lease");
     let locked = etcdctl("lock door echo inside").await?;
     ensure!(locked == "inside\n", "{locked}");
-    through_three_members(&programs.etcdctl, &cluster).await?;
+    check_across_members(&programs.etcdctl, &cluster).await?;
 
     let all: Vec<&str> = cluster.members.iter().map(|member| member.address.as_str()).collect();
     let benchmark = Command::new(&programs.benchmark)
@@ -204,14 +206,14 @@ pub async fn leases_and_locks(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// What is done through one member is seen through the others.
-async fn through_three_members(etcdctl: &Path, cluster: &Cluster) -> Result<()> {
-    let start = |at: usize, words: &[&str]| -> Result<Child> {
+/// Changes made through one member are visible through the others.
+async fn check_across_members(etcdctl: &Path, cluster: &Cluster) -> Result<()> {
+    let start = |at: usize, args: &[&str]| -> Result<Child> {
         let mut command = Command::new(etcdctl);
-        command.arg(format!("--endpoints={}", cluster.members[at].address)).args(words);
+        command.arg(format!("--endpoints={}", cluster.members[at].address)).args(args);
         prepared(command).spawn().context("start etcdctl")
     };
-    // From the beginning: whether it is there in time makes no difference.
+    // Watch from revision 1, so that it does not matter when the watch is registered.
     let mut watch = start(1, &["watch", "watched", "--rev=1"])?;
     let mut events = printed(&mut watch)?;
     let mut first = start(1, &["elect", "seat", "first"])?;
@@ -221,7 +223,7 @@ async fn through_three_members(etcdctl: &Path, cluster: &Cluster) -> Result<()> 
     let mut observed = printed(&mut observer)?;
     let seen = next_lines(&mut observed, 2).await?;
     ensure!(seen == elected && elected[1] == "first", "{elected:?}, seen as {seen:?}");
-    ensure!(interrupt(first).await? == Some(0), "a leader does not end well");
+    ensure!(interrupt(first).await? == Some(0), "the leader did not exit with 0");
     let elected = next_lines(&mut printed(&mut second)?, 2).await?;
     let seen = next_lines(&mut observed, 2).await?;
     ensure!(seen == elected && elected[1] == "second", "{elected:?}, seen as {seen:?}");
@@ -233,8 +235,8 @@ async fn through_three_members(etcdctl: &Path, cluster: &Cluster) -> Result<()> 
     Ok(())
 }
 
-/// The names in JSON output, in order.
-fn keys_of(out: &str) -> Vec<String> {
+/// Returns the sorted keys of JSON output.
+fn json_keys(out: &str) -> Vec<String> {
     let Ok(value) = serde_json::from_str::<serde_json::Value>(out) else { return Vec::new() };
     let mut keys = Vec::new();
     let mut open = vec![&value];

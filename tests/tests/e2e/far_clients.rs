@@ -1,4 +1,4 @@
-//! Clients that are far away or read slowly, with large requests and responses.
+//! High-latency or slow clients with large requests and responses.
 
 use std::time::Duration;
 
@@ -13,8 +13,9 @@ use crate::raw;
 
 const VALUE_BYTES: usize = 1_000_000;
 
-/// The client grants no window beyond the first 64 KiB, so the deadline passes in the middle of the value. grpc-go reports
-/// `Internal: unexpected EOF` for trailers there, and `DeadlineExceeded` for a reset with CANCEL.
+/// The client grants no flow-control window beyond the first 64 KiB, so the deadline expires in the
+/// middle of the value. At that point grpc-go reports trailers as `Internal: unexpected EOF`, and a
+/// reset with CANCEL as `DeadlineExceeded`.
 pub async fn a_deadline_within_a_message_resets_the_stream(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(Program::Instar, 1, &scene.directory).start().await?;
     let address = &cluster.members[0].address;
@@ -28,17 +29,17 @@ pub async fn a_deadline_within_a_message_resets_the_stream(scene: Scene) -> Resu
         ("/etcdserverpb.KV/RangeStream", &range),
         ("/etcdserverpb.Watch/Watch", &watch.encode_to_vec()),
     ] {
-        // On a busy machine a short deadline can pass before the value is sent.
+        // On a busy host, a short deadline can expire before the value is sent.
         let mut timeout = Duration::from_millis(200);
-        while !is_reset_within_the_value(address, path, message, timeout).await.context(path)? {
+        while !is_reset_mid_value(address, path, message, timeout).await.context(path)? {
             timeout *= 2;
         }
     }
     Ok(Verdict::Passed)
 }
 
-/// False if the call ended before the value began.
-async fn is_reset_within_the_value(
+/// Returns false if the call ended before the server started sending the value.
+async fn is_reset_mid_value(
     address: &str,
     path: &str,
     message: &[u8],
@@ -54,7 +55,7 @@ async fn is_reset_within_the_value(
         match chunk {
             Ok(chunk) => received += chunk.len(),
             Err(error) if error.reason() == Some(h2::Reason::CANCEL) => return Ok(true),
-            Err(error) => bail!("the stream broke: {error}"),
+            Err(error) => bail!("unexpected stream error: {error}"),
         }
     }
     ensure!(received < 1_000, "trailers followed {received} bytes of an incomplete message");

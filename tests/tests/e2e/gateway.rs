@@ -1,4 +1,5 @@
-//! The JSON gateway beside etcd's: the same requests to both, status and body compared.
+//! Compares the JSON gateway with etcd's: both get the same requests and must return the same
+//! status, headers and body.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,29 +13,28 @@ use tokio::net::TcpStream;
 
 use crate::{raw, shapes};
 
-const MESSAGES_WITHIN: Duration = Duration::from_secs(20);
+const MESSAGES_TIMEOUT: Duration = Duration::from_secs(20);
 const SNAPSHOT: &str = "/v3/maintenance/snapshot";
-/// Where etcd's paths are annotated.
+/// The proto files whose annotations define etcd's HTTP paths.
 const PROTOS: [&str; 3] = [
     include_str!("../../../proto/protos/etcd/api/etcdserverpb/rpc.proto"),
     include_str!("../../../proto/protos/etcd/api/v3lockpb/v3lock.proto"),
     include_str!("../../../proto/protos/etcd/api/v3electionpb/v3election.proto"),
 ];
 
-/// One request.
-struct Ask {
+struct HttpRequest {
     method: &'static str,
     path: &'static str,
     headers: &'static [(&'static str, &'static str)],
     body: &'static str,
 }
 
-const fn post(path: &'static str, body: &'static str) -> Ask {
-    Ask { method: "POST", path, headers: &[], body }
+const fn post(path: &'static str, body: &'static str) -> HttpRequest {
+    HttpRequest { method: "POST", path, headers: &[], body }
 }
 
-/// In order: later ones find what earlier ones left.
-const ASKS: &[Ask] = &[
+/// The order matters: later requests depend on the state that earlier ones leave.
+const REQUESTS: &[HttpRequest] = &[
     post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#),
     post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#),
     post("/v3/kv/put", r#"{"key":"Zm9w","value":"/w==","prevKv":true}"#),
@@ -67,12 +67,12 @@ const ASKS: &[Ask] = &[
     post("/v3/kv/nothing", "{}"),
     post("/v3/", "{}"),
     post("/v3", "{}"),
-    Ask { method: "GET", path: "/v3", headers: &[], body: "" },
-    Ask { method: "GET", path: "/v3/kv/range", headers: &[], body: "" },
-    Ask { method: "PUT", path: "/v3/kv/range", headers: &[], body: "{}" },
-    Ask { method: "DELETE", path: "/v3/kv/nothing", headers: &[], body: "" },
-    Ask { method: "OPTIONS", path: "/v3/kv/range", headers: &[], body: "" },
-    Ask {
+    HttpRequest { method: "GET", path: "/v3", headers: &[], body: "" },
+    HttpRequest { method: "GET", path: "/v3/kv/range", headers: &[], body: "" },
+    HttpRequest { method: "PUT", path: "/v3/kv/range", headers: &[], body: "{}" },
+    HttpRequest { method: "DELETE", path: "/v3/kv/nothing", headers: &[], body: "" },
+    HttpRequest { method: "OPTIONS", path: "/v3/kv/range", headers: &[], body: "" },
+    HttpRequest {
         method: "POST",
         path: "/v3/kv/range",
         headers: &[
@@ -81,19 +81,19 @@ const ASKS: &[Ask] = &[
         ],
         body: r#"{"key":"Zm9v"}"#,
     },
-    Ask {
+    HttpRequest {
         method: "POST",
         path: "/v3/kv/range",
         headers: &[("Grpc-Timeout", "1n")],
         body: r#"{"key":"Zm9v"}"#,
     },
-    Ask {
+    HttpRequest {
         method: "POST",
         path: "/v3/kv/range",
         headers: &[("Grpc-Timeout", "soon")],
         body: r#"{"key":"Zm9v"}"#,
     },
-    Ask {
+    HttpRequest {
         method: "POST",
         path: "/v3/kv/range",
         headers: &[("Grpc-Metadata-Hasleader", "true"), ("Origin", "http://elsewhere")],
@@ -135,8 +135,9 @@ const ASKS: &[Ask] = &[
     post("/v3/auth/role/get", r#"{"role":"nobody"}"#),
 ];
 
-/// Elections, locks, members and maintenance, for new clusters: there the leader's key has the revision 2.
-const MORE_ASKS: &[Ask] = &[
+/// Elections, locks, membership and maintenance. Needs a fresh cluster, where the election leader's
+/// key gets revision 2.
+const MORE_REQUESTS: &[HttpRequest] = &[
     post("/v3/lease/grant", r#"{"TTL":"1000","ID":"7"}"#),
     post("/v3/election/campaign", r#"{"name":"ZQ==","value":"bWU=","lease":"7"}"#),
     post(
@@ -162,91 +163,92 @@ const MORE_ASKS: &[Ask] = &[
     post("/v3/cluster/member/update", r#"{"ID":"9","peerURLs":["http://127.0.0.1:1"]}"#),
     post("/v3/cluster/member/promote", r#"{"ID":"9"}"#),
     post("/v3/cluster/member/add", r#"{"peerURLs":["nonsense"]}"#),
-    // A learner has no say in the quorum, so that it need not be there.
+    // A learner does not count towards the quorum, so it need not exist.
     post("/v3/cluster/member/add", r#"{"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#),
 ];
 
-const fn of(user: &'static str, path: &'static str, body: &'static str) -> UserAsk {
-    UserAsk { user, path, body }
+const fn by(user: &'static str, path: &'static str, body: &'static str) -> UserRequest {
+    UserRequest { user, path, body }
 }
 
-/// A request of a user; "" is nobody.
-struct UserAsk {
+/// A request from `user`. An empty name means an unauthenticated client.
+struct UserRequest {
     user: &'static str,
     path: &'static str,
     body: &'static str,
 }
 
 const AUTHENTICATE: &str = "/v3/auth/authenticate";
-/// Root lets Alice have the key `a` and what is below `a/`.
-const USER_ASKS: &[UserAsk] = &[
-    of("", "/v3/auth/enable", "{}"),
-    of("", AUTHENTICATE, r#"{"name":"root","password":"r"}"#),
-    of("", "/v3/auth/user/add", r#"{"name":"root","password":"r"}"#),
-    of("", "/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
-    of("", "/v3/auth/enable", "{}"),
-    of("", "/v3/auth/status", "{}"),
-    of("", "/v3/auth/user/list", "{}"),
-    of("", AUTHENTICATE, r#"{"name":"root","password":"wrong"}"#),
-    of("", AUTHENTICATE, r#"{"name":"root","password":"r"}"#),
-    of("root", "/v3/auth/user/add", r#"{"name":"alice","password":"a"}"#),
-    of("root", "/v3/auth/user/add", r#"{"name":"bob","options":{"no_password":true}}"#),
-    of("root", "/v3/auth/role/add", r#"{"name":"r"}"#),
-    of("root", "/v3/auth/role/grant", r#"{"name":"r","perm":{"key":"YQ==","permType":"READ"}}"#),
-    of(
+/// Root grants Alice the key `a` and the prefix `a/`.
+const USER_REQUESTS: &[UserRequest] = &[
+    by("", "/v3/auth/enable", "{}"),
+    by("", AUTHENTICATE, r#"{"name":"root","password":"r"}"#),
+    by("", "/v3/auth/user/add", r#"{"name":"root","password":"r"}"#),
+    by("", "/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
+    by("", "/v3/auth/enable", "{}"),
+    by("", "/v3/auth/status", "{}"),
+    by("", "/v3/auth/user/list", "{}"),
+    by("", AUTHENTICATE, r#"{"name":"root","password":"wrong"}"#),
+    by("", AUTHENTICATE, r#"{"name":"root","password":"r"}"#),
+    by("root", "/v3/auth/user/add", r#"{"name":"alice","password":"a"}"#),
+    by("root", "/v3/auth/user/add", r#"{"name":"bob","options":{"no_password":true}}"#),
+    by("root", "/v3/auth/role/add", r#"{"name":"r"}"#),
+    by("root", "/v3/auth/role/grant", r#"{"name":"r","perm":{"key":"YQ==","permType":"READ"}}"#),
+    by(
         "root",
         "/v3/auth/role/grant",
         r#"{"name":"r","perm":{"key":"YS8=","range_end":"YTA=","permType":"READWRITE"}}"#,
     ),
-    of("root", "/v3/auth/role/grant", r#"{"name":"r","perm":{"key":"YQ==","permType":"ALL"}}"#),
-    of("root", "/v3/auth/role/get", r#"{"role":"r"}"#),
-    of("root", "/v3/auth/role/list", "{}"),
-    of("root", "/v3/auth/user/grant", r#"{"user":"alice","role":"r"}"#),
-    of("", AUTHENTICATE, r#"{"name":"alice","password":"a"}"#),
-    of("", AUTHENTICATE, r#"{"name":"bob"}"#),
-    of("alice", "/v3/auth/user/get", r#"{"name":"alice"}"#),
-    of("alice", "/v3/auth/user/get", r#"{"name":"root"}"#),
-    of("alice", "/v3/auth/user/list", "{}"),
-    of("alice", "/v3/kv/put", r#"{"key":"YS8x","value":"MQ=="}"#),
-    of("alice", "/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
-    of("alice", "/v3/kv/range", r#"{"key":"YQ=="}"#),
-    of("alice", "/v3/kv/range", r#"{"key":"YS8=","range_end":"YTA="}"#),
-    of("alice", "/v3/kv/range", r#"{"key":"YQ==","range_end":"Yg=="}"#),
-    of("", "/v3/kv/range", r#"{"key":"YQ=="}"#),
-    of("nobody", "/v3/kv/range", r#"{"key":"YQ=="}"#),
-    of("alice", "/v3/lease/grant", r#"{"TTL":"1000","ID":"7"}"#),
-    of("", "/v3/lease/grant", r#"{"TTL":"1000","ID":"8"}"#),
-    of("alice", "/v3/maintenance/hashkv", "{}"),
-    of("root", "/v3/auth/role/revoke", r#"{"role":"r","key":"YQ=="}"#),
-    of("alice", "/v3/kv/range", r#"{"key":"YQ=="}"#),
-    of("root", "/v3/auth/user/revoke", r#"{"name":"alice","role":"r"}"#),
-    of("root", "/v3/auth/role/delete", r#"{"role":"r"}"#),
-    of("root", "/v3/auth/user/changepw", r#"{"name":"alice","password":"b"}"#),
-    of("alice", "/v3/kv/range", r#"{"key":"YS8x"}"#),
-    of("root", "/v3/auth/user/delete", r#"{"name":"alice"}"#),
-    of("root", "/v3/auth/user/delete", r#"{"name":"root"}"#),
-    of("root", "/v3/auth/disable", "{}"),
-    of("root", "/v3/kv/range", r#"{"key":"YS8x"}"#),
+    by("root", "/v3/auth/role/grant", r#"{"name":"r","perm":{"key":"YQ==","permType":"ALL"}}"#),
+    by("root", "/v3/auth/role/get", r#"{"role":"r"}"#),
+    by("root", "/v3/auth/role/list", "{}"),
+    by("root", "/v3/auth/user/grant", r#"{"user":"alice","role":"r"}"#),
+    by("", AUTHENTICATE, r#"{"name":"alice","password":"a"}"#),
+    by("", AUTHENTICATE, r#"{"name":"bob"}"#),
+    by("alice", "/v3/auth/user/get", r#"{"name":"alice"}"#),
+    by("alice", "/v3/auth/user/get", r#"{"name":"root"}"#),
+    by("alice", "/v3/auth/user/list", "{}"),
+    by("alice", "/v3/kv/put", r#"{"key":"YS8x","value":"MQ=="}"#),
+    by("alice", "/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
+    by("alice", "/v3/kv/range", r#"{"key":"YQ=="}"#),
+    by("alice", "/v3/kv/range", r#"{"key":"YS8=","range_end":"YTA="}"#),
+    by("alice", "/v3/kv/range", r#"{"key":"YQ==","range_end":"Yg=="}"#),
+    by("", "/v3/kv/range", r#"{"key":"YQ=="}"#),
+    by("nobody", "/v3/kv/range", r#"{"key":"YQ=="}"#),
+    by("alice", "/v3/lease/grant", r#"{"TTL":"1000","ID":"7"}"#),
+    by("", "/v3/lease/grant", r#"{"TTL":"1000","ID":"8"}"#),
+    by("alice", "/v3/maintenance/hashkv", "{}"),
+    by("root", "/v3/auth/role/revoke", r#"{"role":"r","key":"YQ=="}"#),
+    by("alice", "/v3/kv/range", r#"{"key":"YQ=="}"#),
+    by("root", "/v3/auth/user/revoke", r#"{"name":"alice","role":"r"}"#),
+    by("root", "/v3/auth/role/delete", r#"{"role":"r"}"#),
+    by("root", "/v3/auth/user/changepw", r#"{"name":"alice","password":"b"}"#),
+    by("alice", "/v3/kv/range", r#"{"key":"YS8x"}"#),
+    by("root", "/v3/auth/user/delete", r#"{"name":"alice"}"#),
+    by("root", "/v3/auth/user/delete", r#"{"name":"root"}"#),
+    by("root", "/v3/auth/disable", "{}"),
+    by("root", "/v3/kv/range", r#"{"key":"YS8x"}"#),
 ];
 
-/// Answers but for what has to differ between two clusters.
+/// An HTTP response without the parts that must differ between two clusters.
 #[derive(PartialEq, Debug)]
-struct Told {
+struct Normalized {
     status: String,
     headers: Vec<String>,
-    /// One a line.
+    /// One JSON value per line of the body.
     values: Vec<Value>,
-    /// What is no JSON.
+    /// The body, if it is not JSON.
     text: String,
 }
 
-impl Told {
-    fn new(answer: &raw::Headed) -> Told {
-        let values: Result<Vec<Value>, _> = answer.body.lines().map(serde_json::from_str).collect();
+impl Normalized {
+    fn new(response: &raw::Headed) -> Normalized {
+        let values: Result<Vec<Value>, _> =
+            response.body.lines().map(serde_json::from_str).collect();
         let mut values = values.unwrap_or_default();
-        values.iter_mut().for_each(level);
-        let text = if values.is_empty() { answer.body.clone() } else { String::new() };
-        let mut headers: Vec<String> = answer
+        values.iter_mut().for_each(normalize);
+        let text = if values.is_empty() { response.body.clone() } else { String::new() };
+        let mut headers: Vec<String> = response
             .headers
             .iter()
             .filter(|(name, _)| !["date", "content-length", "connection"].contains(&name.as_str()))
@@ -254,14 +256,14 @@ impl Told {
             .map(|(name, value)| format!("{name}: {value}"))
             .collect();
         headers.sort();
-        Told { status: answer.status.clone(), headers, values, text }
+        Normalized { status: response.status.clone(), headers, values, text }
     }
 }
 
-/// Takes ids, terms and addresses out of an answer; where JSON is wrong, only the beginning of the
-/// text is promised.
-fn level(value: &mut Value) {
-    const OWN: [&str; 15] = [
+/// Masks IDs, terms and addresses in a response. Also masks JSON parse errors, because only their
+/// prefix has to match etcd.
+fn normalize(value: &mut Value) {
+    const MASKED: [&str; 15] = [
         "cluster_id",
         "member_id",
         "raft_term",
@@ -281,16 +283,16 @@ fn level(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (name, field) in fields.iter_mut() {
-                // The leader of an election is an object, and the same.
-                let is_own = OWN.contains(&name.as_str()) && !field.is_object();
-                if is_own && field.as_str() != Some("Zm9v") {
+                // An election's `leader` is an object and must match.
+                let is_masked = MASKED.contains(&name.as_str()) && !field.is_object();
+                if is_masked && field.as_str() != Some("Zm9v") {
                     *field = Value::Null;
                 }
-                if name == "message" && field.as_str().is_some_and(is_about_json) {
-                    *field = Value::from("what is wrong with the JSON");
+                if name == "message" && field.as_str().is_some_and(is_json_error) {
+                    *field = Value::from("JSON parse error");
                 }
-                level(field);
-                // They come in the order of their ids.
+                normalize(field);
+                // Members are sorted by ID, which differs between clusters.
                 if name == "members"
                     && let Value::Array(members) = field
                 {
@@ -298,40 +300,40 @@ fn level(value: &mut Value) {
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(level),
+        Value::Array(items) => items.iter_mut().for_each(normalize),
         _ => {}
     }
 }
 
-fn is_about_json(message: &str) -> bool {
+fn is_json_error(message: &str) -> bool {
     message.starts_with("proto:") || message.starts_with("invalid character")
 }
 
-async fn both(scene: &Scene) -> Result<[Cluster; 2]> {
+async fn start_both(scene: &Scene) -> Result<[Cluster; 2]> {
     let start = |program, name| Plan::new(program, 1, &scene.directory.join(name)).start();
     let (etcd, subject) =
         tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
-/// What etcd and the subject answer.
-async fn answers(
+/// Returns the responses of etcd and of the server under test.
+async fn send_to_both(
     clusters: &[Cluster; 2],
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &str,
-) -> Result<[Told; 2]> {
+) -> Result<[Normalized; 2]> {
     let [etcd, subject] = clusters
         .each_ref()
         .map(|cluster| raw::http_with(&cluster.members[0].address, method, path, headers, body));
     let (etcd, subject) = tokio::try_join!(etcd, subject)?;
-    Ok([Told::new(&etcd), Told::new(&subject)])
+    Ok([Normalized::new(&etcd), Normalized::new(&subject)])
 }
 
-async fn compare(clusters: &[Cluster; 2], asks: &[Ask]) -> Result<()> {
-    for Ask { method, path, headers, body } in asks {
-        let [etcd, subject] = answers(clusters, method, path, headers, body).await?;
+async fn compare(clusters: &[Cluster; 2], requests: &[HttpRequest]) -> Result<()> {
+    for HttpRequest { method, path, headers, body } in requests {
+        let [etcd, subject] = send_to_both(clusters, method, path, headers, body).await?;
         ensure!(
             etcd == subject,
             "{method} {path} {headers:?} {body}\n  etcd: {etcd:#?}\n  here: {subject:#?}"
@@ -340,75 +342,78 @@ async fn compare(clusters: &[Cluster; 2], asks: &[Ask]) -> Result<()> {
     Ok(())
 }
 
-/// Every request is answered as by etcd.
+/// Every request gets the same response as from etcd.
 pub async fn answers_as_etcds(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    compare(&both(&scene).await?, ASKS).await?;
+    compare(&start_both(&scene).await?, REQUESTS).await?;
     Ok(Verdict::Passed)
 }
 
-/// Users are made, and ask: each shows the token that they were given, as `Authorization`.
+/// Creates users and sends requests as them, each with its token in the `Authorization` header.
 pub async fn users_are_etcds(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
+    let clusters = start_both(&scene).await?;
     let mut tokens: [BTreeMap<String, String>; 2] = Default::default();
-    for UserAsk { user, path, body } in USER_ASKS {
-        let mut told = Vec::new();
+    for UserRequest { user, path, body } in USER_REQUESTS {
+        let mut results = Vec::new();
         for (cluster, tokens) in clusters.iter().zip(&mut tokens) {
             let token = tokens.get(*user).cloned().unwrap_or_else(|| "invented.1".to_owned());
-            let shown = [("Authorization", token.as_str())];
-            let headers: &[(&str, &str)] = if user.is_empty() { &[] } else { &shown };
+            let authorization = [("Authorization", token.as_str())];
+            let headers: &[(&str, &str)] = if user.is_empty() { &[] } else { &authorization };
             let address = &cluster.members[0].address;
-            let answer = raw::http_with(address, "POST", path, headers, body).await?;
-            if *path == AUTHENTICATE && answer.status == "200" {
-                let (asked, given): (Value, Value) =
-                    (serde_json::from_str(body)?, serde_json::from_str(&answer.body)?);
-                let text = |value: &Value| value.as_str().map(str::to_owned).context("a text");
-                tokens.insert(text(&asked["name"])?, text(&given["token"])?);
+            let response = raw::http_with(address, "POST", path, headers, body).await?;
+            if *path == AUTHENTICATE && response.status == "200" {
+                let (sent, given): (Value, Value) =
+                    (serde_json::from_str(body)?, serde_json::from_str(&response.body)?);
+                let text =
+                    |value: &Value| value.as_str().map(str::to_owned).context("not a string");
+                tokens.insert(text(&sent["name"])?, text(&given["token"])?);
             }
-            told.push(Told::new(&answer));
+            results.push(Normalized::new(&response));
         }
-        let (etcd, here) = (&told[0], &told[1]);
-        ensure!(etcd == here, "{user} {path} {body}\n  etcd: {etcd:#?}\n  here: {here:#?}");
+        let (etcd, ours) = (&results[0], &results[1]);
+        ensure!(etcd == ours, "{user} {path} {body}\n  etcd: {etcd:#?}\n  here: {ours:#?}");
     }
-    ensure!(tokens[0].len() == 2, "root and Alice were let in, and not {:?}", tokens[0].keys());
+    ensure!(tokens[0].len() == 2, "expected tokens for root and Alice, got {:?}", tokens[0].keys());
     Ok(Verdict::Passed)
 }
 
-/// All paths of the .proto files are asked for here, and all have the name of etcd 3.3's as well.
+/// These tests cover every path in the proto files, and every path also exists under etcd 3.3's
+/// `/v3beta` prefix.
 pub async fn every_path_is_etcds(scene: Scene) -> Result<Verdict> {
     let posted = |line: &'static str| line.trim().strip_prefix("post: \"")?.strip_suffix('"');
     let paths: Vec<&str> = PROTOS.into_iter().flat_map(str::lines).filter_map(posted).collect();
-    let mut asked: Vec<&str> = ASKS.iter().chain(MORE_ASKS).map(|ask| ask.path).collect();
-    asked.extend(USER_ASKS.iter().map(|ask| ask.path));
-    asked.extend(STREAMS.map(|(path, _, _)| path));
-    asked.push(SNAPSHOT);
-    let is_left_out = |path: &&&str| !asked.contains(path);
-    let left_out: Vec<&&str> = paths.iter().filter(is_left_out).collect();
-    ensure!(left_out.is_empty() && !paths.is_empty(), "never compared: {left_out:?}");
+    let mut covered: Vec<&str> =
+        REQUESTS.iter().chain(MORE_REQUESTS).map(|request| request.path).collect();
+    covered.extend(USER_REQUESTS.iter().map(|request| request.path));
+    covered.extend(STREAMS.map(|(path, _, _)| path));
+    covered.push(SNAPSHOT);
+    let is_uncovered = |path: &&&str| !covered.contains(path);
+    let uncovered: Vec<&&str> = paths.iter().filter(is_uncovered).collect();
+    ensure!(uncovered.is_empty() && !paths.is_empty(), "never compared: {uncovered:?}");
 
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
-    // Without one, etcd has other things to say of downgrades.
+    let clusters = start_both(&scene).await?;
+    // etcd responds differently to downgrade requests until it has a cluster version.
     shapes::wait_cluster_version(&clusters).await?;
-    compare(&clusters, MORE_ASKS).await?;
+    compare(&clusters, MORE_REQUESTS).await?;
     for path in paths {
         let path = path.replace("/v3/", "/v3beta/");
-        // Refused, as all are reached by POST; but what is no path is not found.
-        let [etcd, here] = answers(&clusters, "GET", &path, &[], "").await?;
-        ensure!(etcd == here && here.status == "501", "{path}\n  etcd: {etcd:?}\n  here: {here:?}");
+        // All paths require POST, so a GET returns 501. An unknown path would return 404.
+        let [etcd, ours] = send_to_both(&clusters, "GET", &path, &[], "").await?;
+        ensure!(etcd == ours && ours.status == "501", "{path}\n  etcd: {etcd:?}\n  here: {ours:?}");
     }
     Ok(Verdict::Passed)
 }
 
-/// Streams that stay open: the path, the requests, and how many lines come. The key has the revisions 2 to 4, of which
-/// the first is compacted.
+/// Long-lived streams: the path, the request body, and the expected number of lines. The key has
+/// revisions 2 to 4, and revision 2 is compacted.
 const STREAMS: [(&str, &str, usize); 5] = [
     ("/v3/watch", r#"{"create_request":{"key":"Zm9v","start_revision":"3"}}"#, 2),
     ("/v3/watch", r#"{"create_request":{"key":"Zm9v","start_revision":"2"}}"#, 2),
@@ -421,7 +426,7 @@ const STREAMS: [(&str, &str, usize); 5] = [
     ("/v3/election/observe", r#"{"name":"ZQ=="}"#, 1),
 ];
 
-/// What is put before the streams begin.
+/// Requests sent before the streams are opened.
 const BEFORE_STREAMS: [(&str, &str); 6] = [
     ("/v3/kv/put", r#"{"key":"Zm9v","value":"MQ=="}"#),
     ("/v3/kv/put", r#"{"key":"Zm9v","value":"Mg=="}"#),
@@ -431,50 +436,52 @@ const BEFORE_STREAMS: [(&str, &str); 6] = [
     ("/v3/kv/compaction", r#"{"revision":"3"}"#),
 ];
 
-/// The lines of streams are etcd's: events from the past and as they come, refusals, the end of a watch, an election.
+/// Streamed lines match etcd: past and live events, rejections, watch cancellation, and election
+/// observation.
 pub async fn streams_are_etcds(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
+    let clusters = start_both(&scene).await?;
     let addresses = [0, 1].map(|at| clusters[at].members[0].address.clone());
     for address in &addresses {
         for (path, body) in BEFORE_STREAMS {
-            let answer = raw::http_with(address, "POST", path, &[], body).await?;
-            ensure!(answer.status == "200", "{path}: {answer:?}");
+            let response = raw::http_with(address, "POST", path, &[], body).await?;
+            ensure!(response.status == "200", "{path}: {response:?}");
         }
     }
     for (path, body, count) in STREAMS {
-        let [etcd, here] = addresses.each_ref().map(|at| raw::first_lines(at, path, body, count));
-        let (etcd, here) = tokio::try_join!(etcd, here)?;
-        let (etcd, here) = (Told::new(&etcd), Told::new(&here));
-        ensure!(etcd == here, "{path} {body}\n  etcd: {etcd:#?}\n  here: {here:#?}");
+        let [etcd, ours] = addresses.each_ref().map(|at| raw::first_lines(at, path, body, count));
+        let (etcd, ours) = tokio::try_join!(etcd, ours)?;
+        let (etcd, ours) = (Normalized::new(&etcd), Normalized::new(&ours));
+        ensure!(etcd == ours, "{path} {body}\n  etcd: {etcd:#?}\n  here: {ours:#?}");
     }
-    // An event that is yet to come. The revision is the next one, so that it cannot be missed.
+    // A live event. The watch starts at the next revision, so it cannot miss the put.
     let next = r#"{"create_request":{"key":"Zm9v","start_revision":"6","prev_kv":true}}"#;
     let event = async |address: &str| {
         let put = r#"{"key":"Zm9v","value":"NA=="}"#;
         let put = raw::http_with(address, "POST", "/v3/kv/put", &[], put);
         let (lines, put) = tokio::try_join!(raw::first_lines(address, "/v3/watch", next, 2), put)?;
         ensure!(put.status == "200", "{put:?}");
-        // Whether the watch is there before the put is a matter of luck, and told by the first line's revision.
-        anyhow::Ok(Told::new(&lines).values.pop())
+        // The first line's revision depends on whether the watch or the put came first, so compare
+        // only the last line.
+        anyhow::Ok(Normalized::new(&lines).values.pop())
     };
-    let (etcd, here) = tokio::try_join!(event(&addresses[0]), event(&addresses[1]))?;
-    ensure!(etcd == here && etcd.is_some(), "\n  etcd: {etcd:#?}\n  here: {here:#?}");
-    // A snapshot ends by itself; its last line is a hash.
+    let (etcd, ours) = tokio::try_join!(event(&addresses[0]), event(&addresses[1]))?;
+    ensure!(etcd == ours && etcd.is_some(), "\n  etcd: {etcd:#?}\n  here: {ours:#?}");
+    // A snapshot stream ends on its own, and its last line is a hash.
     let last = async |address: &str| {
-        let answer = raw::http_with(address, "POST", SNAPSHOT, &[], "{}").await?;
-        let mut last = Told::new(&answer).values.pop().context("no line")?;
+        let response = raw::http_with(address, "POST", SNAPSHOT, &[], "{}").await?;
+        let mut last = Normalized::new(&response).values.pop().context("no line")?;
         let blob = last["result"]["blob"].take();
-        anyhow::Ok((answer.status, last, blob.as_str().map(str::len)))
+        anyhow::Ok((response.status, last, blob.as_str().map(str::len)))
     };
-    let (etcd, here) = tokio::try_join!(last(&addresses[0]), last(&addresses[1]))?;
-    ensure!(etcd == here, "\n  etcd: {etcd:?}\n  here: {here:?}");
+    let (etcd, ours) = tokio::try_join!(last(&addresses[0]), last(&addresses[1]))?;
+    ensure!(etcd == ours, "\n  etcd: {etcd:?}\n  here: {ours:?}");
     Ok(Verdict::Passed)
 }
 
-/// What a websocket answers to one message: the status of the upgrade, and its first messages.
+/// Opens a WebSocket, sends one message, and returns the first `count` messages received.
 async fn by_websocket(
     address: &str,
     path: &str,
@@ -492,17 +499,17 @@ async fn by_websocket(
         head.push(stream.read_u8().await?);
     }
     let head = String::from_utf8_lossy(&head);
-    // The answer to that key, from RFC 6455.
+    // The `Sec-WebSocket-Accept` value for that key, from RFC 6455.
     let accepted = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
-    ensure!(head.contains(" 101 ") && head.contains(accepted), "no websocket: {head}");
-    // A frame of text with a short length, and a mask that changes nothing.
+    ensure!(head.contains(" 101 ") && head.contains(accepted), "upgrade failed: {head}");
+    // A text frame with a 7-bit length and an all-zero mask.
     let mut frame = vec![0x81, 0x80 | u8::try_from(message.len())?, 0, 0, 0, 0];
-    ensure!(message.len() < 126, "a longer message has its length elsewhere");
+    ensure!(message.len() < 126, "the message is too long for a 7-bit length");
     frame.extend(message.as_bytes());
     stream.write_all(&frame).await?;
     let mut messages = Vec::new();
     while messages.len() < count {
-        ensure!(stream.read_u8().await? == 0x81, "a frame that is no whole text");
+        ensure!(stream.read_u8().await? == 0x81, "expected a final text frame");
         let length = match stream.read_u8().await? {
             126 => usize::from(stream.read_u16().await?),
             short => usize::from(short),
@@ -510,32 +517,32 @@ async fn by_websocket(
         let mut text = vec![0; length];
         stream.read_exact(&mut text).await?;
         let mut value = serde_json::from_slice(&text)?;
-        level(&mut value);
+        normalize(&mut value);
         messages.push(value);
     }
     Ok(messages)
 }
 
-/// A browser watches through a websocket, and gets etcd's messages.
+/// A watch over a WebSocket, as a browser would open it, gets the same messages as from etcd.
 pub async fn a_websocket_watches(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = both(&scene).await?;
+    let clusters = start_both(&scene).await?;
     let watch = r#"{"create_request":{"key":"Zm9v","start_revision":"2"}}"#;
-    let told = clusters.each_ref().map(|cluster| async move {
+    let results = clusters.each_ref().map(|cluster| async move {
         cluster.client(0).put("foo", "bar").await?;
         let address = &cluster.members[0].address;
-        let answer = by_websocket(address, "/v3/watch", watch, 2);
-        tokio::time::timeout(MESSAGES_WITHIN, answer).await.context("no messages")?
+        let response = by_websocket(address, "/v3/watch", watch, 2);
+        tokio::time::timeout(MESSAGES_TIMEOUT, response).await.context("no messages")?
     });
-    let [etcd, here] = told;
-    let (etcd, here) = tokio::try_join!(etcd, here)?;
-    ensure!(etcd == here, "\n  etcd: {etcd:#?}\n  here: {here:#?}");
+    let [etcd, ours] = results;
+    let (etcd, ours) = tokio::try_join!(etcd, ours)?;
+    ensure!(etcd == ours, "\n  etcd: {etcd:#?}\n  here: {ours:#?}");
     Ok(Verdict::Passed)
 }
 
-/// An ordinary client of HTTP/1.1 is served: curl, with what it does by itself.
+/// The gateway works with an ordinary HTTP/1.1 client: curl, with its default behaviour.
 pub async fn curl_is_served(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let address = cluster.members[0].address.clone();
@@ -550,28 +557,32 @@ pub async fn curl_is_served(scene: Scene) -> Result<Verdict> {
     }
     let url = |path: &str| format!("http://{address}{path}");
     let put = r#"{"key":"Zm9v","value":"YmFy"}"#.to_owned();
-    let told = curl(vec![url("/v3/kv/put"), "-d".into(), put]).await?;
-    ensure!(told.contains(r#""revision":"2""#), "{told}");
+    let results = curl(vec![url("/v3/kv/put"), "-d".into(), put]).await?;
+    ensure!(results.contains(r#""revision":"2""#), "{results}");
     let get = r#"{"key":"Zm9v"}"#.to_owned();
-    // A body above a kilobyte makes curl ask first (Expect: 100-continue).
+    // curl sends `Expect: 100-continue` before a large body.
     let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(300_000));
     let file = scene.directory.join("large.json");
     std::fs::write(&file, large)?;
-    let told = curl(vec![
+    let results = curl(vec![
         url("/v3/kv/put"),
         "-H".into(),
         "Expect: 100-continue".into(),
         "--data-binary".into(),
         format!("@{}", file.display()),
     ]);
-    ensure!(told.await?.contains(r#""revision":"3""#), "the large value was not written");
+    ensure!(results.await?.contains(r#""revision":"3""#), "the large value was not written");
     // Two requests on one connection.
-    let told = curl(vec!["-d".into(), get, url("/v3/kv/range"), url("/v3/kv/range")]).await?;
-    ensure!(told.matches(r#""count":"1""#).count() == 2, "{}", &told[..told.len().min(500)]);
+    let results = curl(vec!["-d".into(), get, url("/v3/kv/range"), url("/v3/kv/range")]).await?;
+    ensure!(
+        results.matches(r#""count":"1""#).count() == 2,
+        "{}",
+        &results[..results.len().min(500)]
+    );
     Ok(Verdict::Passed)
 }
 
-/// Names and origins that are not listed are told so as by etcd.
+/// Unlisted hosts and origins get the same responses as from etcd.
 pub async fn hosts_and_origins_are_checked(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
@@ -585,13 +596,13 @@ pub async fn hosts_and_origins_are_checked(scene: Scene) -> Result<Verdict> {
     for (host, origin) in
         [("localhost:1", "http://a:1"), ("a", "http://b:1"), ("b:1", "http://a:1"), ("[::1]:1", "")]
     {
-        let told = [&etcd, &subject].map(|cluster| async {
+        let results = [&etcd, &subject].map(|cluster| async {
             let headers = [("Host", host), ("Origin", origin)];
             let address = &cluster.members[0].address;
-            let answer = raw::http_with(address, "GET", "/health", &headers, "").await;
-            answer.map(|answer| Told::new(&answer)).context("ask")
+            let response = raw::http_with(address, "GET", "/health", &headers, "").await;
+            response.map(|response| Normalized::new(&response)).context("GET /health")
         });
-        let [etcd, subject] = told;
+        let [etcd, subject] = results;
         let (etcd, subject) = tokio::try_join!(etcd, subject)?;
         ensure!(etcd == subject, "{host} {origin}\n  etcd: {etcd:#?}\n  here: {subject:#?}");
     }

@@ -1,4 +1,5 @@
-//! Clients that mean no good. Whatever they do, the next client is served, and memory stays bounded.
+//! Misbehaving clients. Whatever they send, other clients are still served and memory stays
+//! bounded.
 
 use std::time::{Duration, Instant};
 
@@ -18,10 +19,10 @@ use tonic::Code;
 use crate::raw;
 
 const H2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const SERVED_WITHIN: Duration = Duration::from_secs(5);
-/// How long a connection that says nonsense is listened to.
-const PATIENCE: Duration = Duration::from_millis(100);
-const NONSENSE_ROUNDS: usize = 60;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the server to react to a misbehaving connection.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
+const GARBAGE_ROUNDS: usize = 60;
 const MIB: u64 = 1 << 20;
 const CLIENT_METHODS: [&str; 11] = [
     "etcdserverpb.KV/Range",
@@ -53,22 +54,22 @@ const PEER_METHODS: [&str; 14] = [
     "instar.peer.Peer/ChangeMembership",
 ];
 
-/// Another client is served as if nothing were.
-async fn still_serves(cluster: &mut Cluster) -> Result<()> {
+/// Checks that a well-behaved client is served promptly and that the member has not panicked.
+async fn check_still_serving(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.client(0);
-    let asked = Instant::now();
-    within(SERVED_WITHIN, client.put("still", "here")).await.context("a put afterwards")?;
-    within(SERVED_WITHIN, client.get("still")).await.context("a get afterwards")?;
-    let ended = cluster.members[0].ended()?;
-    ensure!(ended.is_none(), "the member ended: {ended:?}");
-    ensure!(asked.elapsed() < SERVED_WITHIN, "others are served slowly");
+    let started = Instant::now();
+    within(REQUEST_TIMEOUT, client.put("still", "here")).await.context("a put afterwards")?;
+    within(REQUEST_TIMEOUT, client.get("still")).await.context("a get afterwards")?;
+    let exit = cluster.members[0].ended()?;
+    ensure!(exit.is_none(), "the member exited: {exit:?}");
+    ensure!(started.elapsed() < REQUEST_TIMEOUT, "other clients are served too slowly");
     let log = cluster.members[0].log();
     let panic = log.lines().find(|line| line.contains("panicked at"));
-    ensure!(panic.is_none(), "the log tells of a panic: {panic:?}");
+    ensure!(panic.is_none(), "the member panicked: {panic:?}");
     Ok(())
 }
 
-/// Garbage at every level: TCP, HTTP/2 frames, gRPC frames, protobuf.
+/// Sends garbage at every layer: TCP, HTTP/2 frames, gRPC frames and protobuf.
 pub async fn bytes_that_are_no_message(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let address = cluster.members[0].address.clone();
@@ -78,57 +79,57 @@ pub async fn bytes_that_are_no_message(scene: Scene) -> Result<Verdict> {
         random.fill_bytes(&mut bytes);
         bytes
     };
-    talk_nonsense(&address, &CLIENT_METHODS, &mut garbage).await?;
-    still_serves(&mut cluster).await?;
+    send_garbage(&address, &CLIENT_METHODS, &mut garbage).await?;
+    check_still_serving(&mut cluster).await?;
     if scene.is_instar() {
         let url = cluster.members[0].peer_url();
         let peers = url.trim_start_matches("http://");
-        talk_nonsense(peers, &PEER_METHODS, &mut garbage).await.context("the peer port")?;
-        still_serves(&mut cluster).await?;
+        send_garbage(peers, &PEER_METHODS, &mut garbage).await.context("the peer port")?;
+        check_still_serving(&mut cluster).await?;
     }
     let depth = deep_txn(5_000);
-    let answer = raw::grpc_answer(&address, "/etcdserverpb.KV/Txn", raw::framed(&depth)).await?;
-    scene.note(format!("a transaction 5,000 deep: {answer}"));
-    ensure!(!answer.starts_with("0 "), "a transaction 5,000 deep was accepted");
-    still_serves(&mut cluster).await?;
+    let response = raw::grpc_answer(&address, "/etcdserverpb.KV/Txn", raw::framed(&depth)).await?;
+    scene.note(format!("transaction nested 5,000 deep: {response}"));
+    ensure!(!response.starts_with("0 "), "a transaction nested 5,000 deep was accepted");
+    check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// Begins connections with garbage, and calls methods with it.
-async fn talk_nonsense(
+/// Opens connections with garbage, then calls each method with garbage.
+async fn send_garbage(
     address: &str,
     methods: &[&str],
     garbage: &mut impl FnMut(usize) -> Vec<u8>,
 ) -> Result<()> {
     let mut exchanges = tokio::task::JoinSet::new();
-    for bytes in openings(garbage) {
+    for bytes in bad_prefaces(garbage) {
         let address = address.to_owned();
-        exchanges.spawn(async move { raw::exchange(&address, &bytes, PATIENCE).await });
+        exchanges.spawn(async move { raw::exchange(&address, &bytes, SHORT_TIMEOUT).await });
     }
     while let Some(exchanged) = exchanges.join_next().await {
         exchanged??;
     }
-    for round in 0..NONSENSE_ROUNDS {
+    for round in 0..GARBAGE_ROUNDS {
         for method in methods {
             let mut body = raw::framed(&garbage(1 + round)).to_vec();
             match round % 4 {
                 0 => {}
-                // The frame's length does not fit, or it says that it is compressed.
+                // Corrupt the frame's length, or set its compressed flag.
                 1 => body[4] ^= 0x15,
                 2 => body[1] = 0xff,
                 _ => body[0] = 1,
             }
             let path = format!("/{method}");
-            let answer = raw::grpc_answer(address, &path, body.into());
-            let answer = answer.await.with_context(|| format!("{path}, round {round}"))?;
-            ensure!(round != 2 || !answer.starts_with("0 "), "{path} took a message of 4 GiB");
+            let response = raw::grpc_answer(address, &path, body.into());
+            let response = response.await.with_context(|| format!("{path}, round {round}"))?;
+            ensure!(round != 2 || !response.starts_with("0 "), "{path} accepted a 4 GiB message");
         }
     }
     Ok(())
 }
 
-/// What a connection may begin with that is no request: nothing, TLS, wrong HTTP, and random bytes.
-fn openings(garbage: &mut impl FnMut(usize) -> Vec<u8>) -> Vec<Vec<u8>> {
+/// Returns invalid first bytes of a connection: nothing, TLS, malformed HTTP, and random data.
+fn bad_prefaces(garbage: &mut impl FnMut(usize) -> Vec<u8>) -> Vec<Vec<u8>> {
     let mut sent = vec![
         b"".to_vec(),
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
@@ -139,10 +140,10 @@ fn openings(garbage: &mut impl FnMut(usize) -> Vec<u8>) -> Vec<Vec<u8>> {
         H2_PREFACE.to_vec(),
         H2_PREFACE[..10].to_vec(),
     ];
-    for _ in 0..NONSENSE_ROUNDS {
+    for _ in 0..GARBAGE_ROUNDS {
         sent.push(garbage(200));
         sent.push([H2_PREFACE, &garbage(300)].concat());
-        // A settings frame, then a frame of a random kind with a random payload.
+        // A SETTINGS frame, then a frame of a random type with a random payload.
         let mut frame = [H2_PREFACE, b"\0\0\0\x04\0\0\0\0\0"].concat();
         let payload = garbage(64);
         frame.extend([0, 0, 64, payload[0] % 12, payload[1], 0, 0, 0, payload[2] | 1]);
@@ -152,7 +153,7 @@ fn openings(garbage: &mut impl FnMut(usize) -> Vec<u8>) -> Vec<Vec<u8>> {
     sent
 }
 
-/// A transaction in a transaction in a transaction, built from the inside.
+/// Encodes a transaction nested `depth` levels deep, starting from the innermost.
 fn deep_txn(depth: usize) -> Vec<u8> {
     let mut inner = Vec::new();
     for _ in 0..depth {
@@ -167,44 +168,45 @@ fn deep_txn(depth: usize) -> Vec<u8> {
     inner
 }
 
-/// Requests beyond the limits are refused with etcd's codes, many at once too, without holding memory.
+/// Many concurrent oversized requests are rejected with etcd's status codes, and memory stays
+/// bounded.
 pub async fn oversized_requests(scene: Scene) -> Result<Verdict> {
-    const AT_ONCE: usize = 64;
+    const CONCURRENCY: usize = 64;
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    let mut refused = tokio::task::JoinSet::new();
-    for at in 0..AT_ONCE {
+    let mut rejected = tokio::task::JoinSet::new();
+    for at in 0..CONCURRENCY {
         let client = cluster.client(0);
         let length = if at % 2 == 0 { 1_600_000 } else { 40_000_000 };
-        refused.spawn(async move { client.put("big", &"v".repeat(length)).await.err() });
+        rejected.spawn(async move { client.put("big", &"v".repeat(length)).await.err() });
     }
-    while let Some(status) = refused.join_next().await {
+    while let Some(status) = rejected.join_next().await {
         let status = status?.context("an oversized put was accepted")?;
-        // What is far too large may also have its stream reset while it is being sent.
+        // A request far above the limit may have its stream reset while it is still being sent.
         let allowed =
             [Code::InvalidArgument, Code::ResourceExhausted, Code::Internal, Code::Unknown];
-        ensure!(allowed.contains(&status.code()), "refused with {status}");
+        ensure!(allowed.contains(&status.code()), "unexpected status: {status}");
     }
     let resident = cluster.members[0].resident_bytes()?;
-    scene.note(format!("{} MiB resident after {AT_ONCE} oversized puts", resident / MIB));
+    scene.note(format!("{} MiB resident after {CONCURRENCY} oversized puts", resident / MIB));
     ensure!(!scene.is_instar() || resident < 600 * MIB, "memory is not bounded");
-    still_serves(&mut cluster).await?;
+    check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// Idle connections, half of them silent, half having said that they speak HTTP/2.
+/// Holds many idle connections. Half send nothing, and half send only the HTTP/2 preface.
 pub async fn idle_connections(scene: Scene) -> Result<Verdict> {
     const WANTED: u64 = 10_000;
-    /// Files that the process has open otherwise.
+    /// Headroom for the other open files of this process.
     const OTHER_FILES: u64 = 200;
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit on files")?;
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("read the open file limit")?;
     let raised = hard.min(soft.max(WANTED + OTHER_FILES));
-    setrlimit(Resource::RLIMIT_NOFILE, raised, hard).context("raise the limit on files")?;
+    setrlimit(Resource::RLIMIT_NOFILE, raised, hard).context("raise the open file limit")?;
     if raised < WANTED + OTHER_FILES {
         let reason = format!("the limit on open files is {raised}, too low for {WANTED} clients");
         return Ok(Verdict::Skipped(reason));
     }
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    still_serves(&mut cluster).await?;
+    check_still_serving(&mut cluster).await?;
     let before = cluster.members[0].resident_bytes()?;
     let mut idle = Vec::new();
     for at in 0..WANTED {
@@ -215,22 +217,25 @@ pub async fn idle_connections(scene: Scene) -> Result<Verdict> {
         }
         idle.push(stream);
     }
-    still_serves(&mut cluster).await?;
+    check_still_serving(&mut cluster).await?;
     let after = cluster.members[0].resident_bytes()?;
-    let each = after.saturating_sub(before) / WANTED;
-    scene.note(format!("{WANTED} idle connections, {} KiB each", each / 1024));
-    ensure!(!scene.is_instar() || each < 64 * 1024, "{each} bytes for each idle connection");
+    let per_connection = after.saturating_sub(before) / WANTED;
+    scene.note(format!("{WANTED} idle connections, {} KiB each", per_connection / 1024));
+    ensure!(
+        !scene.is_instar() || per_connection < 64 * 1024,
+        "{per_connection} bytes per idle connection"
+    );
     drop(idle);
-    still_serves(&mut cluster).await?;
+    check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
-/// Clients that ask for much and read nothing.
+/// Clients that request large responses and never read them.
 pub async fn a_client_that_never_reads(scene: Scene) -> Result<Verdict> {
     const VALUE_BYTES: usize = 1_000_000;
     const VALUES: usize = 16;
     const CONNECTIONS: usize = 8;
-    /// Answers worth 16 MB each.
+    /// Requests per connection. Each response is 16 MB.
     const REQUESTS: usize = 50;
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let client = cluster.client(0);
@@ -251,41 +256,41 @@ pub async fn a_client_that_never_reads(scene: Scene) -> Result<Verdict> {
             else {
                 break;
             };
-            // A server may refuse more streams; what it took is enough.
+            // The server may refuse further streams. Those it accepted are enough.
             if body_stream.send_data(body.clone(), true).is_err() {
                 break;
             }
             held.push((response, body_stream));
-            sender = match within_patience(sender.ready()).await {
+            sender = match with_short_timeout(sender.ready()).await {
                 Some(Ok(sender)) => sender,
                 _ => break,
             };
         }
     }
-    let asked = held.len();
-    // And one that does not even read from its socket.
-    let mut deaf = TcpStream::connect(&address).await?;
+    let request_count = held.len();
+    // Add a client that does not even read from its socket.
+    let mut non_reader = TcpStream::connect(&address).await?;
     let mut random = StdRng::seed_from_u64(scene.seed);
     let request =
         format!("GET /health HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", random.random::<u64>());
     let flood = Bytes::from(request.repeat(20_000));
-    drop(tokio::time::timeout(Duration::from_secs(2), deaf.write_all(&flood)).await);
+    drop(tokio::time::timeout(Duration::from_secs(2), non_reader.write_all(&flood)).await);
 
     for _ in 0..20 {
-        still_serves(&mut cluster).await?;
+        check_still_serving(&mut cluster).await?;
     }
     let after = cluster.members[0].resident_bytes()?;
     scene.note(format!(
-        "{asked} answers of 16 MB asked for and not read: {} MiB resident, {} before",
+        "{request_count} unread responses of 16 MB: {} MiB resident, {} before",
         after / MIB,
         before / MIB
     ));
     ensure!(!scene.is_instar() || after < before + 1500 * MIB, "memory is not bounded");
     drop(held);
-    still_serves(&mut cluster).await?;
+    check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
-async fn within_patience<T>(future: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(PATIENCE, future).await.ok()
+async fn with_short_timeout<T>(future: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(SHORT_TIMEOUT, future).await.ok()
 }

@@ -1,7 +1,8 @@
-//! Kubernetes on a cluster: its API server, controllers and scheduler, as their makers build them, and `kubectl`.
+//! Runs an unmodified Kubernetes control plane (API server, controller manager and scheduler) and
+//! `kubectl` on a cluster.
 //!
-//! `INSTAR_KUBERNETES` names the folder with these programs. There are no kubelets: nodes are rows, so pods are made,
-//! watched and given a node, and never run.
+//! `INSTAR_KUBERNETES` names the directory with these binaries. There are no kubelets: nodes are
+//! only API objects, so pods are created, watched and scheduled, but never run.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -18,15 +19,15 @@ use tokio::process::{Child, Command};
 use crate::machines::{machines_of, put};
 
 pub const PROGRAMS: &str = "INSTAR_KUBERNETES";
-/// How long Kubernetes may take for anything that is waited for.
-const DONE_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The timeout for every wait on Kubernetes.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TOKEN: &str = "of-the-test";
-/// Who the test is to Kubernetes: one who may do everything.
+/// The static token file. It makes the test a cluster administrator.
 const USERS: &str = "of-the-test,operator,1,system:masters\n";
 const NODES: usize = 3;
 
-/// The programs, which end when this is dropped.
+/// The control plane's processes. Dropping this kills them.
 struct ControlPlane {
     programs: PathBuf,
     directory: PathBuf,
@@ -45,19 +46,19 @@ impl ControlPlane {
         let port = free_port();
         plane.write_files(port)?;
         plane.start_api_server(port, cluster)?;
-        plane.eventually("is ready", async || plane.kubectl("get --raw /readyz").await).await?;
+        plane.eventually("readiness", async || plane.kubectl("get --raw /readyz").await).await?;
         let client = plane.file("client.yaml");
-        let of_controllers = [
+        let controller_flags = [
             format!("--kubeconfig={client}"),
             format!("--service-account-private-key-file={}", plane.file("accounts.key")),
             "--use-service-account-credentials".to_owned(),
             "--secure-port=0".to_owned(),
-            // Nobody renews what the nodes say of themselves.
+            // No kubelet sends node heartbeats.
             "--node-monitor-grace-period=1h".to_owned(),
         ];
-        plane.spawn("kube-controller-manager", &of_controllers)?;
-        let of_scheduler = [format!("--kubeconfig={client}"), "--secure-port=0".to_owned()];
-        plane.spawn("kube-scheduler", &of_scheduler)?;
+        plane.spawn("kube-controller-manager", &controller_flags)?;
+        let scheduler_flags = [format!("--kubeconfig={client}"), "--secure-port=0".to_owned()];
+        plane.spawn("kube-scheduler", &scheduler_flags)?;
         Ok(plane)
     }
 
@@ -106,51 +107,51 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// What `kubectl` prints for these words.
-    async fn kubectl(&self, words: &str) -> Result<String> {
+    /// Runs `kubectl` with space-separated arguments and returns its stdout.
+    async fn kubectl(&self, arguments: &str) -> Result<String> {
         let mut command = Command::new(self.programs.join("kubectl"));
         command.arg(format!("--kubeconfig={}", self.file("client.yaml")));
-        let output = command.args(words.split(' ')).stdin(Stdio::null()).output().await?;
+        let output = command.args(arguments.split(' ')).stdin(Stdio::null()).output().await?;
         let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "kubectl {words}: {error}");
+        ensure!(output.status.success(), "kubectl {arguments}: {error}");
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Tries until it succeeds.
+    /// Retries `attempt` until it succeeds or times out.
     async fn eventually(
         &self,
         what: &str,
         attempt: impl AsyncFn() -> Result<String>,
     ) -> Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         while let Err(error) = attempt().await {
-            ensure!(began.elapsed() < DONE_WITHIN, "never {what}: {error:#}");
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {what}: {error:#}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Nodes that say that they are ready.
+    /// Creates nodes whose status is Ready.
     async fn add_nodes(&self) -> Result<()> {
-        let room = "{cpu: '64', memory: 256Gi, pods: '500'}";
+        let resources = "{cpu: '64', memory: 256Gi, pods: '500'}";
         let node = |number| {
             format!(
-                "---\n{{apiVersion: v1, kind: Node, metadata: {{name: node{number}}}, status: {{capacity: {room}, \
-                 allocatable: {room}, conditions: [{{type: Ready, status: 'True', reason: Test}}]}}}}\n"
+                "---\n{{apiVersion: v1, kind: Node, metadata: {{name: node{number}}}, status: {{capacity: {resources}, \
+                 allocatable: {resources}, conditions: [{{type: Ready, status: 'True', reason: Test}}]}}}}\n"
             )
         };
         std::fs::write(self.file("nodes.yaml"), (0..NODES).map(node).collect::<String>())?;
         self.kubectl(&format!("create -f {}", self.file("nodes.yaml"))).await.map(drop)
     }
 
-    /// Asks for as many pods, and waits until each has been given a node.
+    /// Scales the deployment to `pods` replicas and waits until all are scheduled.
     async fn scale(&self, pods: usize) -> Result<()> {
-        let ask = async || self.kubectl(&format!("scale deployment web --replicas={pods}")).await;
-        self.eventually("scaled", ask).await?;
-        self.eventually("on nodes", async || {
+        let scale = async || self.kubectl(&format!("scale deployment web --replicas={pods}")).await;
+        self.eventually("scaling", scale).await?;
+        self.eventually("scheduling", async || {
             let nodes = self.kubectl("get pods -o jsonpath={.items[*].spec.nodeName}").await?;
             let placed = nodes.split_whitespace().count();
-            ensure!(placed == pods, "{placed} pods of {pods} have a node");
+            ensure!(placed == pods, "{placed} of {pods} pods are scheduled");
             Ok(nodes)
         })
         .await
@@ -165,12 +166,12 @@ async fn replace_machine(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// It loses the member that leads, and has the state machine under it replaced, while it works.
+/// The control plane keeps working while the leader is killed and the state machine is replaced.
 pub async fn its_control_plane_works(scene: Scene) -> Result<Verdict> {
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
-    let began = Instant::now();
+    let started = Instant::now();
     let plane = ControlPlane::start(&scene.directory, &cluster).await?;
-    scene.note(format!("ready after {:.1} s", began.elapsed().as_secs_f64()));
+    scene.note(format!("ready after {:.1} s", started.elapsed().as_secs_f64()));
     plane.add_nodes().await?;
     plane.kubectl("create deployment web --image=none --replicas=0").await?;
     plane.scale(20).await?;
@@ -186,7 +187,7 @@ pub async fn its_control_plane_works(scene: Scene) -> Result<Verdict> {
 
     plane.kubectl("create namespace gone").await?;
     plane.kubectl("create configmap of-it --namespace=gone").await?;
-    // It returns when the controllers have removed everything in it.
+    // This returns once the controllers have deleted everything in the namespace.
     plane.kubectl("delete namespace gone --timeout=120s").await?;
     plane.kubectl("get --raw /readyz").await?;
     drop(plane);

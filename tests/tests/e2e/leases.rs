@@ -1,4 +1,4 @@
-//! Leases: over when their time is, neither earlier nor much later, whatever happens to the members.
+//! Leases expire on time, never early and not much late, whatever happens to the members.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,18 +21,18 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 const LEASES: i64 = 24;
-const KEYS_A_LEASE: usize = 3;
-const REQUEST_WITHIN: Duration = Duration::from_millis(700);
-/// Between two looks at the keys of a lease.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// What members are started with in these cases, and what a new leader gives on top of a lease's time.
+const KEYS_PER_LEASE: usize = 3;
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(700);
+/// The interval between reads of a lease's keys.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The members' election timeout in these tests. A new leader extends every lease by this much.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// One client of one lease: keeps it alive for a while, then watches it go.
+/// The client of one lease. It renews the lease for a while, then watches it expire.
 struct Holder {
     id: i64,
     ttl_s: u64,
-    kept: Duration,
+    renew_for: Duration,
     members: Vec<Client>,
     random: StdRng,
     epoch: Instant,
@@ -45,13 +45,13 @@ impl Holder {
         self.members[at].clone()
     }
 
-    /// Notes what a request found out, if it was answered.
-    async fn ask(
+    /// Sends a request and records what it observed, if it got a response.
+    async fn observe(
         &mut self,
         request: impl Future<Output = Result<Option<What>, Status>>,
     ) -> Option<What> {
         let sent = self.epoch.elapsed();
-        let what = within(REQUEST_WITHIN, request).await.ok().flatten()?;
+        let what = within(REQUEST_TIMEOUT, request).await.ok().flatten()?;
         self.seen.push(Seen { sent, answered: self.epoch.elapsed(), what });
         Some(what)
     }
@@ -59,19 +59,19 @@ impl Holder {
     async fn keep_alive(&mut self) -> Option<What> {
         let (client, id) = (self.member(), self.id);
         let request = async move {
-            let answer = client.keep_alive(id).await?;
-            Ok(Some(if answer.ttl > 0 { What::Renewed } else { What::Gone }))
+            let response = client.keep_alive(id).await?;
+            Ok(Some(if response.ttl > 0 { What::Renewed } else { What::Gone }))
         };
-        self.ask(request).await
+        self.observe(request).await
     }
 
-    async fn look(&mut self) -> Option<What> {
+    async fn read_keys(&mut self) -> Option<What> {
         let (client, id) = (self.member(), self.id);
         let request = async move {
             let found = client.range(prefix(&directory(id))).await?;
-            Ok(Some(if found.count == KEYS_A_LEASE as i64 { What::Present } else { What::Gone }))
+            Ok(Some(if found.count == KEYS_PER_LEASE as i64 { What::Present } else { What::Gone }))
         };
-        self.ask(request).await
+        self.observe(request).await
     }
 
     async fn run(mut self) -> Result<LeaseHistory> {
@@ -79,21 +79,21 @@ impl Holder {
         let sent = self.epoch.elapsed();
         client.grant(self.id, self.ttl_s as i64).await.context("grant")?;
         self.seen.push(Seen { sent, answered: self.epoch.elapsed(), what: What::Renewed });
-        for key in 0..KEYS_A_LEASE {
+        for key in 0..KEYS_PER_LEASE {
             let key = format!("{}{key}", directory(self.id));
             client.put_leased(&key, self.id).await.context("put")?;
         }
-        let until = self.epoch.elapsed() + self.kept;
+        let until = self.epoch.elapsed() + self.renew_for;
         while self.epoch.elapsed() < until && self.keep_alive().await != Some(What::Gone) {
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
-        while self.look().await != Some(What::Gone) {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while self.read_keys().await != Some(What::Gone) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // It is gone for good, for everybody.
+        // The lease must stay expired on all members.
         for _ in 0..self.members.len() {
             self.keep_alive().await;
-            self.look().await;
+            self.read_keys().await;
         }
         let ttl = Duration::from_secs(self.ttl_s);
         Ok(LeaseHistory { id: self.id, ttl, seen: self.seen, ..LeaseHistory::default() })
@@ -108,21 +108,21 @@ fn holders(
     scene: &Scene,
     cluster: &Cluster,
     epoch: Instant,
-    kept_s: u64,
+    max_renew_s: u64,
 ) -> JoinSet<Result<LeaseHistory>> {
     let mut holders = JoinSet::new();
     for id in 1..=LEASES {
         let mut random = StdRng::seed_from_u64(scene.seed.wrapping_add(id as u64));
-        let kept = Duration::from_millis(random.random_range(0..kept_s * 1_000));
+        let renew_for = Duration::from_millis(random.random_range(0..max_renew_s * 1_000));
         let ttl_s = random.random_range(2..5);
         let members = (0..cluster.members.len()).map(|at| cluster.client(at)).collect();
-        let holder = Holder { id, ttl_s, kept, members, random, epoch, seen: Vec::new() };
+        let holder = Holder { id, ttl_s, renew_for, members, random, epoch, seen: Vec::new() };
         holders.spawn(holder.run());
     }
     holders
 }
 
-/// How many keys of a lease there were after each revision that changed one.
+/// Returns the lease's key count after each revision that changed it.
 async fn keys_by_revision(client: &Client, id: i64, latest: i64) -> Result<Vec<(i64, usize)>> {
     let mut keys = Vec::new();
     let mut last = 0;
@@ -137,7 +137,7 @@ async fn keys_by_revision(client: &Client, id: i64, latest: i64) -> Result<Vec<(
     Ok(keys)
 }
 
-async fn judge_all(
+async fn check_histories(
     scene: &Scene,
     cluster: &Cluster,
     mut holders: JoinSet<Result<LeaseHistory>>,
@@ -157,7 +157,7 @@ async fn judge_all(
         ensure!(cluster.client(at).leases().await?.is_empty(), "member {at} still has leases");
     }
     let seen: usize = histories.iter().map(|history| history.seen.len()).sum();
-    scene.note(format!("seed {}, {} leases, {seen} answers", scene.seed, histories.len()));
+    scene.note(format!("seed {}, {} leases, {seen} responses", scene.seed, histories.len()));
     Ok(())
 }
 
@@ -167,48 +167,48 @@ fn plan(scene: &Scene, members: usize) -> Plan {
         .flag("election-timeout", ELECTION_TIMEOUT.as_millis())
 }
 
-/// Nothing happens to the members: every lease is over in time.
+/// Without faults, every lease expires on time.
 pub async fn over_in_time(scene: Scene) -> Result<Verdict> {
     let cluster = plan(&scene, 3).start().await?;
     cluster.leader().await?;
     let holders = holders(&scene, &cluster, Instant::now(), 4);
-    judge_all(&scene, &cluster, holders, Health::default()).await?;
+    check_histories(&scene, &cluster, holders, Health::default()).await?;
     Ok(Verdict::Passed)
 }
 
-/// Leases that end beside etcd's, and their keys, not in their order.
-const ENDING: i64 = 8;
-const KEYS_OF_ENDING: [&str; 3] = ["c", "a", "b"];
-const ENDING_TTL_S: i64 = 2;
+/// The number of leases whose expiry is compared with etcd, and their keys, deliberately unsorted.
+const EXPIRING_LEASES: i64 = 8;
+const EXPIRING_KEYS: [&str; 3] = ["c", "a", "b"];
+const EXPIRING_TTL_S: i64 = 2;
 
-/// What is told of a lease that has ended by itself.
+/// What clients observe about an expired lease.
 #[derive(PartialEq, Debug)]
-struct Ended {
-    /// To who watches its keys.
+struct Expiry {
+    /// The events that a watcher of its keys receives.
     events: Vec<Event>,
     time_to_live: pb::LeaseTimeToLiveResponse,
     keep_alive: pb::LeaseKeepAliveResponse,
-    /// Of the two answers.
+    /// The header revisions of the two responses.
     revisions: [i64; 2],
 }
 
-/// Of leases that end by themselves, watchers and clients are told what etcd tells: each takes its keys with it in one
-/// revision, and in their order.
+/// Watchers and clients observe lease expiry as in etcd: all keys of a lease are deleted in one
+/// revision, in key order.
 pub async fn ends_are_told_as_by_etcd(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let (etcd, subject) = (scene.directory.join("etcd"), scene.directory.join("subject"));
-    let (etcd, here) =
-        tokio::try_join!(ended(Program::Etcd, &etcd), ended(scene.subject, &subject))?;
-    for (etcd, here) in etcd.iter().zip(&here) {
-        ensure!(etcd == here, "\n  etcd: {etcd:#?}\n  here: {here:#?}");
+    let (etcd, ours) =
+        tokio::try_join!(expiries(Program::Etcd, &etcd), expiries(scene.subject, &subject))?;
+    for (etcd, ours) in etcd.iter().zip(&ours) {
+        ensure!(etcd == ours, "\n  etcd: {etcd:#?}\n  here: {ours:#?}");
     }
     Ok(Verdict::Passed)
 }
 
-/// Has leases end, and gives what is told of each.
-async fn ended(program: Program, scratch: &Path) -> Result<Vec<Ended>> {
+/// Lets leases expire and returns what clients observe about each.
+async fn expiries(program: Program, scratch: &Path) -> Result<Vec<Expiry>> {
     let cluster = Plan::new(program, 1, scratch).start().await?;
     let client = cluster.client(0);
     let range = prefix("lease/");
@@ -220,46 +220,47 @@ async fn ended(program: Program, scratch: &Path) -> Result<Vec<Ended>> {
         ..Default::default()
     };
     let watching = Watching::open(channel(&cluster.members[0].address), watch).await?;
-    for id in 1..=ENDING {
+    for id in 1..=EXPIRING_LEASES {
         grant_with_keys(&client, id).await?;
     }
-    let events_count = 2 * KEYS_OF_ENDING.len() * ENDING as usize;
-    watching.wait("the end of all leases", |log| log.events(0) >= events_count).await?;
+    let events_count = 2 * EXPIRING_KEYS.len() * EXPIRING_LEASES as usize;
+    watching.wait("the expiry of all leases", |log| log.events(0) >= events_count).await?;
     let told = watching.log(|log| log.told.remove(&0)).unwrap_or_default();
-    let mut ended = Vec::new();
-    for id in 1..=ENDING {
+    let mut expiries = Vec::new();
+    for id in 1..=EXPIRING_LEASES {
         let time_to_live = client.time_to_live(id).await?;
         let keep_alive = client.keep_alive(id).await?;
         let headers = [time_to_live.header, keep_alive.header];
-        ended.push(Ended {
+        expiries.push(Expiry {
             events: events_of(id, &told),
             time_to_live: pb::LeaseTimeToLiveResponse { header: None, ..time_to_live },
             keep_alive: pb::LeaseKeepAliveResponse { header: None, ..keep_alive },
             revisions: headers.map(|header| header.unwrap_or_default().revision),
         });
     }
-    Ok(ended)
+    Ok(expiries)
 }
 
-/// Grants a lease and puts its keys in one revision; anew where the machine is so busy that it was over in between.
+/// Grants a lease and puts its keys in one revision. Retries if the host is so busy that the lease
+/// expires in between.
 async fn grant_with_keys(client: &Client, id: i64) -> Result<(), Status> {
     let put = |name: &str| {
         let key = format!("{}{name}", directory(id)).into();
         let put = pb::PutRequest { key, value: "v".into(), lease: id, ..Default::default() };
         pb::RequestOp { request: Some(Request::RequestPut(put)) }
     };
-    let txn = pb::TxnRequest { success: KEYS_OF_ENDING.map(put).into(), ..Default::default() };
+    let txn = pb::TxnRequest { success: EXPIRING_KEYS.map(put).into(), ..Default::default() };
     loop {
-        client.grant(id, ENDING_TTL_S).await?;
+        client.grant(id, EXPIRING_TTL_S).await?;
         match client.txn(txn.clone()).await {
             Err(status) if status.code() == Code::NotFound => {}
-            answer => return answer.map(|_| ()),
+            response => return response.map(|_| ()),
         }
     }
 }
 
-/// The events of a lease's keys. Leases that end together do so in any order: so instead of each revision there is its
-/// place among those of this lease.
+/// Returns the events of a lease's keys. Leases that expire together are revoked in any order, so
+/// each revision is replaced by its rank among this lease's revisions.
 fn events_of(id: i64, told: &[Told]) -> Vec<Event> {
     let own = told.iter().filter_map(|told| match told {
         Told::Event { event, .. } => Some(event.clone()),
@@ -271,21 +272,21 @@ fn events_of(id: i64, told: &[Told]) -> Vec<Event> {
     let mut events: Vec<Event> = own.filter(is_own).collect();
     let revisions: BTreeSet<i64> =
         events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).collect();
-    let place = |revision: i64| revisions.range(..=revision).count() as i64;
+    let rank = |revision: i64| revisions.range(..=revision).count() as i64;
     for event in &mut events {
         for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
-            kv.mod_revision = place(kv.mod_revision);
-            kv.create_revision = place(kv.create_revision);
+            kv.mod_revision = rank(kv.mod_revision);
+            kv.create_revision = rank(kv.create_revision);
         }
     }
     events
 }
 
-/// What happens to the leader; who is deaf may be anyone.
+/// These faults hit the leader, except the last (inbound partition), which hits a random member.
 const FAULTS: [Fault; 4] = [Fault::Sleeps, Fault::IsCutOff, Fault::Dies, Fault::IsDeaf];
 
-/// Members are killed, paused and cut off, the leader above all. One whose time was over meanwhile must not revoke
-/// anything (etcd-io/etcd#15247), and a new one must neither cut nor forget the time of leases.
+/// Members, mostly the leader, are killed, paused and partitioned. A deposed leader must not revoke
+/// leases (etcd-io/etcd#15247), and a new leader must neither shorten nor forget their TTLs.
 pub async fn under_faults(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene, 3).with_links().start().await?;
     cluster.leader().await?;
@@ -302,35 +303,35 @@ pub async fn under_faults(scene: Scene) -> Result<Verdict> {
         cluster.recover(at, fault).await?;
     }
     cluster.leader().await?;
-    cluster.client(0).get("any").await.context("the cluster is whole again")?;
+    cluster.client(0).get("any").await.context("read after recovery")?;
     let health = Health { since: epoch.elapsed(), extension: ELECTION_TIMEOUT };
-    judge_all(&scene, &cluster, holders, health).await?;
+    check_histories(&scene, &cluster, holders, health).await?;
     Ok(Verdict::Passed)
 }
 
-/// A lease and what hangs on it survive a restart of all members, and one that has only a snapshot
-/// (etcd-io/etcd#6098: keys were attached to the leases of before, and outlived their own).
+/// A lease and its keys survive a restart of all members, and reach a member through a snapshot. In
+/// etcd-io/etcd#6098, keys were attached to stale leases and outlived their own.
 pub async fn survive_restarts_and_snapshots(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene, 3).flag("snapshot-count", 100).start().await?;
-    let behind = (cluster.leader().await? + 1) % 3;
-    cluster.members[behind].kill();
-    let client = cluster.client((behind + 1) % 3);
+    let lagging = (cluster.leader().await? + 1) % 3;
+    cluster.members[lagging].kill();
+    let client = cluster.client((lagging + 1) % 3);
     client.grant(1, 1_000).await?;
     client.grant(2, 3).await?;
     client.put_leased("one", 1).await?;
     client.put_leased("two", 2).await?;
-    // So many that the one that is down cannot be given them one by one.
+    // Write enough entries that the stopped member needs a snapshot.
     for number in 0..8_000 {
         client.put("filler", &number.to_string()).await?;
         if number % 500 == 0 {
             client.keep_alive(2).await?;
         }
     }
-    cluster.members[behind].start().await?;
-    let late = cluster.client(behind);
-    let one = cluster.members[behind].wait_answer(async || late.time_to_live(1).await).await?;
+    cluster.members[lagging].start().await?;
+    let late = cluster.client(lagging);
+    let one = cluster.members[lagging].wait_answer(async || late.time_to_live(1).await).await?;
     ensure!(one.granted_ttl == 1_000 && one.keys == ["one"], "from a snapshot: {one:?}");
-    ensure!((900..=1_001).contains(&one.ttl), "the time of another is told as {one:?}");
+    ensure!((900..=1_001).contains(&one.ttl), "wrong TTL from a follower: {one:?}");
 
     for at in 0..3 {
         cluster.members[at].kill();
@@ -339,33 +340,35 @@ pub async fn survive_restarts_and_snapshots(scene: Scene) -> Result<Verdict> {
         cluster.members[at].spawn()?;
     }
     cluster.wait_ready().await?;
-    let one = cluster.members[behind].wait_answer(async || late.time_to_live(1).await).await?;
+    let one = cluster.members[lagging].wait_answer(async || late.time_to_live(1).await).await?;
     ensure!(one.keys == ["one"], "after a restart: {one:?}");
     let gone = Instant::now();
     while !late.get("two").await?.kvs.is_empty() {
-        ensure!(gone.elapsed() < Duration::from_secs(10), "the other lease never ends");
-        tokio::time::sleep(LOOK_EVERY).await;
+        ensure!(gone.elapsed() < Duration::from_secs(10), "lease 2 did not expire");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     late.revoke(1).await?;
     cluster.wait_equal().await?;
     for at in 0..3 {
         let client = cluster.client(at);
-        ensure!(client.get("one").await?.kvs.is_empty(), "member {at} has kept the key");
-        ensure!(client.leases().await?.is_empty(), "member {at} has kept a lease");
+        ensure!(client.get("one").await?.kvs.is_empty(), "member {at} still has the key");
+        ensure!(client.leases().await?.is_empty(), "member {at} still has a lease");
     }
     Ok(Verdict::Passed)
 }
 
 const MANY: i64 = 100_000;
-/// One lease of so many has a key.
-const LEASES_A_KEY: i64 = 10;
+/// One in this many leases has a key.
+const LEASES_PER_KEY: i64 = 10;
 const GRANTERS: i64 = 500;
-/// Longer than it takes to grant them all.
+/// Longer than it takes to grant all leases.
 const MANY_TTL_S: u64 = 30;
-/// How long a put may take while they all end: many times what it takes on a busy machine, and far below a stall.
-const PUT_WITHIN: Duration = Duration::from_millis(1_000);
+/// The latency limit for a put during the mass expiry: many times the latency on a busy host, but
+/// far below a stall.
+const MAX_PUT_LATENCY: Duration = Duration::from_millis(1_000);
 
-/// 100,000 leases are over in the same moment, and puts go on. (A leader that begins gives all of them the same time.)
+/// Puts keep being served while 100,000 leases expire at once. The restart makes the new leader
+/// give them all the same deadline.
 pub async fn a_hundred_thousand_at_once(scene: Scene) -> Result<Verdict> {
     let mut cluster = plan(&scene, 1).start().await?;
     let granting = Instant::now();
@@ -382,33 +385,33 @@ pub async fn a_hundred_thousand_at_once(scene: Scene) -> Result<Verdict> {
     let client = cluster.client(0);
     ensure!(
         client.leases().await?.len() as i64 == MANY,
-        "some were over while others were granted"
+        "some leases expired before all were granted"
     );
-    let began = Instant::now();
+    let started = Instant::now();
     let stop = Arc::new(AtomicBool::new(false));
     let puts = tokio::spawn(put_until(client.clone(), stop.clone()));
     let mut first = None;
     loop {
         let left = client.leases().await?.len() as i64;
         if left < MANY {
-            first.get_or_insert(began.elapsed());
+            first.get_or_insert(started.elapsed());
         }
         if left == 0 {
             break;
         }
-        ensure!(began.elapsed() < Duration::from_secs(150), "{left} leases do not end");
+        ensure!(started.elapsed() < Duration::from_secs(150), "{left} leases did not expire");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    let (last, first) = (began.elapsed(), first.unwrap_or_default());
+    let (last, first) = (started.elapsed(), first.unwrap_or_default());
     stop.store(true, Ordering::Relaxed);
     let (count, longest) = puts.await??;
     scene.note(format!(
-        "granted in {granted_in:.1?}; over from {first:.1?} to {last:.1?} after the restart; {count} puts meanwhile, \
-         the longest took {longest:?}"
+        "granted in {granted_in:.1?}; expired from {first:.1?} to {last:.1?} after the restart; \
+         {count} puts meanwhile, the longest took {longest:?}"
     ));
-    ensure!(client.range(prefix("many/")).await?.count == 0, "a key has outlived its lease");
-    ensure!(first >= Duration::from_secs(MANY_TTL_S - 5), "they were over early");
-    ensure!(longest < PUT_WITHIN, "a put took {longest:?}");
+    ensure!(client.range(prefix("many/")).await?.count == 0, "a key outlived its lease");
+    ensure!(first >= Duration::from_secs(MANY_TTL_S - 5), "the leases expired early");
+    ensure!(longest < MAX_PUT_LATENCY, "a put took {longest:?}");
     Ok(Verdict::Passed)
 }
 
@@ -416,7 +419,7 @@ async fn grant_many(client: Client, granter: i64) -> Result<(), Status> {
     for number in 0..MANY / GRANTERS {
         let id = 1 + granter * (MANY / GRANTERS) + number;
         client.grant(id, MANY_TTL_S as i64).await?;
-        if id % LEASES_A_KEY == 0 {
+        if id % LEASES_PER_KEY == 0 {
             client.put_leased(&format!("many/{id}"), id).await?;
         }
     }
@@ -426,9 +429,9 @@ async fn grant_many(client: Client, granter: i64) -> Result<(), Status> {
 async fn put_until(client: Client, stop: Arc<AtomicBool>) -> Result<(u64, Duration), Status> {
     let (mut count, mut longest) = (0, Duration::ZERO);
     while !stop.load(Ordering::Relaxed) {
-        let began = Instant::now();
+        let started = Instant::now();
         client.put("during", "x").await?;
-        longest = longest.max(began.elapsed());
+        longest = longest.max(started.elapsed());
         count += 1;
     }
     Ok((count, longest))

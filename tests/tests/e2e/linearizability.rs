@@ -1,4 +1,5 @@
-//! Histories of concurrent clients while members are killed, paused, and cut off from each other.
+//! Checks the histories of concurrent clients for linearizability while members are killed, paused
+//! and partitioned.
 
 use std::time::{Duration, Instant};
 
@@ -12,30 +13,29 @@ use tests::cluster::{Cluster, Fault, Plan};
 use tests::load::Recorder;
 
 const CLIENTS: usize = 10;
-const LASTS: Duration = Duration::from_secs(25);
-const LASTS_ASLEEP: Duration = Duration::from_secs(10);
-const LASTS_PARTED: Duration = Duration::from_secs(12);
-const LASTS_ALONE: Duration = Duration::from_secs(8);
-/// Answers between two faults.
-const ANSWERS_BETWEEN: u64 = 200;
-/// Fewer answers than this would not say much.
-const ANSWERS_MIN: usize = 1_000;
+const KILLS_DURATION: Duration = Duration::from_secs(25);
+const PAUSES_DURATION: Duration = Duration::from_secs(10);
+const PARTITIONS_DURATION: Duration = Duration::from_secs(12);
+const SINGLE_MEMBER_DURATION: Duration = Duration::from_secs(8);
+const RESPONSES_BETWEEN_FAULTS: u64 = 200;
+/// A history with fewer responses proves too little.
+const MIN_RESPONSES: usize = 1_000;
 
 fn addresses(cluster: &Cluster) -> Vec<String> {
     cluster.members.iter().map(|member| member.address.clone()).collect()
 }
 
-/// Three members; one at a time (sometimes all) is killed or paused.
+/// Kills or pauses one of three members at a time, and sometimes kills all three.
 pub async fn under_kills_and_pauses(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 100);
     let mut cluster = plan.start().await?;
     let mut random = StdRng::seed_from_u64(scene.seed);
     let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
     let started = Instant::now();
-    let lasts = LASTS * u32::try_from(scene.campaign)?;
+    let duration = KILLS_DURATION * u32::try_from(scene.campaign)?;
     let mut faults = 0;
-    while started.elapsed() < lasts {
-        recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    while started.elapsed() < duration {
+        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
         let leader = cluster.leader().await?;
         let at = if random.random_bool(0.5) { leader } else { random.random_range(0..3) };
         let pause = Duration::from_millis(random.random_range(20..1500));
@@ -58,17 +58,19 @@ pub async fn under_kills_and_pauses(scene: Scene) -> Result<Verdict> {
         cluster.wait_ready().await?;
         faults += 1;
     }
-    recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
-    // Not before the clients have ended: the members are compared one after the other.
+    // Stop the clients first, because the members are compared one after another.
     cluster.wait_equal().await?;
-    judge(&scene, &history, faults)
+    check_history(&scene, &history, faults)
 }
 
-/// The leader sleeps until the others have elected another, wakes up and believes for a moment that it still leads.
+/// The leader is paused until the others elect a new one. When it resumes, it briefly acts as if it
+/// still leads.
 ///
-/// Found as a stale read in `under_kills_and_pauses`, seed 10377112633558014431: an acknowledgement from before the
-/// pause confirmed a read from after it (`raft/acknowledgements.rs`).
+/// Regression test for a stale read that the test above found with seed 10377112633558014431: an
+/// acknowledgement from before the pause confirmed a read from after it
+/// (see `raft/transport/append_acks.rs`).
 pub async fn under_leaders_that_wake_up(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory)
         .flag("heartbeat-interval", 50)
@@ -77,70 +79,70 @@ pub async fn under_leaders_that_wake_up(scene: Scene) -> Result<Verdict> {
     let mut random = StdRng::seed_from_u64(scene.seed);
     let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
     let started = Instant::now();
-    let lasts = LASTS_ASLEEP * u32::try_from(scene.campaign)?;
+    let duration = PAUSES_DURATION * u32::try_from(scene.campaign)?;
     let mut faults = 0;
-    while started.elapsed() < lasts {
-        recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    while started.elapsed() < duration {
+        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
         let leader = cluster.leader().await?;
         cluster.members[leader].pause()?;
         tokio::time::sleep(Duration::from_millis(random.random_range(200..700))).await;
         cluster.members[leader].resume()?;
         faults += 1;
     }
-    recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
-    judge(&scene, &history, faults)
+    check_history(&scene, &history, faults)
 }
 
-/// One member, as a rule the leader, has lost the others, or they have lost it. The others go on without it, and what
-/// it believes meanwhile is nobody's truth.
+/// One member, usually the leader, is partitioned in one or both directions. The others must make
+/// progress, and the isolated member must not serve stale data.
 pub async fn under_partitions(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 100);
     let mut cluster = plan.with_links().start().await?;
     let mut random = StdRng::seed_from_u64(scene.seed);
     let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
     let started = Instant::now();
-    let lasts = LASTS_PARTED * u32::try_from(scene.campaign)?;
+    let duration = PARTITIONS_DURATION * u32::try_from(scene.campaign)?;
     let mut faults = 0;
-    while started.elapsed() < lasts {
-        recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    while started.elapsed() < duration {
+        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
         let leader = cluster.leader().await?;
         let at = if random.random_bool(0.7) { leader } else { random.random_range(0..3) };
         let fault = *Fault::PARTITIONS.choose(&mut random).context("a partition")?;
         cluster.strike(at, fault)?;
         tokio::time::sleep(Duration::from_millis(random.random_range(0..1500))).await;
-        let goes_on = recorder.wait_progress(ANSWERS_BETWEEN).await;
-        goes_on.with_context(|| format!("without member {at}, which {fault:?}"))?;
+        let progress = recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await;
+        progress.with_context(|| format!("no progress with {fault:?} on member {at}"))?;
         cluster.recover(at, fault).await?;
         faults += 1;
     }
-    recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
-    judge(&scene, &history, faults)
+    check_history(&scene, &history, faults)
 }
 
-/// One member, killed again and again.
+/// Kills and restarts a single member repeatedly.
 pub async fn of_one_member(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 1, &scene.directory).flag("snapshot-count", 100);
     let mut cluster = plan.start().await?;
     let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
     let started = Instant::now();
-    let lasts = LASTS_ALONE * u32::try_from(scene.campaign)?;
+    let duration = SINGLE_MEMBER_DURATION * u32::try_from(scene.campaign)?;
     let mut faults = 0;
-    while started.elapsed() < lasts {
-        recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    while started.elapsed() < duration {
+        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
         cluster.members[0].kill();
         cluster.members[0].start().await?;
         faults += 1;
     }
-    recorder.wait_progress(ANSWERS_BETWEEN).await?;
+    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
-    judge(&scene, &history, faults)
+    check_history(&scene, &history, faults)
 }
 
-fn judge(scene: &Scene, history: &History, faults: usize) -> Result<Verdict> {
+fn check_history(scene: &Scene, history: &History, faults: usize) -> Result<Verdict> {
     let count = |wanted: fn(&Outcome) -> bool| {
         history.operations.iter().filter(|operation| wanted(&operation.outcome)).count()
     };
@@ -152,13 +154,13 @@ fn judge(scene: &Scene, history: &History, faults: usize) -> Result<Verdict> {
         scene.seed,
         history.timeline.states.len()
     ));
-    ensure!(wrote + saw >= ANSWERS_MIN, "too few answers to say anything");
+    ensure!(wrote + saw >= MIN_RESPONSES, "too few responses for a meaningful check");
     if let Err(violation) = check(history) {
         let path = scene.directory.join("history.log");
         let lines: Vec<String> =
             history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}")).collect();
         std::fs::write(&path, lines.join("\n")).context("write the history")?;
-        return Err(violation).context("the history is not linearizable; it is in history.log");
+        return Err(violation).context("the history is not linearizable; see history.log");
     }
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,5 @@
-//! The Lock and Election services: etcd's answers, one owner at a time, and nothing left of who went away.
+//! The Lock and Election services: responses match etcd, there is one owner at a time, and a
+//! disconnected client leaves no key behind.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,11 +21,11 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::metrics::metric;
 
-/// How long a claim that must wait is given to show that it does.
-const STILL_WAITS: Duration = Duration::from_millis(300);
-const WITHIN: Duration = Duration::from_secs(20);
+/// How long a request that must block is observed, to confirm that it does.
+const BLOCKED_FOR: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Both services of one member.
+/// Lock and Election clients for one member.
 #[derive(Clone)]
 pub struct Services {
     lock: LockClient<Channel>,
@@ -82,132 +83,132 @@ impl Services {
     }
 }
 
-/// What was answered, step by step, without what two servers may differ in.
+/// The responses of each step, without the fields that may differ between servers.
 #[derive(Default)]
-struct Script(Vec<String>);
+struct Transcript(Vec<String>);
 
-impl Script {
-    fn note<T: Debug>(&mut self, step: &str, answer: Result<T, Status>) {
-        let text = match answer {
-            Ok(answer) => format!("{answer:?}"),
+impl Transcript {
+    fn note<T: Debug>(&mut self, step: &str, response: Result<T, Status>) {
+        let text = match response {
+            Ok(response) => format!("{response:?}"),
             Err(status) => format!("{:?}: {}", status.code(), status.message()),
         };
         self.0.push(format!("{step}: {text}"));
     }
 
-    /// The same of an answer whose header is taken apart.
-    fn answer<T: Debug>(
+    /// Records a response after masking the IDs and the term in its header.
+    fn response<T: Debug>(
         &mut self,
         step: &str,
-        answer: Result<T, Status>,
+        response: Result<T, Status>,
         header: impl Fn(&mut T) -> &mut Option<ResponseHeader>,
     ) -> Option<T> {
-        let mut answer = match answer {
-            Ok(answer) => answer,
+        let mut response = match response {
+            Ok(response) => response,
             Err(status) => {
                 self.note::<T>(step, Err(status));
                 return None;
             }
         };
-        if let Some(header) = header(&mut answer) {
+        if let Some(header) = header(&mut response) {
             header.cluster_id = u64::from(header.cluster_id != 0);
             header.member_id = u64::from(header.member_id != 0);
             header.raft_term = u64::from(header.raft_term != 0);
         }
-        self.0.push(format!("{step}: {answer:?}"));
-        Some(answer)
+        self.0.push(format!("{step}: {response:?}"));
+        Some(response)
     }
 }
 
-async fn locks(script: &mut Script, client: &Client, services: &Services) -> Result<()> {
+async fn locks(log: &mut Transcript, client: &Client, services: &Services) -> Result<()> {
     for id in [1, 2, -26] {
         client.grant(id, 1_000).await?;
     }
     let first = services.lock("door", 1).await;
-    let first = script.answer("lock", first, |it| &mut it.header).context("it is free")?;
-    script.answer("again", services.lock("door", 1).await, |it| &mut it.header);
-    script.answer("another door", services.lock("gate", -26).await, |it| &mut it.header);
-    script.answer("no such lease", services.lock("door", 99).await, |it| &mut it.header);
-    script.answer("no name", services.lock("", 1).await, |it| &mut it.header);
+    let first = log.response("lock", first, |it| &mut it.header).context("lock a free name")?;
+    log.response("again", services.lock("door", 1).await, |it| &mut it.header);
+    log.response("another door", services.lock("gate", -26).await, |it| &mut it.header);
+    log.response("no such lease", services.lock("door", 99).await, |it| &mut it.header);
+    log.response("no name", services.lock("", 1).await, |it| &mut it.header);
 
     let waiting = services.clone();
     let second = tokio::spawn(async move { waiting.lock("door", 2).await });
-    tokio::time::sleep(STILL_WAITS).await;
-    ensure!(!second.is_finished(), "two own the lock");
-    script.answer("unlock", services.unlock(&first.key).await, |it| &mut it.header);
-    let second = tokio::time::timeout(WITHIN, second).await.context("nobody gets the lock")??;
-    script.answer("the next", second, |it| &mut it.header);
-    script.answer("unlock what is not", services.unlock(b"door/1").await, |it| &mut it.header);
-    script.answer("unlock nothing", services.unlock(b"").await, |it| &mut it.header);
+    tokio::time::sleep(BLOCKED_FOR).await;
+    ensure!(!second.is_finished(), "the lock has two owners");
+    log.response("unlock", services.unlock(&first.key).await, |it| &mut it.header);
+    let second = tokio::time::timeout(TIMEOUT, second).await.context("the waiter is stuck")??;
+    log.response("next owner", second, |it| &mut it.header);
+    log.response("unlock missing key", services.unlock(b"door/1").await, |it| &mut it.header);
+    log.response("unlock empty key", services.unlock(b"").await, |it| &mut it.header);
 
-    // The lease of one who waits ends: it gets no lock.
+    // A waiter whose lease is revoked does not get the lock.
     let waiting = services.clone();
     let third = tokio::spawn(async move { waiting.lock("door", 1).await });
     wait_count(client, "door/", 2).await?;
     client.revoke(1).await?;
     client.revoke(2).await?;
-    let third = tokio::time::timeout(WITHIN, third).await.context("it waits for ever")??;
-    script.answer("a lease that ended", third, |it| &mut it.header);
+    let third = tokio::time::timeout(TIMEOUT, third).await.context("the waiter is stuck")??;
+    log.response("revoked lease", third, |it| &mut it.header);
     Ok(())
 }
 
-const SPEECHES: usize = 50;
+const PROCLAMATIONS: usize = 50;
 
-async fn elections(script: &mut Script, client: &Client, services: &Services) -> Result<()> {
+async fn elections(log: &mut Transcript, client: &Client, services: &Services) -> Result<()> {
     for id in [11, 12] {
         client.grant(id, 1_000).await?;
     }
-    script.answer("no leader", services.leader("seat").await, |it| &mut it.header);
-    script.answer("proclaim as nobody", services.proclaim(None, "x").await, |it| &mut it.header);
-    script.answer("resign as nobody", services.resign(None).await, |it| &mut it.header);
+    log.response("no leader", services.leader("seat").await, |it| &mut it.header);
+    log.response("proclaim, no key", services.proclaim(None, "x").await, |it| &mut it.header);
+    log.response("resign, no key", services.resign(None).await, |it| &mut it.header);
     let won = services.campaign("seat", 11, "one").await;
-    let won = script.answer("campaign", won, |it| &mut it.header).context("the seat is free")?;
-    script.answer("leader", services.leader("seat").await, |it| &mut it.header);
+    let won = log.response("campaign", won, |it| &mut it.header).context("win the election")?;
+    log.response("leader", services.leader("seat").await, |it| &mut it.header);
     let mut observed = services.election.clone();
     let request = election::LeaderRequest { name: "seat".into() };
     let mut observed = observed.observe(request).await?.into_inner();
-    script.answer("observed", next(&mut observed).await, |it| &mut it.header);
+    log.response("observed", next(&mut observed).await, |it| &mut it.header);
     let proclaimed = services.proclaim(won.leader.clone(), "two").await;
-    script.answer("proclaim", proclaimed, |it| &mut it.header);
-    script.answer("observed", next(&mut observed).await, |it| &mut it.header);
-    // Whoever observes misses nothing that a leader proclaims, however quickly.
-    for number in 0..SPEECHES {
-        services.proclaim(won.leader.clone(), &format!("speech {number}")).await?;
+    log.response("proclaim", proclaimed, |it| &mut it.header);
+    log.response("observed", next(&mut observed).await, |it| &mut it.header);
+    // An observer receives every proclaimed value, however quickly they follow each other.
+    for number in 0..PROCLAMATIONS {
+        services.proclaim(won.leader.clone(), &format!("value {number}")).await?;
     }
-    for number in 0..SPEECHES {
+    for number in 0..PROCLAMATIONS {
         let kv = next(&mut observed).await?.kv.unwrap_or_default();
-        ensure!(kv.value == format!("speech {number}"), "{kv:?} instead of speech {number}");
+        ensure!(kv.value == format!("value {number}"), "expected value {number}, got {kv:?}");
     }
-    script.answer("again", services.campaign("seat", 11, "three").await, |it| &mut it.header);
-    script.answer("observed", next(&mut observed).await, |it| &mut it.header);
-    script.answer("no lease", services.campaign("seat", 99, "x").await, |it| &mut it.header);
+    log.response("again", services.campaign("seat", 11, "three").await, |it| &mut it.header);
+    log.response("observed", next(&mut observed).await, |it| &mut it.header);
+    log.response("no lease", services.campaign("seat", 99, "x").await, |it| &mut it.header);
 
     let waiting = services.clone();
     let second = tokio::spawn(async move { waiting.campaign("seat", 12, "four").await });
     wait_count(client, "seat/", 2).await?;
-    tokio::time::sleep(STILL_WAITS).await;
-    ensure!(!second.is_finished(), "two lead");
-    script.answer("resign", services.resign(won.leader.clone()).await, |it| &mut it.header);
-    let second = tokio::time::timeout(WITHIN, second).await.context("nobody follows")??;
-    script.answer("the next", second, |it| &mut it.header);
-    script.answer("observed", next(&mut observed).await, |it| &mut it.header);
+    tokio::time::sleep(BLOCKED_FOR).await;
+    ensure!(!second.is_finished(), "the election has two leaders");
+    log.response("resign", services.resign(won.leader.clone()).await, |it| &mut it.header);
+    let second = tokio::time::timeout(TIMEOUT, second).await.context("no new leader")??;
+    log.response("next leader", second, |it| &mut it.header);
+    log.response("observed", next(&mut observed).await, |it| &mut it.header);
     let late = services.proclaim(won.leader.clone(), "late").await;
-    script.answer("proclaim too late", late, |it| &mut it.header);
-    script.answer("resign again", services.resign(won.leader).await, |it| &mut it.header);
+    log.response("proclaim too late", late, |it| &mut it.header);
+    log.response("resign again", services.resign(won.leader).await, |it| &mut it.header);
     client.revoke(12).await?;
-    script.answer("its lease ended", services.leader("seat").await, |it| &mut it.header);
+    log.response("revoked lease", services.leader("seat").await, |it| &mut it.header);
     Ok(())
 }
 
 async fn next(
     observed: &mut tonic::Streaming<election::LeaderResponse>,
 ) -> Result<election::LeaderResponse, Status> {
-    let message = tokio::time::timeout(WITHIN, observed.message()).await;
-    let message = message.map_err(|_| Status::unknown("nothing is observed"))?;
+    let message = tokio::time::timeout(TIMEOUT, observed.message()).await;
+    let message = message.map_err(|_| Status::unknown("timed out waiting for an observation"))?;
     message?.ok_or_else(|| Status::unknown("the stream has ended"))
 }
 
-/// Waits until there are so many keys below a prefix.
+/// Waits until exactly `count` keys have the prefix `below`.
 async fn wait_count(client: &Client, below: &str, count: i64) -> Result<()> {
     let waiting = async {
         while client.range(prefix(below)).await?.count != count {
@@ -215,37 +216,39 @@ async fn wait_count(client: &Client, below: &str, count: i64) -> Result<()> {
         }
         Ok::<_, Status>(())
     };
-    tokio::time::timeout(WITHIN, waiting)
+    tokio::time::timeout(TIMEOUT, waiting)
         .await
-        .with_context(|| format!("there are never {count} keys below {below}"))??;
+        .with_context(|| format!("timed out waiting for {count} keys under {below}"))??;
     Ok(())
 }
 
-/// The same steps are answered alike by both, header revisions and errors included.
+/// Both servers return the same responses for the same steps, including header revisions and
+/// errors.
 pub async fn answers_are_etcds(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let mut scripts = Vec::new();
+    let mut transcripts = Vec::new();
     for (program, directory) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
         let cluster = Plan::new(program, 1, &scene.directory.join(directory)).start().await?;
         let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
-        let mut script = Script::default();
-        locks(&mut script, &client, &services).await?;
-        elections(&mut script, &client, &services).await?;
-        scripts.push(script.0);
+        let mut log = Transcript::default();
+        locks(&mut log, &client, &services).await?;
+        elections(&mut log, &client, &services).await?;
+        transcripts.push(log.0);
     }
-    for (etcd, subject) in scripts[0].iter().zip(&scripts[1]) {
-        ensure!(etcd == subject, "answered differently:\n  etcd: {etcd}\n  here: {subject}");
+    for (etcd, subject) in transcripts[0].iter().zip(&transcripts[1]) {
+        ensure!(etcd == subject, "responses differ:\n  etcd: {etcd}\n  here: {subject}");
     }
-    scene.note(format!("{} steps", scripts[0].len()));
+    scene.note(format!("{} steps", transcripts[0].len()));
     Ok(Verdict::Passed)
 }
 
 const OWNERS: i64 = 12;
 const TURNS: u64 = 15;
 
-/// Many want one lock, on all members: it is never owned by two, and everyone gets their turns.
+/// Many clients on all members contend for one lock. It never has two owners, and no client
+/// starves.
 pub async fn one_owner_at_a_time(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let inside = Arc::new(AtomicU64::new(0));
@@ -272,17 +275,19 @@ pub async fn one_owner_at_a_time(scene: Scene) -> Result<Verdict> {
     while let Some(owner) = owners.join_next().await {
         owner??;
     }
-    ensure!(cluster.client(0).range(prefix("one/")).await?.count == 0, "claims are left");
+    ensure!(cluster.client(0).range(prefix("one/")).await?.count == 0, "lock keys remain");
     scene.note(format!("{} turns", OWNERS as u64 * TURNS));
     Ok(Verdict::Passed)
 }
 
-const WAITING: usize = 5_000;
-const AT_ONCE: usize = 500;
+const WAITERS: usize = 5_000;
+const BATCH_SIZE: usize = 500;
 
-/// So many wait for a lock on one connection, and its owner gives it back on the same: with 4,096 calls open, that one never
-/// got out. Then all look at once who is next: more than may wait for that were refused, and one refusal took back the claim
-/// that all shared.
+/// Thousands of Lock calls wait on one connection, and the owner unlocks on the same connection.
+/// Regression test for two bugs:
+/// - With 4,096 streams open, the Unlock call was never sent.
+/// - After the unlock, all waiters checked for ownership at once. Those above the queue limit were
+///   rejected, and one rejection deleted the key that all of them shared.
 pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
@@ -292,10 +297,10 @@ pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
     let owned = services.lock("door", 1).await?;
     let before = cluster.members[0].resident_bytes()?;
     let mut waiting = JoinSet::new();
-    while waiting.len() < WAITING {
-        // In portions: of thousands that come at once, some are told that there are too many requests.
-        for _ in 0..AT_ONCE {
-            // A lease has one claim, however many calls wait with it.
+    while waiting.len() < WAITERS {
+        // Start the calls in batches: thousands at once would get "too many requests" errors.
+        for _ in 0..BATCH_SIZE {
+            // All calls with the same lease share one key.
             let services = services.clone();
             waiting.spawn(async move { services.lock("door", 2).await });
         }
@@ -306,19 +311,22 @@ pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
             }
             anyhow::Ok(())
         };
-        let waited = tokio::time::timeout(WITHIN, all_wait).await;
-        waited.with_context(|| format!("of {} calls not all are let in", waiting.len()))??;
+        let waited = tokio::time::timeout(TIMEOUT, all_wait).await;
+        waited.with_context(|| format!("not all of {} calls started waiting", waiting.len()))??;
     }
-    let each = cluster.members[0].resident_bytes()?.saturating_sub(before) / WAITING as u64;
-    scene.note(format!("{WAITING} calls wait, {each} bytes each"));
-    tokio::time::timeout(WITHIN, services.unlock(&owned.key)).await.context("no way out")??;
+    let each = cluster.members[0].resident_bytes()?.saturating_sub(before) / WAITERS as u64;
+    scene.note(format!("{WAITERS} calls wait, {each} bytes each"));
+    tokio::time::timeout(TIMEOUT, services.unlock(&owned.key))
+        .await
+        .context("Unlock timed out")??;
     while let Some(locked) = waiting.join_next().await {
-        ensure!(locked??.key == b"door/2"[..], "the claim of the lease is the owner's");
+        ensure!(locked??.key == b"door/2"[..], "wrong lock key");
     }
     Ok(Verdict::Passed)
 }
 
-/// A client that gives up waiting leaves no claim behind, and one that dies leaves it to its lease.
+/// A client that cancels its wait leaves no key behind. The key of a dead owner is deleted when its
+/// lease expires.
 pub async fn who_goes_away_is_forgotten(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
@@ -336,10 +344,10 @@ pub async fn who_goes_away_is_forgotten(scene: Scene) -> Result<Verdict> {
     candidate.abort();
     wait_count(&client, "door/", 1).await?;
     wait_count(&client, "seat/", 1).await?;
-    // The first owner says nothing more: its lease ends, and the next one is served.
-    let door = tokio::time::timeout(WITHIN, services.lock("door", 3)).await;
-    door.context("the lock of a dead owner")??;
-    let seat = tokio::time::timeout(WITHIN, services.campaign("seat", 3, "three")).await;
-    seat.context("the seat of a dead leader")??;
+    // The first owner stops renewing, so its lease expires and the next client takes over.
+    let door = tokio::time::timeout(TIMEOUT, services.lock("door", 3)).await;
+    door.context("take the lock of a dead owner")??;
+    let seat = tokio::time::timeout(TIMEOUT, services.campaign("seat", 3, "three")).await;
+    seat.context("succeed a dead leader")??;
     Ok(Verdict::Passed)
 }

@@ -1,5 +1,5 @@
-//! Machines that are none, and machines that turn against their cluster: refused with a sentence, or rolled back by the
-//! entry that they fail on, on all members alike, with its client none the wiser.
+//! Invalid and faulty state machines. An invalid one is rejected with a clear message. A faulty one
+//! is rolled back on all members at the entry that it fails on, and the client sees no error.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,9 @@ use super::machines::{machines_of, put};
 
 const MIB: usize = 1 << 20;
 
-/// What a component is refused with before any of it is in the log.
-fn refused_at_once() -> Vec<(&'static str, Vec<u8>, &'static str)> {
+/// Components that are rejected before they reach the log: description, bytes, and a fragment of
+/// the expected error.
+fn rejected_at_upload() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let import = |from: &str, to: &str| hostile::replaced(BUILT_IN, from.as_bytes(), to.as_bytes());
     let mut damaged = BUILT_IN.to_vec();
     let middle = damaged.len() / 2;
@@ -32,27 +33,27 @@ fn refused_at_once() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ),
         ("100 MB", vec![0; 100 * MIB], "more than the 16777216 bytes"),
         (
-            "another import",
+            "a foreign import",
             import("instar:machine/log@2.0.0", "wasi:cli/stderr-io@1.0.0"),
             "imports `wasi:cli/stderr-io@1.0.0`",
         ),
         (
-            "a contract to come",
+            "a future WIT version",
             import("instar:machine/log@2.0.0", "instar:machine/log@9.0.0"),
             "instar:machine@9.0.0",
         ),
         (
-            "two contracts at once",
+            "two WIT versions",
             import("instar:machine/log@2.0.0", "instar:machine/log@1.0.0"),
             "two versions of instar:machine",
         ),
-        ("an endless description", hostile::kv("describe-loop"), "limit on computing"),
-        ("a text for terminals", hostile::kv("describe-text"), "its version is"),
+        ("a `describe` that loops", hostile::kv("describe-loop"), "limit on computing"),
+        ("control characters", hostile::kv("describe-text"), "its version is"),
     ]
 }
 
-/// What members find out once they have the component.
-fn refused_when_prepared() -> [(&'static str, Vec<u8>, &'static str); 4] {
+/// Components that the members reject when they prepare them.
+fn rejected_at_prepare() -> [(&'static str, Vec<u8>, &'static str); 4] {
     [
         ("another name", hostile::kv("describe-name"), "impostor"),
         ("other tables", hostile::kv("describe-tables"), "lacks table"),
@@ -61,8 +62,8 @@ fn refused_when_prepared() -> [(&'static str, Vec<u8>, &'static str); 4] {
     ]
 }
 
-/// What passes all checks, and is found out when it serves.
-const TRAITORS: [&str; 10] = [
+/// Fault modes that pass all checks and fail only while serving.
+const RUNTIME_FAULTS: [&str; 10] = [
     "trap",
     "loop",
     "storm",
@@ -77,28 +78,29 @@ const TRAITORS: [&str; 10] = [
 
 pub async fn refused(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let mut client = machines_of(&cluster, 0).await?;
     let before = client.list(pb::ListRequest {}).await?.into_inner();
-    for (what, component, part) in refused_at_once() {
+    for (what, component, fragment) in rejected_at_upload() {
         let status = put(&mut client, &component.into()).await.err();
-        let status = status.with_context(|| format!("{what} was taken"))?;
-        ensure!(status.message().contains(part), "{what}: {status}");
+        let status = status.with_context(|| format!("{what} was accepted"))?;
+        ensure!(status.message().contains(fragment), "{what}: {status}");
         cluster.client(1).put("faults/still", what).await?;
     }
     let after = client.list(pb::ListRequest {}).await?.into_inner();
-    ensure!(after == before, "something of what was refused is in the state: {after:?}");
-    for (what, component, part) in refused_when_prepared() {
+    ensure!(after == before, "a rejected upload changed the state: {after:?}");
+    for (what, component, fragment) in rejected_at_prepare() {
         let digest = put(&mut client, &component.into()).await?.digest;
         let prepared = client.prepare(pb::PrepareRequest { digest: digest.clone() }).await;
         let status = prepared.err().with_context(|| format!("{what} was prepared"))?;
-        ensure!(status.message().contains(part), "{what}: {status}");
+        ensure!(status.message().contains(fragment), "{what}: {status}");
         let request = pb::ActivateRequest { digest, ..Default::default() };
         let status = client.activate(request).await.err();
         let status = status.with_context(|| format!("{what} was activated"))?;
-        // It names the first voter: one that cannot run it, or one that has not said so yet.
+        // The error names the first voter that cannot run the state machine or has not yet reported
+        // on it.
         ensure!(status.message().contains("this machine"), "{what}: {status}");
     }
     cluster.wait_equal().await?;
@@ -107,15 +109,19 @@ pub async fn refused(scene: Scene) -> Result<Verdict> {
 
 pub async fn rolled_back(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let mut longest = Duration::ZERO;
-    for (number, mode) in TRAITORS.iter().enumerate() {
+    for (number, mode) in RUNTIME_FAULTS.iter().enumerate() {
         let (_, before) = activate(&cluster, number % 3, mode).await?;
-        cluster.client(1).put("faults/honest", mode).await.context("an honest put")?;
+        cluster.client(1).put("faults/honest", mode).await.context("a normal put")?;
         let started = Instant::now();
-        cluster.client(2).put("faults/provoke", mode).await.context("the provocation")?;
+        cluster
+            .client(2)
+            .put("faults/provoke", mode)
+            .await
+            .context("the put that triggers the fault")?;
         longest = longest.max(started.elapsed());
         for at in 0..3 {
             let value = cluster.client(at).get("faults/provoke").await?;
@@ -123,17 +129,18 @@ pub async fn rolled_back(scene: Scene) -> Result<Verdict> {
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {at} has {value:?}");
             let listed = machines_of(&cluster, at).await?.list(pb::ListRequest {}).await?;
             let listed = listed.into_inner();
-            ensure!(listed.active == before, "{mode}: member {at} still runs it");
+            ensure!(listed.active == before, "{mode}: still active on member {at}");
             ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
         }
     }
     let revision = cluster.wait_equal().await?;
-    scene.note(format!("{} machines rolled back, equal at {revision}", TRAITORS.len()));
-    scene.note(format!("the longest wait of a client that provoked one: {longest:?}"));
+    scene.note(format!("{} machines rolled back, equal at {revision}", RUNTIME_FAULTS.len()));
+    scene.note(format!("longest latency of a put that triggered a rollback: {longest:?}"));
     Ok(Verdict::Passed)
 }
 
-/// Brings a machine of this mode in, and gives its digest and that of the one before.
+/// Uploads and activates a state machine with this fault mode. Returns its digest and the previous
+/// digest.
 async fn activate(cluster: &Cluster, at: usize, mode: &str) -> Result<(Bytes, Bytes)> {
     let mut client = machines_of(cluster, at).await?;
     let response = put(&mut client, &Bytes::from(hostile::kv(mode))).await?;
@@ -141,14 +148,15 @@ async fn activate(cluster: &Cluster, at: usize, mode: &str) -> Result<(Bytes, By
     client.prepare(pb::PrepareRequest { digest: digest.clone() }).await?;
     let request = pb::ActivateRequest { digest: digest.clone(), expected_active: before.clone() };
     let active = client.activate(request).await?.into_inner().active;
-    ensure!(active == digest, "{mode}: it is not active");
+    ensure!(active == digest, "{mode}: not active");
     Ok((digest, before))
 }
 
-/// A machine that fails on what clients read: they are answered all the same, and soon it is gone, on all members.
+/// If a state machine fails on a query, the read still succeeds and all members soon roll the state
+/// machine back.
 pub async fn rolled_back_for_a_query(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     for (at, mode) in ["query", "query-loop"].into_iter().enumerate() {
@@ -157,7 +165,7 @@ pub async fn rolled_back_for_a_query(scene: Scene) -> Result<Verdict> {
         let mut listed = pb::Machines::default();
         let deadline = Instant::now() + Duration::from_secs(20);
         while listed.active != before {
-            ensure!(Instant::now() < deadline, "{mode}: it still runs: {listed:?}");
+            ensure!(Instant::now() < deadline, "{mode}: still active: {listed:?}");
             let value = cluster.client(at + 1).get("faults/provoke").await.context("a read")?;
             let value = value.kvs.into_iter().next().map(|kv| kv.value);
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {value:?}");

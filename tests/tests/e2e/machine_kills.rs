@@ -1,5 +1,6 @@
-//! Members die, are paused and are cut off at every step of putting another machine in the place of the one that runs, while
-//! clients write: at the end all run the same machine on equal states, and nothing acknowledged is lost.
+//! Members are killed, paused and partitioned at every step of a state machine upgrade, while
+//! clients write. In the end all members run the same state machine on the same state, and no
+//! acknowledged write is lost.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,19 +20,19 @@ use tonic::Status;
 use super::machines::{machines_of, put, twin};
 use super::membership::{got_snapshot, until_left_behind};
 
-/// Of each step, for each unit of the campaign.
+/// Rounds of all steps, multiplied by `INSTAR_CAMPAIGN`.
 const ROUNDS: u64 = 2;
-/// How soon a member dies after a step was asked for.
-const DIES_WITHIN_MS: u64 = 150;
-const ANSWERED_WITHIN: Duration = Duration::from_secs(8);
-const DONE_WITHIN: Duration = Duration::from_secs(60);
-/// The log is shortened so often that who was away gets a snapshot.
+/// The maximum delay between requesting a step and injecting the fault.
+const MAX_FAULT_DELAY_MS: u64 = 150;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The log is purged often enough that a member needs a snapshot after an outage.
 const SNAPSHOT_ENTRIES: u64 = 100;
-/// Who writes while a member is away, and how often each: more than the others' logs hold.
+/// Writers during a member's outage, and puts per writer. Together they exceed what the logs keep.
 const MISSED_WRITERS: usize = 32;
 const MISSED_PUTS: usize = 200;
 
-/// Half of the members die.
+/// Half of the faults are kills.
 const FAULTS: [Fault; 4] = [Fault::Dies, Fault::Dies, Fault::Sleeps, Fault::IsCutOff];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,13 +40,14 @@ pub(super) enum Step {
     Put,
     Prepare,
     Activate,
-    Provoke,
+    TriggerFault,
     RollBack,
 }
 
-const STEPS: [Step; 5] = [Step::Put, Step::Prepare, Step::Activate, Step::Provoke, Step::RollBack];
+const STEPS: [Step; 5] =
+    [Step::Put, Step::Prepare, Step::Activate, Step::TriggerFault, Step::RollBack];
 
-/// One client for each member: every write has a key of its own, and what is acknowledged is noted.
+/// One writer per member. Every write has its own key, and acknowledged keys are recorded.
 struct Load {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<Mutex<Vec<String>>>,
@@ -74,9 +76,9 @@ impl Load {
                 return;
             }
             let key = format!("kills/{at}/{number}");
-            match within(ANSWERED_WITHIN, client.put(&key, &key)).await {
+            match within(REQUEST_TIMEOUT, client.put(&key, &key)).await {
                 Ok(_) => acknowledged.lock().expect("no writer panics").push(key),
-                // Its member is dead; there is nothing to hurry for.
+                // The member is down, so back off.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
@@ -91,8 +93,8 @@ impl Load {
     }
 }
 
-/// What is asked of one member, whatever becomes of it.
-async fn ask(
+/// Makes one attempt at a step through one member.
+async fn request_step(
     cluster_address: &str,
     step: Step,
     component: &Bytes,
@@ -110,15 +112,17 @@ async fn ask(
         Step::Activate => {
             let request = pb::ActivateRequest { digest, ..Default::default() };
             match client.activate(request).await {
-                // An earlier attempt, whose answer was lost, has done it.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(status) if status.message().contains("is active already") => Ok(()),
                 other => other.map(drop),
             }
         }
-        Step::Provoke => Client::new(cluster_address).put("kills/provoke", "x").await.map(drop),
+        Step::TriggerFault => {
+            Client::new(cluster_address).put("kills/provoke", "x").await.map(drop)
+        }
         Step::RollBack => {
             match client.rollback(pb::RollbackRequest::default()).await {
-                // The same.
+                // An earlier attempt succeeded, or the fault triggered an automatic rollback.
                 Err(status) if status.message().contains("no previous machine") => Ok(()),
                 other => other.map(drop),
             }
@@ -126,8 +130,8 @@ async fn ask(
     }
 }
 
-/// Carries a step out, asking one member after the other until one has said yes.
-pub(super) async fn carry_out(
+/// Performs a step, retrying on each member in turn until one succeeds.
+pub(super) async fn complete_step(
     cluster: &Cluster,
     step: Step,
     component: &Bytes,
@@ -135,18 +139,21 @@ pub(super) async fn carry_out(
 ) -> Result<()> {
     let started = Instant::now();
     for at in (0..cluster.members.len()).cycle() {
-        let asked = ask(&cluster.members[at].address, step, component, digest);
-        match within(ANSWERED_WITHIN, asked).await {
+        let request = request_step(&cluster.members[at].address, step, component, digest);
+        match within(REQUEST_TIMEOUT, request).await {
             Ok(()) => return Ok(()),
-            Err(status) if started.elapsed() > DONE_WITHIN => bail!("{step:?} never is: {status}"),
+            Err(status) if started.elapsed() > STEP_TIMEOUT => {
+                bail!("{step:?} timed out: {status}")
+            }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
     unreachable!("a cycle does not end")
 }
 
-/// A step is asked for, something happens to a member meanwhile, and it comes back.
-async fn disturbed(
+/// Requests a step, injects a fault into one member while it is in flight, and recovers that
+/// member.
+async fn run_step_with_fault(
     cluster: &mut Cluster,
     random: &mut StdRng,
     step: Step,
@@ -154,25 +161,24 @@ async fn disturbed(
 ) -> Result<()> {
     let (victim, through) = (random.random_range(0..3), random.random_range(0..3));
     let address = cluster.members[through].address.clone();
-    let (asked, named) = (component.clone(), digest.clone());
-    let asking =
-        tokio::spawn(
-            async move { within(ANSWERED_WITHIN, ask(&address, step, &asked, &named)).await },
-        );
-    tokio::time::sleep(Duration::from_millis(random.random_range(0..DIES_WITHIN_MS))).await;
-    let fault = *FAULTS.choose(random).context("a fault")?;
+    let (component_copy, digest_copy) = (component.clone(), digest.clone());
+    let attempt = tokio::spawn(async move {
+        within(REQUEST_TIMEOUT, request_step(&address, step, &component_copy, &digest_copy)).await
+    });
+    tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_FAULT_DELAY_MS))).await;
+    let fault = *FAULTS.choose(random).context("no faults")?;
     cluster.strike(victim, fault)?;
-    let away = Duration::from_millis(random.random_range(0..600));
-    tokio::time::sleep(away).await;
+    let outage = Duration::from_millis(random.random_range(0..600));
+    tokio::time::sleep(outage).await;
     cluster.recover(victim, fault).await?;
-    // Whatever it was answered, it is asked for again.
-    drop(asking.await?);
-    carry_out(cluster, step, component, digest).await
+    // Repeat the step whatever the first attempt returned.
+    drop(attempt.await?);
+    complete_step(cluster, step, component, digest).await
 }
 
 pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     scene.note(format!("INSTAR_SEED={}", scene.seed));
     let mut random = StdRng::seed_from_u64(scene.seed);
@@ -186,13 +192,13 @@ pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
         let digest = Bytes::copy_from_slice(&hostile::digest(component));
         for step in STEPS {
             let context = || format!("round {round}, {step:?}");
-            disturbed(&mut cluster, &mut random, step, (component, &digest))
+            run_step_with_fault(&mut cluster, &mut random, step, (component, &digest))
                 .await
                 .with_context(context)?;
         }
     }
-    two_operators(&cluster, &components).await?;
-    across_a_switch(&mut cluster, &mut random).await?;
+    concurrent_activations(&cluster, &components).await?;
+    catch_up_across_switch(&mut cluster, &mut random).await?;
     let acknowledged = load.end().await?;
     let revision = cluster.wait_equal().await?;
     let mut active = Vec::new();
@@ -201,7 +207,7 @@ pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
         active.push((listed.active, listed.previous, listed.on_probation));
         for key in acknowledged.iter().step_by(7) {
             let found = cluster.client(at).get_serializable(key).await?;
-            ensure!(found.count == 1, "{key} was acknowledged, and {at} does not have it");
+            ensure!(found.count == 1, "acknowledged key {key} is missing on member {at}");
         }
     }
     ensure!(active.iter().all(|it| *it == active[0]), "members run different machines");
@@ -210,13 +216,14 @@ pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Of two that replace the same machine at once, one does, and the other is told.
-async fn two_operators(cluster: &Cluster, components: &[Bytes; 2]) -> Result<()> {
+/// Of two concurrent activations that expect the same active state machine, one succeeds and the
+/// other is rejected.
+async fn concurrent_activations(cluster: &Cluster, components: &[Bytes; 2]) -> Result<()> {
     let mut digests = Vec::new();
     for component in components {
         let digest = Bytes::copy_from_slice(&hostile::digest(component));
-        carry_out(cluster, Step::Put, component, &digest).await?;
-        carry_out(cluster, Step::Prepare, component, &digest).await?;
+        complete_step(cluster, Step::Put, component, &digest).await?;
+        complete_step(cluster, Step::Prepare, component, &digest).await?;
         digests.push(digest);
     }
     let mut clients = (machines_of(cluster, 0).await?, machines_of(cluster, 1).await?);
@@ -231,41 +238,42 @@ async fn two_operators(cluster: &Cluster, components: &[Bytes; 2]) -> Result<()>
     );
     let lost = match (first, second) {
         (Ok(_), Err(status)) | (Err(status), Ok(_)) => status,
-        other => bail!("of two activations one is carried out: {other:?}"),
+        other => bail!("expected exactly one activation to succeed: {other:?}"),
     };
     ensure!(lost.message().contains("not the machine that was expected"), "{lost}");
     clients.0.rollback(pb::RollbackRequest::default()).await?;
     Ok(())
 }
 
-/// A member that was away while the machine was switched gets both, the state and the machine, from a snapshot.
-async fn across_a_switch(cluster: &mut Cluster, random: &mut StdRng) -> Result<()> {
-    let away = random.random_range(0..3);
-    let last_index = cluster.client(away).status().await?.raft_index;
-    cluster.members[away].kill();
+/// A member that was down during a switch receives both the state and the state machine in a
+/// snapshot.
+async fn catch_up_across_switch(cluster: &mut Cluster, random: &mut StdRng) -> Result<()> {
+    let lagging = random.random_range(0..3);
+    let last_index = cluster.client(lagging).status().await?.raft_index;
+    cluster.members[lagging].kill();
     let component = twin();
     let digest = Bytes::copy_from_slice(&hostile::digest(&component));
-    carry_out(cluster, Step::Activate, &component, &digest).await?;
+    complete_step(cluster, Step::Activate, &component, &digest).await?;
     let writers = (0..MISSED_WRITERS).map(|writer| {
-        let client = cluster.client((away + 1 + writer % 2) % 3);
+        let client = cluster.client((lagging + 1 + writer % 2) % 3);
         tokio::spawn(async move {
             for number in 0..MISSED_PUTS {
                 let key = format!("kills/far/{writer}");
                 let put = client.put(&key, if number == 0 { "first" } else { "later" });
-                within(ANSWERED_WITHIN, put).await?;
+                within(REQUEST_TIMEOUT, put).await?;
             }
             Ok::<(), Status>(())
         })
     });
     for writer in writers.collect::<Vec<_>>() {
-        writer.await?.context("a quorum is there")?;
+        writer.await?.context("write with one member down")?;
     }
-    until_left_behind(cluster, away, last_index).await?;
-    cluster.members[away].start().await?;
-    let member = &cluster.members[away];
+    until_left_behind(cluster, lagging, last_index).await?;
+    cluster.members[lagging].start().await?;
+    let member = &cluster.members[lagging];
     member.wait_answer(async || member.client().get("kills/far/0").await).await?;
     ensure!(got_snapshot(&member.log()), "no snapshot was needed");
-    let listed = machines_of(cluster, away).await?.list(pb::ListRequest {}).await?.into_inner();
-    ensure!(listed.active == digest, "it runs another machine than the cluster");
+    let listed = machines_of(cluster, lagging).await?.list(pb::ListRequest {}).await?.into_inner();
+    ensure!(listed.active == digest, "the member runs a different machine than the cluster");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The state machine is replaced while clients write and watch, and nobody notices.
+//! The state machine is replaced while clients write and watch, with no visible effect on them.
 
 mod commands;
 mod schemas;
@@ -27,14 +27,15 @@ pub use versions::{a_lost_machine, another_built_in};
 use crate::raw;
 
 const WRITERS: usize = 12;
-/// Activations and rollbacks, for each unit of the campaign.
+/// Activations and rollbacks, multiplied by `INSTAR_CAMPAIGN`.
 const SWITCHES: u64 = 10;
-/// How long the load goes on between two switches.
-const BETWEEN: Duration = Duration::from_millis(100);
+/// The time under load between two switches.
+const SWITCH_INTERVAL: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 256 << 10;
 const PREFIX: &[u8] = b"machines/";
 
-/// The built-in machine with a section that means nothing: another component, another digest.
+/// Returns the built-in state machine with an ignored custom section: the same behaviour under a
+/// different digest.
 pub(super) fn twin() -> Bytes {
     let mut component = host::runtime::BUILT_IN.to_vec();
     component.extend_from_slice(&[0, 6, 4, b't', b'w', b'i', b'n', 1]);
@@ -56,15 +57,15 @@ pub(super) async fn put(
     Ok(client.put(tokio_stream::iter(requests)).await?.into_inner())
 }
 
-/// How long each request took that a client made: when it began, and when it was answered.
+/// The start and end time of every client request.
 pub(super) type Answers = Arc<Mutex<Vec<(Instant, Instant)>>>;
 
-/// Puts and transactions without an end, until told. Any failure is one too many.
+/// Sends puts and transactions until `stop` is set. Any failure fails the test.
 pub(super) async fn write(
     client: Client,
     writer: usize,
     stop: Arc<AtomicBool>,
-    answers: Answers,
+    timings: Answers,
 ) -> Result<u64> {
     let mut writes = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -78,13 +79,13 @@ pub(super) async fn write(
         } else {
             client.put(&key, &writes.to_string()).await.context("a put failed")?;
         }
-        answers.lock().expect("no writer panics").push((started, Instant::now()));
+        timings.lock().expect("no writer panics").push((started, Instant::now()));
         writes += 1;
     }
     Ok(writes)
 }
 
-/// Counts the events of all writes, until there were as many as asked for.
+/// Counts events until it has seen the total that arrives on `wanted`.
 async fn watch(address: String, wanted: tokio::sync::oneshot::Receiver<u64>) -> Result<()> {
     let mut client =
         WatchClient::new(Endpoint::from_shared(format!("http://{address}"))?.connect().await?);
@@ -101,61 +102,62 @@ async fn watch(address: String, wanted: tokio::sync::oneshot::Receiver<u64>) -> 
     let (mut seen, mut last, mut wanted, mut target) = (0, 0, wanted, None);
     while target != Some(seen) {
         tokio::select! {
-            asked = &mut wanted, if target.is_none() => target = Some(asked?),
+            total = &mut wanted, if target.is_none() => target = Some(total?),
             response = responses.message() => {
                 let response = response?.context("the watch ended")?;
                 ensure!(!response.canceled, "the watch was cancelled: {}", response.cancel_reason);
                 for event in response.events {
-                    let revision = event.kv.context("an event has a key")?.mod_revision;
+                    let revision = event.kv.context("an event has no key")?.mod_revision;
                     ensure!(revision > last, "revision {revision} came after {last}");
                     last = revision;
                     seen += 1;
                 }
             }
         }
-        ensure!(target.is_none_or(|target| seen <= target), "an event came twice");
+        ensure!(target.is_none_or(|target| seen <= target), "an event was duplicated");
     }
     Ok(())
 }
 
-/// The longest that anyone waited whose request was under way in a time, in milliseconds.
-fn pause_ms(answers: &Answers, from: Instant, to: Instant) -> f64 {
-    let answers = answers.lock().expect("no writer panics");
-    let under_way = answers.iter().filter(|(began, ended)| *began <= to && *ended >= from);
-    under_way.map(|(began, ended)| (*ended - *began).as_secs_f64() * 1e3).fold(0.0, f64::max)
+/// Returns the highest latency, in milliseconds, of the requests in flight between `from` and `to`.
+fn pause_ms(timings: &Answers, from: Instant, to: Instant) -> f64 {
+    let timings = timings.lock().expect("no writer panics");
+    let in_flight = timings.iter().filter(|(start, end)| *start <= to && *end >= from);
+    in_flight.map(|(start, end)| (*end - *start).as_secs_f64() * 1e3).fold(0.0, f64::max)
 }
 
-fn of_pauses(mut pauses: Vec<f64>) -> String {
+fn format_percentiles(mut pauses: Vec<f64>) -> String {
     pauses.sort_by(f64::total_cmp);
     let at = |share: f64| pauses[((pauses.len() - 1) as f64 * share).round() as usize];
     format!("p50 {:.1} ms, p99 {:.1} ms, maximum {:.1} ms", at(0.5), at(0.99), at(1.0))
 }
 
-/// While clients write, members have made the same of the same entries with the new machine. One that was too slow, or has
-/// shortened its log, has nothing to say.
-fn replayed_alike(prepared: &machine_pb::Machines, digest: &Bytes) -> Result<()> {
+/// Checks that, under load, the members' dry runs replayed the same entries with the same result. A
+/// member that was too slow or has purged its log reports no result.
+fn check_dry_runs_match(prepared: &machine_pb::Machines, digest: &Bytes) -> Result<()> {
     let component = prepared.components.iter().find(|it| it.digest == *digest);
-    let voters = &component.context("it is there")?.voters;
-    let made = |voter: &machine_pb::Readiness| {
-        voter.rehearsal.map(|it| (it.index, it.entries, it.written)).filter(|made| made.1 > 0)
+    let voters = &component.context("the component is not listed")?.voters;
+    let result_of = |voter: &machine_pb::Readiness| {
+        voter.rehearsal.map(|it| (it.index, it.entries, it.written)).filter(|result| result.1 > 0)
     };
-    let made: Vec<_> = voters.iter().filter_map(made).collect();
-    ensure!(made.len() > 1 && made.iter().all(|it| *it == made[0]), "{voters:?}");
+    let results: Vec<_> = voters.iter().filter_map(result_of).collect();
+    ensure!(results.len() > 1 && results.iter().all(|it| *it == results[0]), "{voters:?}");
     Ok(())
 }
 
-/// Activations and rollbacks in a row under load: no request fails, no event is missed, all members stay equal.
+/// Alternates activations and rollbacks under load. No request fails, no event is missed, and all
+/// members stay consistent.
 pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let answers = Answers::default();
+    let timings = Answers::default();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let client = cluster.client(writer % 3);
-            tokio::spawn(write(client, writer, stop.clone(), answers.clone()))
+            tokio::spawn(write(client, writer, stop.clone(), timings.clone()))
         })
         .collect();
     let (total, wanted) = tokio::sync::oneshot::channel();
@@ -165,12 +167,12 @@ pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
     let twin = put(&mut client, &twin()).await?.digest;
     let request = machine_pb::PrepareRequest { digest: twin.clone() };
     let before = client.prepare(request).await?.into_inner();
-    replayed_alike(&before, &twin)?;
+    check_dry_runs_match(&before, &twin)?;
     let (mut quiet, mut pauses) = (Vec::new(), Vec::new());
     for switch in 0..SWITCHES * scene.campaign {
         let started = Instant::now();
-        tokio::time::sleep(BETWEEN / 2).await;
-        quiet.push(pause_ms(&answers, started, Instant::now()));
+        tokio::time::sleep(SWITCH_INTERVAL / 2).await;
+        quiet.push(pause_ms(&timings, started, Instant::now()));
         let started = Instant::now();
         let mut client = machines_of(&cluster, switch as usize % 3).await?;
         let after = if switch % 2 == 0 {
@@ -184,30 +186,37 @@ pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
             client.rollback(request).await?.into_inner()
         };
         let expected = if switch % 2 == 0 { &twin } else { &before.active };
-        ensure!(after.active == *expected, "switch {switch} was answered, and is not made");
-        tokio::time::sleep(BETWEEN / 2).await;
-        pauses.push(pause_ms(&answers, started, Instant::now()));
+        ensure!(after.active == *expected, "switch {switch} succeeded but had no effect");
+        tokio::time::sleep(SWITCH_INTERVAL / 2).await;
+        pauses.push(pause_ms(&timings, started, Instant::now()));
     }
     stop.store(true, Ordering::Relaxed);
     let mut writes = 0;
     for writer in writers {
         writes += writer.await??;
     }
-    let told = total.send(writes);
+    let sent = total.send(writes);
     tokio::time::timeout(Duration::from_secs(20), watcher)
         .await
-        .context("the watch lacks events")???;
-    ensure!(told.is_ok(), "the watch ended before the writes did");
+        .context("the watch missed events")???;
+    ensure!(sent.is_ok(), "the watch ended before the writes did");
     let revision = cluster.wait_equal().await?;
     scene.note(format!("{writes} writes, {} switches, equal at {revision}", pauses.len()));
-    scene.note(format!("longest wait in {BETWEEN:?} with a switch: {}", of_pauses(pauses)));
-    scene.note(format!("longest wait in {:?} without: {}", BETWEEN / 2, of_pauses(quiet)));
-    restarts(&mut cluster, &twin).await?;
+    scene.note(format!(
+        "longest wait in {SWITCH_INTERVAL:?} with a switch: {}",
+        format_percentiles(pauses)
+    ));
+    scene.note(format!(
+        "longest wait in {:?} without: {}",
+        SWITCH_INTERVAL / 2,
+        format_percentiles(quiet)
+    ));
+    check_restart(&mut cluster, &twin).await?;
     Ok(Verdict::Passed)
 }
 
-/// What runs after a restart is what the state says.
-async fn restarts(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
+/// After a restart, members run the state machine that the replicated state names.
+async fn check_restart(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
     let request = machine_pb::ActivateRequest { digest: twin.clone(), ..Default::default() };
     machines_of(cluster, 0).await?.activate(request).await?;
     for member in &mut cluster.members {
@@ -220,16 +229,17 @@ async fn restarts(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
     cluster.client(2).put("machines/after", "restart").await?;
     for at in 0..3 {
         let listed = machines_of(cluster, at).await?.list(machine_pb::ListRequest {}).await?;
-        ensure!(listed.into_inner().active == *twin, "member {at} runs another machine");
+        ensure!(listed.into_inner().active == *twin, "member {at} runs the wrong machine");
     }
     cluster.wait_equal().await?;
     Ok(())
 }
 
-/// A machine that was built for the contract before takes over from one of today's, serves, and gives way again.
+/// A state machine built for the previous WIT version replaces a current one, serves requests, and
+/// is rolled back.
 pub async fn of_the_contract_before(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
     cluster.client(0).put("contracts/2", "before").await?;
@@ -246,15 +256,15 @@ pub async fn of_the_contract_before(scene: Scene) -> Result<Verdict> {
     let keys_total = "etcd_debugging_mvcc_keys_total 2";
     let metrics =
         async || anyhow::Ok(raw::http(&cluster.members[0].address, "GET", "/metrics").await?.body);
-    ensure!(!metrics().await?.contains(keys_total), "an old machine told a figure");
+    ensure!(!metrics().await?.contains(keys_total), "the old machine reported a metric");
     let request = machine_pb::RollbackRequest { expected_active: digest };
     let listed = client.rollback(request).await?.into_inner();
-    ensure!(listed.active == before, "it is still active: {listed:?}");
+    ensure!(listed.active == before, "the old machine is still active: {listed:?}");
     for (key, value) in [("contracts/1", "written"), ("contracts/2", "before")] {
         let found = cluster.client(2).get(key).await?.kvs.into_iter().next().map(|kv| kv.value);
         ensure!(found.as_deref() == Some(value.as_bytes()), "{key}: {found:?}");
     }
-    ensure!(metrics().await?.contains(keys_total), "today's machine tells no figure");
+    ensure!(metrics().await?.contains(keys_total), "the current machine reported no metric");
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }

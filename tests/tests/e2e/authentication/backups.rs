@@ -1,4 +1,4 @@
-//! Users, roles and passwords go with the data: from etcd to Instar and back, by a backup and by a migration.
+//! Users, roles and passwords survive a backup and a migration, from etcd to Instar and back.
 
 use std::path::Path;
 
@@ -9,23 +9,23 @@ use tests::case::{Scene, Verdict};
 use tests::client::Client;
 use tests::cluster::{Cluster, Plan, Program, etcd_programs};
 
-use super::{ALICE, ROOT, must_hold, protect, user_add};
+use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
 use crate::migrating::migrate;
 use crate::restoring::{etcdctl, restored};
 
 const AS_ROOT: &str = "--user=root:root's";
 
-/// All that a cluster knows of who may do what.
+/// A cluster's users, roles and permissions.
 #[derive(Debug, PartialEq)]
-struct Known {
+struct AuthState {
     is_enabled: bool,
     revision: u64,
     users: Vec<(String, Vec<String>)>,
     roles: Vec<(String, Vec<Permission>)>,
 }
 
-impl Known {
-    async fn by(root: &Client) -> Result<Self> {
+impl AuthState {
+    async fn read(root: &Client) -> Result<Self> {
         let mut auth = root.auth.clone();
         let status = auth.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
         let (mut users, mut roles) = (Vec::new(), Vec::new());
@@ -42,71 +42,85 @@ impl Known {
     }
 }
 
-/// Saves a backup of a cluster, makes another cluster of it, and lets the users of the first one in.
-async fn carry(from: &Cluster, to: Program, members: usize, directory: &Path) -> Result<Cluster> {
+/// Saves a backup of `from`, restores it as a new cluster, and checks that the same users can
+/// authenticate there.
+async fn back_up_and_restore(
+    from: &Cluster,
+    to: Program,
+    members: usize,
+    directory: &Path,
+) -> Result<Cluster> {
     let backup = directory.with_extension("db");
     let path = backup.display().to_string();
     etcdctl(from, &["snapshot", "save", &path, AS_ROOT]).await?;
-    let there = restored(to, members, directory, &backup, &[]).await?;
-    let expected = Known::by(&from.client(0).as_user(ROOT.0, ROOT.1).await?).await?;
+    let destination = restored(to, members, directory, &backup, &[]).await?;
+    let expected = AuthState::read(&from.client(0).as_user(ROOT.0, ROOT.1).await?).await?;
     ensure!(expected.is_enabled && expected.users.len() == 3, "{expected:?}");
     for at in 0..members {
-        let client = there.client(at);
-        let found = Known::by(&client.as_user(ROOT.0, ROOT.1).await?).await?;
-        ensure!(found == expected, "{found:?} instead of {expected:?}");
-        must_hold(&client, &client.authenticate(ALICE.0, ALICE.1).await?).await?;
+        let client = destination.client(at);
+        let found = AuthState::read(&client.as_user(ROOT.0, ROOT.1).await?).await?;
+        ensure!(found == expected, "expected {expected:?}, found {found:?}");
+        check_permissions(&client, &client.authenticate(ALICE.0, ALICE.1).await?).await?;
     }
-    Ok(there)
+    Ok(destination)
 }
 
-/// etcd's backup with authentication on becomes Instar, Instar's becomes etcd, and that one's Instar again.
+/// With authentication on, restores etcd's backup as Instar, Instar's backup as etcd, and that
+/// cluster's backup as Instar again.
 pub async fn backups_keep_users(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let directory = |name: &str| scene.directory.join(name);
     let etcd = Plan::new(Program::Etcd, 1, &directory("etcd")).start().await?;
-    protect(&etcd.client(0)).await?;
-    let here = carry(&etcd, scene.subject, 3, &directory("here")).await.context("from etcd")?;
-    let root = here.client(1).as_user(ROOT.0, ROOT.1).await?;
-    // What is changed here is known there as well.
+    enable_auth(&etcd.client(0)).await?;
+    let subject = back_up_and_restore(&etcd, scene.subject, 3, &directory("here"))
+        .await
+        .context("from etcd")?;
+    let root = subject.client(1).as_user(ROOT.0, ROOT.1).await?;
+    // Changes made in Instar must reach etcd too.
     super::change_password((ALICE.0, "another")).send(&root).await?;
     super::change_password(ALICE).send(&root).await?;
-    let back = carry(&here, Program::Etcd, 1, &directory("back")).await.context("to etcd")?;
-    carry(&back, scene.subject, 1, &directory("again")).await.context("and here again")?;
+    let back = back_up_and_restore(&subject, Program::Etcd, 1, &directory("back"))
+        .await
+        .context("to etcd")?;
+    back_up_and_restore(&back, scene.subject, 1, &directory("again"))
+        .await
+        .context("back from etcd")?;
     Ok(Verdict::Passed)
 }
 
-/// A cluster that moves takes its users along. Who is added meanwhile is not among them, and that is said.
+/// A migration copies users. A user added during the migration is not copied, and the command warns
+/// about it.
 pub async fn a_migration_keeps_users(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it makes data directories of Instar".to_owned()));
+        return Ok(Verdict::Skipped("migration creates Instar data directories".to_owned()));
     }
     let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
-    protect(&etcd.client(0)).await?;
+    enable_auth(&etcd.client(0)).await?;
     let root = etcd.client(0).as_user(ROOT.0, ROOT.1).await?;
     let write = async || {
         root.put("k", "replayed").await?;
         Ok::<(), anyhow::Error>(())
     };
-    let there = scene.directory.join("first");
-    let (first, told) = migrate(&etcd, &there, &[AS_ROOT], write).await?;
-    ensure!(!told.contains("Users or roles"), "{told}");
+    let destination = scene.directory.join("first");
+    let (first, output) = migrate(&etcd, &destination, &[AS_ROOT], write).await?;
+    ensure!(!output.contains("Users or roles"), "{output}");
     let client = first.client(0);
     let found = client.as_user(ROOT.0, ROOT.1).await?.get("k").await?.kvs;
     ensure!(found.len() == 1 && found[0].value == "replayed", "{found:?}");
-    must_hold(&client, &client.authenticate(ALICE.0, ALICE.1).await?).await?;
+    check_permissions(&client, &client.authenticate(ALICE.0, ALICE.1).await?).await?;
 
     let add = async || {
         user_add(("carol", "hers")).send(&root).await?;
         Ok::<(), anyhow::Error>(())
     };
-    let there = scene.directory.join("second");
-    let (second, told) = migrate(&etcd, &there, &[AS_ROOT], add).await?;
-    ensure!(told.contains("Users or roles of the old cluster have changed"), "{told}");
-    ensure!(second.client(0).authenticate("carol", "hers").await.is_err(), "she was not there");
+    let destination = scene.directory.join("second");
+    let (second, output) = migrate(&etcd, &destination, &[AS_ROOT], add).await?;
+    ensure!(output.contains("Users or roles of the old cluster have changed"), "{output}");
+    ensure!(second.client(0).authenticate("carol", "hers").await.is_err(), "carol was migrated");
     Ok(Verdict::Passed)
 }

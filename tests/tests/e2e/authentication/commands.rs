@@ -1,4 +1,5 @@
-//! Leases, locks, elections and watches of users by command line: etcdctl with etcd, etcdctl here, and instarctl here.
+//! Leases, locks, elections and watches with authentication on. Compares etcdctl against etcd with
+//! etcdctl and instarctl against Instar.
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{Scene, Verdict};
@@ -9,8 +10,8 @@ use crate::ctl::scenes::{interrupt, next_lines, printed, text};
 const AS_ROOT: &str = "--user=root:secret";
 const AS_ALICE: &str = "--user=alice:hers";
 const LEASE: &str = "LEASE";
-/// She may do everything below `a/`, and read what is below `b/`.
-const PREPARATION: [&[&str]; 10] = [
+/// Alice may read and write under `a/`, and read under `b/`.
+const SETUP: [&[&str]; 10] = [
     &["user", "add", "root:secret"],
     &["user", "add", "alice:hers"],
     &["role", "add", "own"],
@@ -22,8 +23,9 @@ const PREPARATION: [&[&str]; 10] = [
     &["put", "b/1", "one", AS_ROOT],
     &["put", "c/1", "one", AS_ROOT],
 ];
-/// Alice's lease, whose id `LEASE` stands for: it is hers until a key hangs on it that is not.
-const ABOUT_LEASES: [&[&str]; 12] = [
+/// Commands on Alice's lease; `LEASE` stands for its ID. She may use it until a key that she cannot
+/// access is attached to it.
+const LEASE_COMMANDS: [&[&str]; 12] = [
     &["put", "a/leased", "1", "--lease=LEASE", AS_ALICE],
     &["lease", "keep-alive", "--once", "LEASE", AS_ALICE],
     &["lease", "timetolive", "LEASE", "--keys", AS_ALICE],
@@ -37,8 +39,8 @@ const ABOUT_LEASES: [&[&str]; 12] = [
     &["lease", "revoke", "LEASE"],
     &["lease", "revoke", "LEASE", AS_ROOT],
 ];
-/// What Alice is refused, and who does not say who they are.
-const REFUSED: [&[&str]; 13] = [
+/// Commands that are rejected for Alice or for an unauthenticated client.
+const REJECTED: [&[&str]; 13] = [
     &["get", "c/1", AS_ALICE],
     &["get", "", "--from-key", AS_ALICE],
     &["put", "b/1", "two", AS_ALICE],
@@ -54,22 +56,23 @@ const REFUSED: [&[&str]; 13] = [
     &["move-leader", "1", AS_ALICE],
 ];
 
-/// What a command has printed, with `LEASE` for the id that it stands for.
-async fn said(side: &Side, words: &[&str], lease: &str) -> Result<String> {
-    let with_id: Vec<String> = words.iter().map(|word| word.replace(LEASE, lease)).collect();
+/// Runs a command and returns its output, with the lease ID replaced by `LEASE`.
+async fn transcript(side: &Side, args: &[&str], lease: &str) -> Result<String> {
+    let with_id: Vec<String> = args.iter().map(|word| word.replace(LEASE, lease)).collect();
     let output = side.run(&with_id.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-    let said = text(&output).replace(side.address(), "ADDRESS").replace(lease, LEASE);
-    // Seconds go by.
-    let said = match said.split_once("remaining(") {
+    let transcript = text(&output).replace(side.address(), "ADDRESS").replace(lease, LEASE);
+    // The remaining TTL depends on timing.
+    let transcript = match transcript.split_once("remaining(") {
         Some((before, after)) => before.to_owned() + after.trim_start_matches(char::is_numeric),
-        None => said,
+        None => transcript,
     };
-    Ok(format!("{words:?}: {said}"))
+    Ok(format!("{args:?}: {transcript}"))
 }
 
-/// A command that lasts: what it prints at first, without the lease in its key, and how it ends.
-async fn lasting(side: &Side, words: &[&str], lines: usize) -> Result<String> {
-    let mut child = side.start(words)?;
+/// Starts a long-running command and interrupts it. Returns its first lines, with the lease ID
+/// masked, and its exit code.
+async fn long_running(side: &Side, args: &[&str], lines: usize) -> Result<String> {
+    let mut child = side.start(args)?;
     let mut out = printed(&mut child)?;
     let read = next_lines(&mut out, lines).await?;
     let read = read.iter().map(|line| match line.rsplit_once('/') {
@@ -79,26 +82,26 @@ async fn lasting(side: &Side, words: &[&str], lines: usize) -> Result<String> {
         _ => line.clone(),
     });
     let read: Vec<String> = read.collect();
-    Ok(format!("{words:?}: {read:?} {:?}", interrupt(child).await?))
+    Ok(format!("{args:?}: {read:?} {:?}", interrupt(child).await?))
 }
 
-async fn play(side: &Side) -> Result<Vec<String>> {
+async fn run_all(side: &Side) -> Result<Vec<String>> {
     let mut all = Vec::new();
-    for words in PREPARATION {
-        all.push(said(side, words, LEASE).await?);
+    for args in SETUP {
+        all.push(transcript(side, args, LEASE).await?);
     }
     let granted = side.run(&["lease", "grant", "1000", AS_ALICE]).await?;
     let granted = String::from_utf8(granted.stdout)?;
     let lease = granted.split(' ').nth(1).with_context(|| format!("no lease: {granted}"))?;
-    for words in ABOUT_LEASES {
-        all.push(said(side, words, lease).await?);
+    for args in LEASE_COMMANDS {
+        all.push(transcript(side, args, lease).await?);
     }
-    for words in REFUSED {
-        all.push(said(side, words, LEASE).await?);
+    for args in REJECTED {
+        all.push(transcript(side, args, LEASE).await?);
     }
-    all.push(lasting(side, &["lock", "a/lock", AS_ALICE], 1).await?);
-    all.push(lasting(side, &["elect", "a/seat", "me", AS_ALICE], 2).await?);
-    all.push(lasting(side, &["watch", "a/", "--prefix", "--rev=1", AS_ALICE], 6).await?);
+    all.push(long_running(side, &["lock", "a/lock", AS_ALICE], 1).await?);
+    all.push(long_running(side, &["elect", "a/seat", "me", AS_ALICE], 2).await?);
+    all.push(long_running(side, &["watch", "a/", "--prefix", "--rev=1", AS_ALICE], 6).await?);
     Ok(all)
 }
 
@@ -107,9 +110,10 @@ pub async fn what_users_do_prints_the_same(scene: Scene) -> Result<Verdict> {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let (expected, here, ours) = tokio::try_join!(play(&etcd), play(&subject), play(&ours))?;
-    for ((expected, here), ours) in expected.iter().zip(&here).zip(&ours) {
-        ensure!(expected == here, "etcdctl {expected}\n---\n{here}");
+    let (expected, etcdctl, ours) =
+        tokio::try_join!(run_all(&etcd), run_all(&subject), run_all(&ours))?;
+    for ((expected, etcdctl), ours) in expected.iter().zip(&etcdctl).zip(&ours) {
+        ensure!(expected == etcdctl, "etcdctl {expected}\n---\n{etcdctl}");
         ensure!(expected == ours, "etcdctl {expected}\n--- instarctl\n{ours}");
     }
     Ok(Verdict::Passed)

@@ -1,4 +1,4 @@
-//! What nobody may read is nowhere: no password and no token, in no log line and in no file of a member's.
+//! Passwords and tokens never appear in a member's logs or files.
 
 use std::fs;
 use std::path::Path;
@@ -9,21 +9,21 @@ use tests::case::{Scene, Verdict};
 use super::{ALICE, ENABLE, change_password, grant_role, plan, user_add};
 use crate::raw::http_with;
 
-/// Each is looked for: of a user, of root, a new one, and one that is not right.
+/// The passwords to search for: Alice's, root's, Alice's new one, and a wrong one.
 const PASSWORDS: [&str; 4] = ["canary-first", "canary-root", "canary-second", "canary-wrong"];
-/// It is written in the same files, so that they are known to be looked at.
+/// A control value that is stored in the same files. Finding it shows that the search works.
 const VALUE: &str = "canary-value";
 
-/// The files below a directory that have one of these in them, and which.
-fn found(directory: &Path, secrets: &[&str], into: &mut Vec<String>) -> Result<()> {
+/// Searches the files under `directory` recursively, and records which secret is in which file.
+fn find_secrets(directory: &Path, secrets: &[&str], into: &mut Vec<String>) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            found(&path, secrets, into)?;
+            find_secrets(&path, secrets, into)?;
             continue;
         }
         let bytes = fs::read(&path).with_context(|| path.display().to_string())?;
-        // All of them are ASCII, which stays what it is.
+        // All secrets are ASCII, so the lossy conversion preserves them.
         let text = String::from_utf8_lossy(&bytes);
         let written = secrets.iter().filter(|secret| text.contains(**secret));
         into.extend(written.map(|secret| format!("{secret} in {}", path.display())));
@@ -33,7 +33,7 @@ fn found(directory: &Path, secrets: &[&str], into: &mut Vec<String>) -> Result<(
 
 pub async fn secrets_are_in_no_file(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("it is Instar that promises it".into()));
+        return Ok(Verdict::Skipped("only Instar guarantees this".into()));
     }
     let [first, root, second, wrong] = PASSWORDS;
     let mut cluster = plan(&scene, 3).flag("log-level", "debug").start().await?;
@@ -46,24 +46,27 @@ pub async fn secrets_are_in_no_file(scene: Scene) -> Result<Verdict> {
     let mut tokens = vec![client.authenticate(ALICE.0, first).await?];
     let administrator = client.as_user("root", root).await?;
     change_password((ALICE.0, second)).send(&administrator).await?;
-    // Through every member, by every way, and with all that can be wrong with it.
+    // Cover every member, gRPC and the gateway, and the error paths.
     for member in &cluster.members {
         let client = member.client();
-        ensure!(client.authenticate(ALICE.0, wrong).await.is_err(), "a wrong password is right");
+        ensure!(
+            client.authenticate(ALICE.0, wrong).await.is_err(),
+            "a wrong password was accepted"
+        );
         let token = client.authenticate(ALICE.0, second).await?;
-        let refused = client.with_token(&token).put("other", VALUE).await;
-        ensure!(refused.is_err(), "Alice has no role");
-        ensure!(client.with_token(&tokens[0]).get("k").await.is_err(), "an old token is taken");
+        let rejected = client.with_token(&token).put("other", VALUE).await;
+        ensure!(rejected.is_err(), "Alice could write without a role");
+        ensure!(client.with_token(&tokens[0]).get("k").await.is_err(), "an old token was accepted");
         let body = format!(r#"{{"name":"alice","password":"{second}"}}"#);
         let path = "/v3/auth/authenticate";
-        let answer = http_with(&member.address, "POST", path, &[], &body).await?;
-        let answer: serde_json::Value = serde_json::from_str(&answer.body)?;
-        let by_gateway = answer["token"].as_str().context("a token")?.to_owned();
+        let response = http_with(&member.address, "POST", path, &[], &body).await?;
+        let response: serde_json::Value = serde_json::from_str(&response.body)?;
+        let by_gateway = response["token"].as_str().context("no token")?.to_owned();
         let headers = [("Authorization", by_gateway.as_str())];
         let path = "/v3/kv/range";
-        let refused =
+        let rejected =
             http_with(&member.address, "POST", path, &headers, r#"{"key":"aw=="}"#).await?;
-        ensure!(refused.body.contains("permission denied"), "{refused:?}");
+        ensure!(rejected.body.contains("permission denied"), "{rejected:?}");
         tokens.extend([token, by_gateway]);
     }
     administrator.put("k", VALUE).await?;
@@ -72,10 +75,10 @@ pub async fn secrets_are_in_no_file(scene: Scene) -> Result<Verdict> {
     }
     let mut secrets: Vec<&str> = PASSWORDS.to_vec();
     secrets.extend(tokens.iter().map(String::as_str));
-    let (mut told, mut known) = (Vec::new(), Vec::new());
-    found(&scene.directory, &secrets, &mut told)?;
-    found(&scene.directory, &[VALUE], &mut known)?;
-    ensure!(told.is_empty(), "written down: {}", told.join(", "));
-    ensure!(known.len() >= cluster.members.len(), "only these were looked at: {known:?}");
+    let (mut leaks, mut controls) = (Vec::new(), Vec::new());
+    find_secrets(&scene.directory, &secrets, &mut leaks)?;
+    find_secrets(&scene.directory, &[VALUE], &mut controls)?;
+    ensure!(leaks.is_empty(), "secrets on disk: {}", leaks.join(", "));
+    ensure!(controls.len() >= cluster.members.len(), "too few control values found: {controls:?}");
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,4 @@
-//! JSON Web Tokens: whoever has the same keys takes them, whichever program has given them out.
+//! JSON Web Tokens: any server with the same keys accepts them, whether etcd or Instar issued them.
 
 use std::path::Path;
 
@@ -7,10 +7,11 @@ use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Plan, Program, etcd_programs};
 
-use super::{ALICE, ROOT, must_hold, protect, user_add};
+use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
 
-/// The flag for a secret that both servers have, and for a pair of keys, the public one by itself and in a certificate.
-fn kinds(directory: &Path) -> Result<[String; 3]> {
+/// Returns `--auth-token` values for a shared secret, a key pair, and a key pair whose public key
+/// is in a certificate.
+fn token_flags(directory: &Path) -> Result<[String; 3]> {
     let write = |name: &str, text: &str| {
         let path = directory.join(name);
         std::fs::write(&path, text)?;
@@ -29,39 +30,40 @@ fn kinds(directory: &Path) -> Result<[String; 3]> {
     ])
 }
 
-async fn protected(program: Program, directory: &Path, kind: &str) -> Result<Cluster> {
-    let cluster = Plan::new(program, 1, directory).flag("auth-token", kind).start().await?;
-    protect(&cluster.client(0)).await?;
+async fn start_with_auth(program: Program, directory: &Path, flag: &str) -> Result<Cluster> {
+    let cluster = Plan::new(program, 1, directory).flag("auth-token", flag).start().await?;
+    enable_auth(&cluster.client(0)).await?;
     Ok(cluster)
 }
 
-/// etcd takes Instar's tokens, and Instar etcd's. Both end with the next change of users.
+/// etcd and Instar accept each other's tokens. Any change to the users invalidates them.
 pub async fn web_tokens_are_taken_by_both(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    for (at, kind) in kinds(&scene.directory)?.iter().enumerate() {
+    for (at, flag) in token_flags(&scene.directory)?.iter().enumerate() {
         let directory = |name: &str| scene.directory.join(format!("{name}{at}"));
         let (etcd, subject) = (directory("etcd"), directory("subject"));
         let (etcd, subject) = tokio::try_join!(
-            protected(Program::Etcd, &etcd, kind),
-            protected(scene.subject, &subject, kind)
+            start_with_auth(Program::Etcd, &etcd, flag),
+            start_with_auth(scene.subject, &subject, flag)
         )?;
         let clients = [etcd.client(0), subject.client(0)];
         for (from, to) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             let token = clients[from].authenticate(ALICE.0, ALICE.1).await?;
-            let held = must_hold(&clients[to], &token).await;
-            held.with_context(|| format!("{kind}: a token of {from} for {to}"))?;
+            let checked = check_permissions(&clients[to], &token).await;
+            checked.with_context(|| format!("{flag}: token from {from}, sent to {to}"))?;
         }
         for client in &clients {
             let old = client.authenticate(ALICE.0, ALICE.1).await?;
             let root = client.as_user(ROOT.0, ROOT.1).await?;
             user_add(("carol", "hers")).send(&root).await?;
-            let refused = client.with_token(&old).get("alice/a").await;
-            let refused = refused.err().context("a token outlives a change of users")?;
+            let rejected = client.with_token(&old).get("alice/a").await;
+            let rejected =
+                rejected.err().context("the token is still valid after a user change")?;
             let expected = "etcdserver: revision of auth store is old";
-            ensure!(refused.message() == expected, "{kind}: {refused}");
-            must_hold(client, &client.authenticate(ALICE.0, ALICE.1).await?).await?;
+            ensure!(rejected.message() == expected, "{flag}: {rejected}");
+            check_permissions(client, &client.authenticate(ALICE.0, ALICE.1).await?).await?;
         }
     }
     Ok(Verdict::Passed)

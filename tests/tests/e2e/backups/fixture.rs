@@ -1,7 +1,9 @@
-//! A cluster with every kind of replicated state, and the checks that another cluster has that state and behaves the same.
+//! A cluster with every kind of replicated state, and checks that another cluster has the same
+//! state and behaviour.
 //!
-//! The backup and the compatibility cases share it. To cover a new kind of state, add it to `populate`, and to `Contents` or
-//! `must_behave`. `populate` runs against the released server too, so it uses nothing newer.
+//! The backup and compatibility tests share this fixture. To cover a new kind of state, add it to
+//! `populate`, and to `Contents` or `must_behave`. `populate` also runs against the released
+//! server, so it must not use newer features.
 
 use std::path::Path;
 
@@ -16,30 +18,31 @@ use tonic::{Code, Status};
 use super::operator::{Ctl, ROOT, Services};
 use crate::restoring::{Content, compact, delete};
 
-/// She may read and write below `alice/`.
+/// May read and write under `alice/`.
 pub const ALICE: (&str, &str) = ("alice", "hers");
 pub const QUEUE: &str = "fenced-queue";
-/// The tenant of this key has as many keys as its quota allows.
+/// A key whose tenant has reached its key quota.
 pub const OVER_QUOTA: &str = "/tenants/full/third";
 pub const LEASE: i64 = 7;
-/// Both outlast every test.
+/// The lease TTL and the claim duration both outlast every test.
 const LEASE_TTL_S: i64 = 7_200;
 pub const CLAIM_MS: u64 = 7_200_000;
 const COMPACTED: i64 = 40;
-/// A revision that the history still has.
+/// A revision that has not been compacted.
 pub const PAST: i64 = 50;
-/// Of `dir/`, after `populate`.
+/// The number of keys under `dir/` after `populate`.
 const KEYS: i64 = 20;
 
-/// What `populate` was told.
+/// Values that the cluster returned during `populate`.
 #[derive(Clone, Copy)]
 pub struct Populated {
-    /// The fencing token with which the first of the queue's two items is held.
+    /// The fencing token of the claim on the first of the queue's two items.
     pub token: u64,
 }
 
-/// Writes history, leases, modules with grants and rows, the machine kv 1.1 (finalised), and users; turns authentication on.
-/// `components` has the modules and `kv-1.1.0.wasm`.
+/// Writes history, leases, modules with grants and rows, the state machine kv 1.1 (finalised) and
+/// users, then enables authentication. `components` is the directory with the modules and
+/// `kv-1.1.0.wasm`.
 pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> Result<Populated> {
     let (ctl, client) = (Ctl::of(ctl, &cluster.members[0]), cluster.client(0));
     write_history(&client).await?;
@@ -55,7 +58,7 @@ pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> R
         services.call(QUEUE, "push", json!({ "queue": "jobs", "item": item })).await?;
     }
     let (_, token) = take(&services, "jobs").await?;
-    for words in [
+    for args in [
         &["user", "add", &format!("{}:{}", ROOT.0, ROOT.1)][..],
         &["user", "add", &format!("{}:{}", ALICE.0, ALICE.1)],
         &["role", "add", "own"],
@@ -63,7 +66,7 @@ pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> R
         &["user", "grant-role", ALICE.0, "own"],
         &["auth", "enable"],
     ] {
-        ctl.succeeds(words).await?;
+        ctl.succeeds(args).await?;
     }
     log_in(cluster).await?;
     Ok(Populated { token })
@@ -82,7 +85,7 @@ async fn write_history(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Gives all members root's token.
+/// Authenticates as root and sets the token on all members.
 pub async fn log_in(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.client(0).without_token();
     let logged_in = async || client.authenticate(ROOT.0, ROOT.1).await;
@@ -93,25 +96,25 @@ pub async fn log_in(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Claims the first free item of a queue: its number and the fencing token.
+/// Claims the first free item of a queue. Returns its ID and the fencing token.
 pub async fn take(services: &Services, queue: &str) -> Result<(u64, u64)> {
     let taken = services.call(QUEUE, "take", json!({ "queue": queue, "for_ms": CLAIM_MS })).await?;
-    let id = taken["id"].as_str().with_context(|| format!("nothing was taken: {taken}"))?;
-    Ok((id.parse()?, taken["token"].as_u64().context("a token")?))
+    let id = taken["id"].as_str().with_context(|| format!("no item was claimed: {taken}"))?;
+    Ok((id.parse()?, taken["token"].as_u64().context("no token")?))
 }
 
-/// What a member shows of its replicated state.
+/// The replicated state that a member exposes through its APIs.
 pub struct Contents {
     pub keys: Content,
     /// Name, component, grants, and whether it is enabled.
     pub modules: Vec<(String, Bytes, Vec<Bytes>, bool)>,
-    /// The active machine, the previous one, and the schema.
+    /// The active state machine, the previous one, and the schema version.
     pub machines: (Bytes, Bytes, u32),
 }
 
 impl Contents {
     pub async fn of(member: &Member) -> Result<Self> {
-        // The first read is linearizable: what follows is not older.
+        // The first read is linearizable, so the later reads are at least as recent.
         let keys = Content::of(&member.client(), PAST).await?;
         let services = Services::of(member)?;
         let modules = services.modules().await?.into_iter();
@@ -121,7 +124,7 @@ impl Contents {
         Ok(Self { keys, modules, machines })
     }
 
-    /// Fails unless every member has these.
+    /// Fails unless every member has these contents.
     pub async fn must_be_in(&self, cluster: &Cluster) -> Result<()> {
         for member in &cluster.members {
             let (found, name) = (Self::of(member).await?, &member.name);
@@ -133,8 +136,8 @@ impl Contents {
     }
 }
 
-/// Uses the state of `populate` where no listing shows it: users, the machine's table, the modules' rows, the log index.
-/// It writes, so it passes once for a state.
+/// Exercises the state from `populate` that no listing shows: users, the state machine's own table,
+/// the modules' rows and the log index. It writes, so it can pass only once per state.
 pub async fn must_behave(member: &Member, populated: Populated) -> Result<()> {
     let client = member.client();
     must_keep_users(&client).await?;
@@ -142,14 +145,14 @@ pub async fn must_behave(member: &Member, populated: Populated) -> Result<()> {
     must_fail(client.put(OVER_QUOTA, "").await, Code::FailedPrecondition).context("the quota")?;
     let services = Services::of(member)?;
     let pushed = services.call(QUEUE, "push", json!({ "queue": "jobs", "item": "third" })).await?;
-    ensure!(pushed["id"] == format!("{:020}", 3), "the queue overwrites an item: {pushed}");
+    ensure!(pushed["id"] == format!("{:020}", 3), "the queue reused an item ID: {pushed}");
     let (id, token) = take(&services, "jobs").await?;
-    ensure!(id == 2, "item {id} was handed out, and the first one is still claimed");
-    ensure!(token > populated.token, "fencing token {token} follows {}", populated.token);
+    ensure!(id == 2, "expected to claim item 2, got item {id}");
+    ensure!(token > populated.token, "fencing token {token} is not above {}", populated.token);
     let held = json!({ "queue": "jobs", "id": format!("{:020}", 1), "token": populated.token });
     services.call(QUEUE, "finish", held).await.context("finish the claimed item")?;
     client.revoke(LEASE).await?;
-    ensure!(client.get("leased").await?.kvs.is_empty(), "a revoked lease keeps its key");
+    ensure!(client.get("leased").await?.kvs.is_empty(), "a key outlived its lease");
     Ok(())
 }
 
@@ -160,7 +163,7 @@ pub async fn must_keep_users(client: &Client) -> Result<()> {
     must_fail(alice.put("dir/00", "").await, Code::PermissionDenied)
 }
 
-/// kv 1.1 answers from its own table, which must agree with the keys before and after a deletion.
+/// kv 1.1 serves counts from its own table, which must match the keys before and after a deletion.
 async fn must_count(client: &Client) -> Result<()> {
     let count = async || {
         let counted = client.range(pb::RangeRequest { count_only: true, ..prefix("dir/") }).await;
@@ -169,7 +172,7 @@ async fn must_count(client: &Client) -> Result<()> {
     let before = count().await?;
     delete(client, "dir/00", "dir/01").await?;
     let counts = (before, count().await?);
-    ensure!(counts == (KEYS, KEYS - 1), "the directory counts {counts:?} keys");
+    ensure!(counts == (KEYS, KEYS - 1), "wrong key counts: {counts:?}");
     Ok(())
 }
 

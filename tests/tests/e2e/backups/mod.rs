@@ -1,4 +1,4 @@
-//! Backups hold all replicated state.
+//! Backups contain all replicated state.
 
 pub mod fixture;
 pub mod operator;
@@ -20,21 +20,22 @@ use crate::backups;
 use crate::restoring::{Content, restored};
 
 pub const CASES: &[Case] = &tests::cases![
-    backups::a_restored_cluster_behaves_the_same,
-    backups::index_and_time_continue,
-    backups::etcd_carries_the_extra_buckets,
-    backups::machines_keep_their_slots,
+    backups::restored_cluster_behaves_like_the_original,
+    backups::log_index_and_time_continue_after_restore,
+    backups::etcd_preserves_extra_buckets,
+    backups::restore_keeps_active_and_previous_machine,
 ];
 
-const NOT_FOR_ETCD: &str = "etcd has no modules or machines";
+const NOT_FOR_ETCD: &str = "etcd has no modules or replaceable state machines";
 
 fn plan(scene: &Scene, members: usize, name: &str) -> Plan {
     let plan = Plan::new(Program::Instar, members, &scene.directory.join(name));
-    // No case here has an election to wait for but the first, and none retries after another.
+    // These tests wait only for the first election and do not retry after a later one, so a long
+    // timeout is safer.
     plan.flag("bcrypt-cost", 4).flag("election-timeout", 2000)
 }
 
-/// The directory with this tree's components as files.
+/// Writes this build's components to files and returns their directory.
 fn components(scene: &Scene) -> Result<&Path> {
     for (name, component) in [
         ("kv-1.1.0", machines::KV_1_1),
@@ -52,7 +53,7 @@ async fn save(scene: &Scene, cluster: &Cluster, name: &str) -> Result<PathBuf> {
     Ok(backup)
 }
 
-/// A populated cluster of one member, and its backup.
+/// Starts and populates a single-member cluster, and saves a backup of it.
 async fn original(scene: &Scene) -> Result<(Cluster, Populated, PathBuf)> {
     let mut cluster = plan(scene, 1, "original").start().await?;
     let populated = fixture::populate(&mut cluster, &instarctl()?, components(scene)?).await?;
@@ -60,7 +61,7 @@ async fn original(scene: &Scene) -> Result<(Cluster, Populated, PathBuf)> {
     Ok((cluster, populated, backup))
 }
 
-/// Restores and starts a cluster. Returns what the restore logged too.
+/// Restores and starts a cluster. Also returns the log of the restore.
 async fn restore(plan: Plan, backup: &Path, flags: &[&str]) -> Result<(Cluster, String)> {
     let mut cluster = plan.prepare()?;
     let log = Ctl::offline(&instarctl()?).restore(&cluster, backup, flags).await?;
@@ -69,21 +70,22 @@ async fn restore(plan: Plan, backup: &Path, flags: &[&str]) -> Result<(Cluster, 
 }
 
 async fn listing(backup: &Path) -> Result<serde_json::Value> {
-    let words = ["snapshot", "status", &text(backup), "--list-extra-buckets"];
-    Ctl::offline(&instarctl()?).json(&words).await
+    let args = ["snapshot", "status", &text(backup), "--list-extra-buckets"];
+    Ctl::offline(&instarctl()?).json(&args).await
 }
 
-/// Three restored members, and a fourth that joins them, have the modules, rows and machine; the old tokens are void.
-async fn a_restored_cluster_behaves_the_same(scene: Scene) -> Result<Verdict> {
+/// Three restored members and a fourth that joins have the modules, rows and state machine. Old
+/// tokens are invalid.
+async fn restored_cluster_behaves_like_the_original(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
     let (mut original, populated, backup) = original(&scene).await?;
     let expected = Contents::of(&original.members[0]).await?;
-    let old_token = original.members[0].token.clone().context("a token")?;
+    let old_token = original.members[0].token.clone().context("no token")?;
     original.members[0].terminate().await?;
     let state = OfflineState::open(&original.members[0].data_directory, &[])?;
-    let key = host::raft::token_key(&*state.view())?.context("the cluster has a token key")?;
+    let key = host::raft::token_key(&*state.view())?.context("no token key")?;
     ensure!(!fs::read(&backup)?.windows(key.len()).any(|it| it == key), "the key is in the backup");
 
     let (mut cluster, log) = restore(plan(&scene, 3, "restored"), &backup, &[]).await?;
@@ -91,7 +93,7 @@ async fn a_restored_cluster_behaves_the_same(scene: Scene) -> Result<Verdict> {
     fixture::log_in(&mut cluster).await?;
     let with_old_token = cluster.client(0).with_token(&old_token).get("leased").await;
     fixture::must_fail(with_old_token, Code::Unauthenticated)?;
-    // The joining member is sent a snapshot, which must have the machine's own table.
+    // The new member receives a snapshot, which must include the state machine's own table.
     let joined = cluster.grow(0, false).await?;
     expected.must_be_in(&cluster).await?;
     fixture::must_behave(&cluster.members[joined], populated).await?;
@@ -99,8 +101,9 @@ async fn a_restored_cluster_behaves_the_same(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A claim that had expired stays expired and a live one stays live; a bump passes all that was handed out after the backup.
-async fn index_and_time_continue(scene: Scene) -> Result<Verdict> {
+/// An expired claim stays expired and a live claim stays live. A revision bump skips past every
+/// token and claim issued after the backup.
+async fn log_index_and_time_continue_after_restore(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
@@ -112,14 +115,15 @@ async fn index_and_time_continue(scene: Scene) -> Result<Verdict> {
         services.call(QUEUE, "push", json!({ "queue": "q", "item": item })).await?;
     }
     fixture::take(&services, "q").await?;
-    // Once with a bump, so that the next backup's time is far from where a new cluster's would begin.
+    // Restore once with a bump, so that the time in the next backup is far from a new cluster's
+    // start time.
     let first = save(&scene, &original, "first").await?;
     let half = format!("--bump-revision={}", CLAIM_MS / 2);
     let (second, _) =
         restore(plan(&scene, 1, "second"), &first, &[&half, "--mark-compacted"]).await?;
     let services = Services::of(&second.members[0])?;
     let taken = services.call(QUEUE, "take", json!({ "queue": "q", "for_ms": 1 })).await?;
-    let token = taken["token"].as_u64().context("a token")?;
+    let token = taken["token"].as_u64().context("no token")?;
     ensure!(taken["item"] == "expired" && token > CLAIM_MS / 2, "after a bump: {taken}");
     tokio::time::sleep(Duration::from_millis(10)).await;
     second.client(0).put("later", "").await?;
@@ -135,8 +139,9 @@ async fn index_and_time_continue(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// etcd restores the file and keeps the buckets. They are current until it changes a key, and restored only on request then.
-async fn etcd_carries_the_extra_buckets(scene: Scene) -> Result<Verdict> {
+/// etcd restores the file and keeps the extra buckets. They become stale once etcd changes a key,
+/// and are then restored only with `--extra-buckets`.
+async fn etcd_preserves_extra_buckets(scene: Scene) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -148,7 +153,7 @@ async fn etcd_carries_the_extra_buckets(scene: Scene) -> Result<Verdict> {
     let expected = Contents::of(&original.members[0]).await?;
     let status = ["snapshot", "status", &text(&backup)];
     let (ours, etcds) = (Ctl::offline(&instarctl()?), Ctl::offline(&programs.etcdutl));
-    ensure!(ours.json(&status).await? == etcds.json(&status).await?, "the status is not etcd's");
+    ensure!(ours.json(&status).await? == etcds.json(&status).await?, "the statuses differ");
     let listed = listing(&backup).await?;
     let tables: Vec<_> = (0..4).map(|at| listed["buckets"][at]["table"].clone()).collect();
     ensure!(tables == ["meta", "lease_grant", "directory", "instar-machines"], "{listed}");
@@ -166,17 +171,17 @@ async fn etcd_carries_the_extra_buckets(scene: Scene) -> Result<Verdict> {
 
     etcd.client(0).put("written by etcd", "").await?;
     let stale = save(&scene, &etcd, "stale").await?;
-    let (said, _) =
+    let (output, _) =
         ours.succeeds(&["snapshot", "status", &text(&stale), "--list-extra-buckets"]).await?;
     ensure!(
-        said.contains("stale: the keys are at") && said.contains("module fenced-queue"),
-        "{said}"
+        output.contains("stale: the keys are at") && output.contains("module fenced-queue"),
+        "{output}"
     );
-    stale_buckets_need_a_request(&scene, &stale, &expected, populated).await?;
+    stale_buckets_need_a_flag(&scene, &stale, &expected, populated).await?;
     Ok(Verdict::Passed)
 }
 
-async fn stale_buckets_need_a_request(
+async fn stale_buckets_need_a_flag(
     scene: &Scene,
     stale: &Path,
     saved: &Contents,
@@ -204,8 +209,9 @@ async fn stale_buckets_need_a_request(
     Ok(())
 }
 
-/// A cluster's first machine is restored although the server has another built in; one on probation can still be rolled back.
-async fn machines_keep_their_slots(scene: Scene) -> Result<Verdict> {
+/// A restore keeps the cluster's first state machine even if the server has a different built-in
+/// one. A state machine on probation can still be rolled back.
+async fn restore_keeps_active_and_previous_machine(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
@@ -221,16 +227,17 @@ async fn machines_keep_their_slots(scene: Scene) -> Result<Verdict> {
     let on_probation = machines(&original).await?;
     let backup = save(&scene, &original, "on-probation").await?;
     let (cluster, _) = restore(plan(&scene, 1, "on-probation"), &backup, &[]).await?;
-    ensure!(on_probation.2 && machines(&cluster).await? == on_probation, "other slots");
+    ensure!(on_probation.2 && machines(&cluster).await? == on_probation, "wrong slots");
     Ctl::of(&instarctl()?, &cluster.members[0]).succeeds(&["machine", "rollback"]).await?;
-    ensure!(machines(&cluster).await?.0 == built_in, "the rollback led elsewhere");
+    ensure!(machines(&cluster).await?.0 == built_in, "wrong machine after rollback");
     ensure!(cluster.client(0).get("dir/key").await?.count == 1, "the key is lost");
 
-    // The same member anew, as a server with another machine built in would have begun it.
+    // Re-create the member's data directory as a server with a different built-in state machine
+    // would.
     let member = &mut original.members[0];
     member.terminate().await?;
-    let nobody = host::storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
-    let identity = *host::storage::DataDir::open(&member.data_directory, nobody)?.identity();
+    let placeholder = host::storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
+    let identity = *host::storage::DataDir::open(&member.data_directory, placeholder)?.identity();
     fs::remove_dir_all(&member.data_directory)?;
     drop(host::storage::DataDir::begin(&member.data_directory, identity, machines::OF_CONTRACT_1)?);
     member.start().await?;
@@ -239,6 +246,6 @@ async fn machines_keep_their_slots(scene: Scene) -> Result<Verdict> {
     let backup = save(&scene, &original, "first").await?;
     let (cluster, _) = restore(plan(&scene, 1, "first"), &backup, &[]).await?;
     cluster.client(0).put("key", "again").await?;
-    ensure!(first != built_in && machines(&cluster).await?.0 == first, "another machine runs");
+    ensure!(first != built_in && machines(&cluster).await?.0 == first, "wrong active machine");
     Ok(Verdict::Passed)
 }

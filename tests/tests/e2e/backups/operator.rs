@@ -1,4 +1,5 @@
-//! What an operator reaches a member with: an `instarctl` of either version, and Instar's own gRPC services.
+//! An operator's tools: `instarctl` (current or released) and clients for Instar's own gRPC
+//! services.
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -14,22 +15,22 @@ use tokio::process::Command;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-/// Name and password of root, once a member has a token.
+/// Root's name and password. Used when the member has a token.
 pub const ROOT: (&str, &str) = ("root", "secret");
 
-/// An `instarctl`, with the flags that go before every command.
+/// An `instarctl` binary and the flags passed before every command.
 pub struct Ctl {
     program: PathBuf,
     flags: Vec<String>,
 }
 
 impl Ctl {
-    /// For commands on files.
+    /// For commands that work on files.
     pub fn offline(program: &Path) -> Self {
         Self { program: program.to_owned(), flags: Vec::new() }
     }
 
-    /// For commands to a member; as root if the member has a token.
+    /// For commands sent to `member`. They run as root if the member has a token.
     pub fn of(program: &Path, member: &Member) -> Self {
         let mut flags =
             vec![format!("--endpoints={}", member.address), "--command-timeout=120s".to_owned()];
@@ -38,33 +39,33 @@ impl Ctl {
         Self { program: program.to_owned(), flags }
     }
 
-    pub async fn run(&self, words: &[&str]) -> Result<Output> {
+    pub async fn run(&self, args: &[&str]) -> Result<Output> {
         let mut command = Command::new(&self.program);
-        let output = command.args(&self.flags).args(words).kill_on_drop(true).output().await;
+        let output = command.args(&self.flags).args(args).kill_on_drop(true).output().await;
         output.with_context(|| format!("run {}", self.program.display()))
     }
 
-    /// Standard output and standard error of a command that must succeed.
-    pub async fn succeeds(&self, words: &[&str]) -> Result<(String, String)> {
-        let output = self.run(words).await?;
+    /// Runs a command that must succeed. Returns its stdout and stderr.
+    pub async fn succeeds(&self, args: &[&str]) -> Result<(String, String)> {
+        let output = self.run(args).await?;
         let log = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "{} {words:?}: {log}", self.program.display());
+        ensure!(output.status.success(), "{} {args:?}: {log}", self.program.display());
         Ok((String::from_utf8(output.stdout)?, log))
     }
 
-    pub async fn json(&self, words: &[&str]) -> Result<Value> {
-        let (printed, _) = self.succeeds(&[words, &["-w", "json"]].concat()).await?;
+    pub async fn json(&self, args: &[&str]) -> Result<Value> {
+        let (printed, _) = self.succeeds(&[args, &["-w", "json"]].concat()).await?;
         serde_json::from_str(&printed).context(printed)
     }
 
-    /// Puts `NAME.wasm` of a directory, and activates it.
+    /// Uploads `NAME.wasm` from `directory` and activates it.
     pub async fn activate_module(&self, directory: &Path, name: &str, grant: &str) -> Result<()> {
         let file = text(&directory.join(format!("{name}.wasm")));
         self.json(&["module", "put", &file, "--grant", grant]).await?;
         self.json(&["module", "activate", name]).await.map(drop)
     }
 
-    /// Puts a machine and activates it; it is on probation then.
+    /// Uploads and activates a state machine, which leaves it on probation.
     pub async fn activate_machine(&self, file: &Path) -> Result<()> {
         let put = self.json(&["machine", "put", &text(file)]).await?;
         let digest = put["digest"].as_str().with_context(|| format!("no digest in {put}"))?;
@@ -76,12 +77,13 @@ impl Ctl {
         self.succeeds(&["snapshot", "save", &text(backup)]).await.map(drop)
     }
 
-    /// Makes the data directories of a cluster that is not started yet. Returns what the last restore logged.
+    /// Restores the data directories of a cluster that has not started. Returns the log of the last
+    /// restore.
     pub async fn restore(&self, cluster: &Cluster, backup: &Path, more: &[&str]) -> Result<String> {
         let mut log = String::new();
         for member in &cluster.members {
-            let words = crate::restoring::restore_arguments(member, backup, more);
-            (_, log) = self.succeeds(&words.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            let args = crate::restoring::restore_arguments(member, backup, more);
+            (_, log) = self.succeeds(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         }
         Ok(log)
     }
@@ -91,7 +93,7 @@ pub fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// One connection to the module and machine services of a member, with the member's token.
+/// A connection to a member's Module and Machine services that sends the member's token.
 pub struct Services {
     channel: Channel,
     token: Option<String>,
@@ -106,12 +108,12 @@ impl Services {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.parse().expect("a token fits a header"));
+            request.metadata_mut().insert("token", token.parse().expect("token is a valid header"));
         }
         request
     }
 
-    /// Calls a procedure; its answer, or null if that is not JSON.
+    /// Calls a module procedure. Returns its result, or null if the result is not JSON.
     pub async fn call(
         &self,
         name: &str,
@@ -123,8 +125,8 @@ impl Services {
             procedure: procedure.to_owned(),
             argument: Bytes::from(argument.to_string()),
         });
-        let answer = ModuleClient::new(self.channel.clone()).call(request).await?;
-        Ok(serde_json::from_slice(&answer.into_inner().result).unwrap_or_default())
+        let response = ModuleClient::new(self.channel.clone()).call(request).await?;
+        Ok(serde_json::from_slice(&response.into_inner().result).unwrap_or_default())
     }
 
     pub async fn modules(&self) -> Result<Vec<pb::ModuleStatus>, Status> {

@@ -1,4 +1,4 @@
-//! `instarctl check`, as a person sees it.
+//! `instarctl check` in an interactive terminal.
 
 use std::time::Duration;
 
@@ -10,26 +10,30 @@ use tests::cluster::{Plan, instarctl};
 use crate::terminal::Terminal;
 
 const INTERRUPT: &str = "\u{3}";
-/// The longest until a check has shown what it should.
-const SHOWN_WITHIN: Duration = Duration::from_secs(60);
+/// The timeout for a check's expected output.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `check datascale` puts its keys and says what they take. `check perf` would go on for a minute: it is interrupted when its
-/// bar is there. What it says at its end, a unit test has. Neither leaves keys behind.
+/// `check datascale` writes its keys and reports their memory use. `check perf` would run for a
+/// minute, so it is interrupted once its progress bar appears; a unit test covers its final report.
+/// Neither leaves keys behind.
 pub async fn checks_in_a_terminal(scene: Scene) -> Result<Verdict> {
     let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let program = instarctl()?;
     let address = &cluster.members[0].address;
-    // On a terminal that can do nothing there are no bars.
+    // A dumb terminal gets no progress bars.
     let check = format!("TERM=xterm {} --endpoints={address} check", program.display());
     let mut terminal = Terminal::open("", &scene.directory).await?;
     terminal.enter(&format!("{check} datascale --auto-compact --auto-defrag")).await?;
-    let (printed, exit) = terminal.read_until(SHOWN_WITHIN, |_, exit| exit.is_some()).await?;
-    let said = ["10000/10000", "Compacted with revision", "Defragmented", "PASS: Approximate"];
-    ensure!(exit == Some(0) && said.iter().all(|it| printed.contains(it)), "{exit:?}: {printed}");
+    let (printed, exit) = terminal.read_until(OUTPUT_TIMEOUT, |_, exit| exit.is_some()).await?;
+    let expected = ["10000/10000", "Compacted with revision", "Defragmented", "PASS: Approximate"];
+    ensure!(
+        exit == Some(0) && expected.iter().all(|it| printed.contains(it)),
+        "{exit:?}: {printed}"
+    );
     terminal.enter(&format!("{check} perf")).await?;
-    terminal.read_until(SHOWN_WITHIN, |printed, _| printed.contains("/60")).await?;
+    terminal.read_until(OUTPUT_TIMEOUT, |printed, _| printed.contains("/60")).await?;
     terminal.type_in(INTERRUPT).await?;
-    let (printed, exit) = terminal.read_until(SHOWN_WITHIN, |_, exit| exit.is_some()).await?;
+    let (printed, exit) = terminal.read_until(OUTPUT_TIMEOUT, |_, exit| exit.is_some()).await?;
     ensure!(exit == Some(1), "{exit:?}: {printed}");
     let left = cluster.client(0).range(prefix("/etcdctl-check-")).await?;
     ensure!(left.kvs.is_empty(), "{} keys are left", left.kvs.len());

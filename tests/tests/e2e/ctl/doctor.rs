@@ -1,4 +1,4 @@
-//! `instarctl doctor`: what it finds, and what it says of it.
+//! `instarctl doctor`: its diagnoses and messages.
 
 use std::net::TcpListener;
 
@@ -7,39 +7,40 @@ use tests::case::{Scene, Verdict};
 use tests::cluster::{Plan, free_port, instarctl};
 use tokio::process::Command;
 
-/// For those who do not answer.
-const IMPATIENT: &str = "--command-timeout=300ms";
-const PATIENT: &str = "--command-timeout=10s";
+/// For endpoints that do not respond.
+const SHORT_TIMEOUT: &str = "--command-timeout=300ms";
+const LONG_TIMEOUT: &str = "--command-timeout=10s";
 
-async fn told(address: &str, patience: &str) -> Result<String> {
+async fn doctor(address: &str, timeout: &str) -> Result<String> {
     let mut command = Command::new(instarctl()?);
-    command.args(["doctor", patience, "--endpoints", address]);
+    command.args(["doctor", timeout, "--endpoints", address]);
     let output = command.current_dir(std::env::temp_dir()).output().await?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// A port is free, or belongs to somebody; a server that answers has a clock; a member is missing, or does not run.
+/// Covers a free port, a port held by another process, a healthy server (clock and disk), a member
+/// that never started, and a stopped member.
 pub async fn the_doctor_looks(scene: Scene) -> Result<Verdict> {
-    let free = told(&format!("127.0.0.1:{}", free_port()), IMPATIENT).await?;
+    let free = doctor(&format!("127.0.0.1:{}", free_port()), SHORT_TIMEOUT).await?;
     ensure!(free.contains("its port is free: start the server"), "{free}");
     let silent = TcpListener::bind("127.0.0.1:0")?;
-    let taken = told(&silent.local_addr()?.to_string(), IMPATIENT).await?;
+    let taken = doctor(&silent.local_addr()?.to_string(), SHORT_TIMEOUT).await?;
     let own = format!("(process {})", std::process::id());
     ensure!(taken.contains("the port belongs to") && taken.contains(&own), "{taken}");
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
     let address = cluster.members[0].address.clone();
-    let serves = told(&address, PATIENT).await?;
+    let serves = doctor(&address, LONG_TIMEOUT).await?;
     ensure!(serves.contains(&format!("{address} has the time of this machine")), "{serves}");
-    let room = format!("{address}: its disk has ");
-    ensure!(serves.contains(&room) || !scene.is_instar(), "{serves}");
-    let newcomer = cluster.add(0, true).await?;
-    let missing = told(&address, PATIENT).await?;
+    let disk_space = format!("{address}: its disk has ");
+    ensure!(serves.contains(&disk_space) || !scene.is_instar(), "{serves}");
+    let new_member = cluster.add(0, true).await?;
+    let missing = doctor(&address, LONG_TIMEOUT).await?;
     ensure!(missing.contains("was never started"), "{missing}");
-    let newcomer = &mut cluster.members[newcomer];
-    newcomer.start().await?;
-    newcomer.kill();
-    let stopped = told(&address, PATIENT).await?;
-    let expected = format!("{} is not reached at {} (", newcomer.name, newcomer.peer_url());
+    let new_member = &mut cluster.members[new_member];
+    new_member.start().await?;
+    new_member.kill();
+    let stopped = doctor(&address, LONG_TIMEOUT).await?;
+    let expected = format!("{} is not reached at {} (", new_member.name, new_member.peer_url());
     ensure!(stopped.contains(&expected), "{stopped}");
     Ok(Verdict::Passed)
 }

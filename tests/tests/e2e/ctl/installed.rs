@@ -1,4 +1,4 @@
-//! What a release has beside its programs: completions for shells, and pages of the manual.
+//! Files that a release ships with its binaries: shell completions and man pages.
 
 use anyhow::{Result, ensure};
 use tests::case::{Scene, Verdict};
@@ -7,26 +7,26 @@ use tokio::process::Command;
 
 use super::runner::{finish, prepared};
 
-/// The names of `instarctl`, each with one of its commands.
+/// The names that `instarctl` runs under, each with one of its subcommands.
 const PROGRAMS: [(&str, &str); 3] =
     [("instarctl", "doctor"), ("etcdctl", "make-mirror"), ("etcdutl", "hashkv")];
 const SHELLS: [&str; 4] = ["bash", "zsh", "fish", "powershell"];
 
-async fn printed(program: &str, words: &[&str]) -> Result<String> {
+async fn printed(program: &str, args: &[&str]) -> Result<String> {
     let mut command = Command::new(instarctl()?);
-    command.arg0(program).args(words);
+    command.arg0(program).args(args);
     let output = finish(prepared(command), b"").await?;
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && error.is_empty(), "{program} {words:?}: {error}");
+    ensure!(output.status.success() && error.is_empty(), "{program} {args:?}: {error}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
 pub async fn completions_and_pages(_: Scene) -> Result<Verdict> {
-    for (program, known) in PROGRAMS {
+    for (program, subcommand) in PROGRAMS {
         for shell in SHELLS {
             let script = printed(program, &["completion", shell]).await?;
-            let is_whole = script.contains(program) && script.contains(known);
-            ensure!(is_whole, "{program} for {shell}: {script}");
+            let is_complete = script.contains(program) && script.contains(subcommand);
+            ensure!(is_complete, "{program} for {shell}: {script}");
             if shell == "bash" {
                 let mut bash = Command::new("bash");
                 bash.arg("-n");
@@ -36,7 +36,7 @@ pub async fn completions_and_pages(_: Scene) -> Result<Verdict> {
         }
         let page = printed(program, &["help", "--man"]).await?;
         let title = format!(".TH {} 1 \"\" \"Instar ", program.to_uppercase());
-        ensure!(page.contains(&title) && page.contains(&format!(".SS {known}\n")), "{page}");
+        ensure!(page.contains(&title) && page.contains(&format!(".SS {subcommand}\n")), "{page}");
     }
     Ok(Verdict::Passed)
 }

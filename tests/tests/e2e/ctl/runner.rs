@@ -1,4 +1,5 @@
-//! Two sides: etcd's programs and ours under their names, each with an etcd of its own whose ids are equal.
+//! The sides of a CLI comparison: etcd's tools, and `instarctl` linked under their names. Each side
+//! has its own server, and all servers have the same member and cluster IDs.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -10,12 +11,12 @@ use tests::cluster::{Cluster, Plan, Program, etcd_programs, instarctl};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-/// The longest a command may take that is meant to end.
-const COMMAND_WITHIN: Duration = Duration::from_secs(30);
-/// The address that both members have for peers they do not have: ids are made from it.
+/// The timeout for a command that is expected to exit.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The peer URL that all servers advertise. It is never dialled, but IDs are derived from it.
 const PEER: &str = "http://127.0.0.1:1";
 
-/// Programs, and the server that they talk to.
+/// A pair of client binaries and the server that they connect to.
 pub struct Side {
     pub etcdctl: PathBuf,
     pub etcdutl: PathBuf,
@@ -27,40 +28,40 @@ impl Side {
         &self.cluster.members[0].address
     }
 
-    /// A command of etcdctl, connected to this side's server.
-    pub fn command(&self, words: &[String]) -> Command {
-        self.command_at(self.address(), words)
+    /// Builds an etcdctl command for this side's server.
+    pub fn command(&self, args: &[String]) -> Command {
+        self.command_at(self.address(), args)
     }
 
-    /// The same, connected to another server.
-    pub fn command_at(&self, address: &str, words: &[String]) -> Command {
+    /// Builds an etcdctl command for the server at `address`.
+    pub fn command_at(&self, address: &str, args: &[String]) -> Command {
         let mut command = Command::new(&self.etcdctl);
-        command.arg(format!("--endpoints={address}")).args(words);
+        command.arg(format!("--endpoints={address}")).args(args);
         prepared(command)
     }
 
-    /// The words alone.
-    pub fn bare_command(&self, words: &[&str]) -> Command {
+    /// Builds an etcdctl command without `--endpoints`.
+    pub fn bare_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.etcdctl);
-        command.args(words);
+        command.args(args);
         prepared(command)
     }
 
-    pub async fn run(&self, words: &[&str]) -> Result<Output> {
-        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        finish(self.command(&words), b"").await
+    pub async fn run(&self, args: &[&str]) -> Result<Output> {
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        finish(self.command(&args), b"").await
     }
 
-    pub async fn run_on_files(&self, words: &[&str]) -> Result<Output> {
+    pub async fn run_on_files(&self, args: &[&str]) -> Result<Output> {
         let mut command = Command::new(&self.etcdutl);
-        command.args(words);
+        command.args(args);
         finish(prepared(command), b"").await
     }
 
-    /// Starts a command that lasts; what it prints is read from the child.
-    pub fn start(&self, words: &[&str]) -> Result<Child> {
-        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        self.command(&words).spawn().context("start etcdctl")
+    /// Starts a long-running command. The caller reads its output from the child.
+    pub fn start(&self, args: &[&str]) -> Result<Child> {
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        self.command(&args).spawn().context("start etcdctl")
     }
 }
 
@@ -70,24 +71,25 @@ pub fn prepared(mut command: Command) -> Command {
     command
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion, with `input` on its stdin.
 pub async fn finish(mut command: Command, input: &[u8]) -> Result<Output> {
     let mut child = command.spawn().context("start a command")?;
-    let mut stdin = child.stdin.take().context("its standard input")?;
-    // It may have ended without reading.
+    let mut stdin = child.stdin.take().context("no stdin")?;
+    // The command may exit without reading.
     drop(stdin.write_all(input).await);
     drop(stdin);
-    let ended = tokio::time::timeout(COMMAND_WITHIN, child.wait_with_output()).await;
-    ended.with_context(|| format!("{command:?} does not end"))?.context("a command")
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await;
+    output.with_context(|| format!("{command:?} timed out"))?.context("wait for the command")
 }
 
-/// Etcd's side and ours; or why there is none.
+/// Returns etcd's tools and ours, each with its own etcd server, or the reason to skip the test.
 pub async fn sides(directory: &Path) -> Result<Result<[Side; 2], String>> {
     let start = |name: &str| server(Program::Etcd, directory.join(name));
     with_servers(directory, start("etcd"), start("ours")).await
 }
 
-/// Etcd's programs with an etcd, etcd's with the program under test, and ours with it; or why there are none.
+/// Returns etcd's tools with etcd, etcd's tools with `subject`, and our tools with `subject`; or
+/// the reason to skip the test.
 pub async fn sides_with(subject: Program, directory: &Path) -> Result<Result<[Side; 3], String>> {
     let etcd = server(Program::Etcd, directory.join("etcd"));
     let ours = server(subject, directory.join("ours"));

@@ -1,4 +1,4 @@
-//! Commands that last, or work on files, played on both sides.
+//! CLI comparisons that `commands.txt` cannot express: long-running commands and commands on files.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -17,8 +17,8 @@ use tokio::process::{Child, ChildStdout};
 
 use super::runner::{Side, finish, sides};
 
-/// The longest to wait for a line.
-const LINE_WITHIN: Duration = Duration::from_secs(15);
+/// The timeout for one line of output.
+const LINE_TIMEOUT: Duration = Duration::from_secs(15);
 
 macro_rules! both {
     ($scene:expr) => {
@@ -39,7 +39,7 @@ pub fn text(output: &Output) -> String {
     format!("{:?}\n{out}\n{}", output.status.code(), error.join("\n"))
 }
 
-/// Lines of a command that lasts.
+/// Returns the stdout lines of a long-running command.
 pub fn printed(child: &mut Child) -> Result<Lines<BufReader<ChildStdout>>> {
     let out = child.stdout.take().context("standard output")?;
     Ok(BufReader::new(out).lines())
@@ -51,22 +51,23 @@ pub async fn next_lines(
 ) -> Result<Vec<String>> {
     let mut read = Vec::new();
     for _ in 0..count {
-        let line = tokio::time::timeout(LINE_WITHIN, lines.next_line()).await;
-        let line = line.with_context(|| format!("no line after {read:?}"))??;
-        read.push(line.with_context(|| format!("it ended after {read:?}"))?);
+        let line = tokio::time::timeout(LINE_TIMEOUT, lines.next_line()).await;
+        let line = line.with_context(|| format!("timed out after reading {read:?}"))??;
+        read.push(line.with_context(|| format!("the output ended after {read:?}"))?);
     }
     Ok(read)
 }
 
 pub async fn interrupt(mut child: Child) -> Result<Option<i32>> {
-    let id = i32::try_from(child.id().context("it runs")?)?;
+    let id = i32::try_from(child.id().context("the command has already exited")?)?;
     kill(Pid::from_raw(id), Signal::SIGINT)?;
-    let ended = tokio::time::timeout(LINE_WITHIN, child.wait()).await;
-    Ok(ended.context("it does not end")??.code())
+    let exited = tokio::time::timeout(LINE_TIMEOUT, child.wait()).await;
+    Ok(exited.context("the command did not exit")??.code())
 }
 
-/// etcd notes the version of its storage some seconds after its start, and only then says it with a snapshot.
-async fn until_storage_has_a_version(side: &Side) -> Result<()> {
+/// etcd records its storage version a few seconds after startup, and only then reports it with a
+/// snapshot.
+async fn wait_for_storage_version(side: &Side) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let status = side.run(&["endpoint", "status", "-w", "json"]).await?;
@@ -78,19 +79,20 @@ async fn until_storage_has_a_version(side: &Side) -> Result<()> {
     }
 }
 
-/// A comma at the end of `--endpoints`, quotes around one, and a port without a host were refused here.
+/// `--endpoints` accepts a trailing comma, a quoted endpoint, and a port without a host, as in
+/// etcdctl.
 pub async fn endpoints_are_read_the_same(scene: Scene) -> Result<Verdict> {
     let [etcd, ours] = both!(scene);
     for side in [&etcd, &ours] {
         let address = side.address();
-        let port = address.rsplit(':').next().context("a port")?;
+        let port = address.rsplit(':').next().context("no port")?;
         for endpoints in [
             format!("{address},"),
             format!("\"{address}\""),
             format!(":{port}"),
             format!("http://:{port}"),
         ] {
-            // The one to begin with is taken at random.
+            // The first endpoint is chosen at random.
             for _ in 0..5 {
                 let put = side.bare_command(&["put", "k", "v", "--endpoints", &endpoints]);
                 let put = finish(put, b"").await?;
@@ -101,7 +103,8 @@ pub async fn endpoints_are_read_the_same(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Snapshots of etcd: saved by either, examined by either, written anew by `bolt`, served by etcd's tools.
+/// Both sets of tools report the same about an etcd snapshot, as saved by `instarctl` and as
+/// rewritten by `bolt`. etcdutl can restore the rewritten file.
 pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
     let [etcd, ours] = both!(scene);
     for side in [&etcd, &ours] {
@@ -112,7 +115,7 @@ pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
         side.run(&["compaction", "100"]).await?;
         side.run(&["del", "key/8"]).await?;
     }
-    until_storage_has_a_version(&ours).await?;
+    wait_for_storage_version(&ours).await?;
     let path = scene.directory.join("saved.db");
     let path = path.to_str().context("a path")?;
     let saved = ours.run(&["snapshot", "save", path]).await?;
@@ -146,15 +149,15 @@ pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
             ensure!(expected == printed, "etcdutl {command:?}\n{expected}\n---\n{printed}");
         }
     }
-    for mistake in [
+    for invalid in [
         &["migrate", "--data-dir", missing, "--target-version=3"][..],
         &["migrate", "--data-dir", missing, "--target-version=3.6.1"],
         &["migrate", "--data-dir", missing, "--target-version=3.4"],
         &["migrate", "--data-dir", missing, "--target-version=x.y"],
     ] {
-        let expected = text(&etcd.run_on_files(mistake).await?);
-        let printed = text(&ours.run_on_files(mistake).await?);
-        ensure!(expected == printed, "etcdutl {mistake:?}\n{expected}\n---\n{printed}");
+        let expected = text(&etcd.run_on_files(invalid).await?);
+        let printed = text(&ours.run_on_files(invalid).await?);
+        ensure!(expected == printed, "etcdutl {invalid:?}\n{expected}\n---\n{printed}");
     }
     let restored = scene.directory.join("restored");
     let restored = restored.to_str().context("a path")?;
@@ -163,12 +166,12 @@ pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
     ensure!(restored.status.success(), "{restored:?}");
     let expected =
         restore_and_defragment(&etcd, untouched, &scene.directory.join("theirs")).await?;
-    let said = restore_and_defragment(&ours, untouched, &scene.directory.join("own")).await?;
-    ensure!(expected == said, "etcdutl: {expected:#?}\nours: {said:#?}");
+    let actual = restore_and_defragment(&ours, untouched, &scene.directory.join("own")).await?;
+    ensure!(expected == actual, "etcdutl: {expected:#?}\nours: {actual:#?}");
     Ok(Verdict::Passed)
 }
 
-/// A key need not be text, also where it is a word of the command line.
+/// Keys in command-line arguments may be arbitrary bytes, not only UTF-8.
 pub async fn words_of_any_bytes(scene: Scene) -> Result<Verdict> {
     let [etcd, ours] = both!(scene);
     let lines: [&[&[u8]]; 8] = [
@@ -185,10 +188,10 @@ pub async fn words_of_any_bytes(scene: Scene) -> Result<Verdict> {
         let mut printed = Vec::new();
         for side in [&etcd, &ours] {
             let mut command = side.command(&[]);
-            command.args(line.iter().map(|word| OsStr::from_bytes(word)));
+            command.args(line.iter().map(|arg| OsStr::from_bytes(arg)));
             printed.push(finish(command, b"").await?);
         }
-        let line = line.iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>();
+        let line = line.iter().map(|arg| String::from_utf8_lossy(arg)).collect::<Vec<_>>();
         let (expected, own) = (&printed[0], &printed[1]);
         ensure!(expected.status.success(), "{line:?}: {expected:?}");
         ensure!(own.status.success() && expected.stdout == own.stdout, "{line:?}: {printed:?}");
@@ -196,10 +199,11 @@ pub async fn words_of_any_bytes(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Commands that log what they do, each in its own way: what else they say, and how they end.
+/// Runs commands whose logs differ between the tools. Returns the rest of their output and their
+/// exit codes.
 async fn restore_and_defragment(side: &Side, backup: &str, data: &Path) -> Result<Vec<String>> {
     let data = data.to_str().context("a path")?;
-    let mut said = Vec::new();
+    let mut actual = Vec::new();
     for command in [
         &["snapshot", "restore", backup, "--data-dir", data][..],
         &["snapshot", "restore", backup, "--data-dir", data],
@@ -213,14 +217,14 @@ async fn restore_and_defragment(side: &Side, backup: &str, data: &Path) -> Resul
         let output = side.run_on_files(command).await?;
         let (out, error) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        // Scripts look for the members that a restored cluster has.
+        // Scripts look for the "added member" lines of a restore.
         let members = error.lines().filter(|line| line.contains("added member")).count();
         let error = error.lines().find(|line| line.starts_with("Error: ")).unwrap_or_default();
         let code = output.status.code();
         let text = format!("{command:?}: {code:?}, {members} members\n{out}{error}");
-        said.push(text.replace(data, "DATA"));
+        actual.push(text.replace(data, "DATA"));
     }
-    Ok(said)
+    Ok(actual)
 }
 
 fn rewrite(from: &str, to: &str) -> Result<()> {
@@ -228,7 +232,7 @@ fn rewrite(from: &str, to: &str) -> Result<()> {
     let mut writer = Writer::seeking(std::io::BufWriter::new(std::fs::File::create(to)?))?;
     for name in database.buckets() {
         writer.bucket(name)?;
-        let mut rows = database.rows(name)?.context("a bucket that is listed")?;
+        let mut rows = database.rows(name)?.context("a listed bucket is missing")?;
         while let Some((key, value)) = rows.next()? {
             writer.row(key, value)?;
         }
@@ -245,7 +249,7 @@ async fn watched(side: &Side, flags: &[&str], lines: usize) -> Result<Vec<String
     read
 }
 
-/// Watches from an earlier revision, so that what they print is settled before they begin.
+/// The watches start at a past revision, so their output does not depend on timing.
 pub async fn watches_print_the_same(scene: Scene) -> Result<Verdict> {
     let sides = both!(scene);
     let mut seen = Vec::new();
@@ -254,7 +258,7 @@ pub async fn watches_print_the_same(scene: Scene) -> Result<Verdict> {
             side.run(&["put", key, value]).await?;
         }
         side.run(&["del", "w/2"]).await?;
-        // A command that read standard input had the watch's own, and waited for it to end.
+        // Regression test: the child command inherited the watch's stdin, so `cat` blocked.
         let script = "cat; echo $ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY \
                       $ETCD_WATCH_VALUE";
         let runs = ["w/1", "--rev=2", "--", "sh", "-c", script];
@@ -286,58 +290,58 @@ async fn interactive(side: &Side) -> Result<Vec<String>> {
     stdin.write_all(b"progress\n").await?;
     read.extend(next_lines(&mut out, 1).await?);
     drop(stdin);
-    let ended = tokio::time::timeout(LINE_WITHIN, watch.wait()).await;
-    read.push(format!("{:?}", ended.context("it does not end")??.code()));
+    let exited = tokio::time::timeout(LINE_TIMEOUT, watch.wait()).await;
+    read.push(format!("{:?}", exited.context("the watch did not exit")??.code()));
     Ok(read)
 }
 
-/// A lock is held by one, waited for by another, whichever program they are; and the same with a leader.
+/// etcdctl and instarctl exclude each other on a lock and in an election, whichever comes first.
 pub async fn locks_and_elections(scene: Scene) -> Result<Verdict> {
     let [etcd, ours] = both!(scene);
-    // Both talk to one server.
-    let here = |words: &[&str]| {
-        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        ours.command_at(etcd.address(), &words).spawn().context("start etcdctl")
+    // Both use the same server.
+    let start_ours = |args: &[&str]| {
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        ours.command_at(etcd.address(), &args).spawn().context("start etcdctl")
     };
     for command in [&["lock", "name"][..], &["elect", "name", "proposal"]] {
         for etcd_first in [true, false] {
             let (mut first, mut second) = match etcd_first {
                 true => (etcd.start(command)?, None),
-                false => (here(command)?, Some(())),
+                false => (start_ours(command)?, Some(())),
             };
             let mut first_out = printed(&mut first)?;
             let held = next_lines(&mut first_out, 2).await?;
             let mut other = match second.take() {
-                None => here(command)?,
+                None => start_ours(command)?,
                 Some(()) => etcd.start(command)?,
             };
             let mut other_out = printed(&mut other)?;
             let queued = etcd.run(&["get", "name/", "--prefix", "--keys-only"]).await?;
             ensure!(held[0].starts_with("name/"), "{held:?}");
             ensure!(!queued.stdout.is_empty(), "the queue is empty");
-            ensure!(interrupt(first).await? == Some(0), "{command:?} does not end well");
+            ensure!(interrupt(first).await? == Some(0), "{command:?} did not exit with 0");
             let then = next_lines(&mut other_out, 2).await?;
             ensure!(then[0] != held[0] && then[1] == held[1], "{held:?}, then {then:?}");
-            ensure!(interrupt(other).await? == Some(0), "{command:?} does not end well");
+            ensure!(interrupt(other).await? == Some(0), "{command:?} did not exit with 0");
         }
     }
-    let mut leader = here(&["elect", "observed", "first"])?;
+    let mut leader = start_ours(&["elect", "observed", "first"])?;
     let mut leader_out = printed(&mut leader)?;
     next_lines(&mut leader_out, 2).await?;
-    let mut told = Vec::new();
+    let mut observed = Vec::new();
     for mut observer in
-        [etcd.start(&["elect", "observed", "-l"])?, here(&["elect", "observed", "-l"])?]
+        [etcd.start(&["elect", "observed", "-l"])?, start_ours(&["elect", "observed", "-l"])?]
     {
         let mut out = printed(&mut observer)?;
-        told.push(next_lines(&mut out, 2).await?);
-        ensure!(interrupt(observer).await? == Some(0), "an observer does not end well");
+        observed.push(next_lines(&mut out, 2).await?);
+        ensure!(interrupt(observer).await? == Some(0), "an observer did not exit with 0");
     }
-    ensure!(told[0] == told[1], "{told:?}");
+    ensure!(observed[0] == observed[1], "{observed:?}");
     interrupt(leader).await?;
     Ok(Verdict::Passed)
 }
 
-/// Scripts pipe passwords into etcdctl. Here only a terminal was asked, and where there is none, every command failed.
+/// Scripts pipe passwords into etcdctl, so the password prompt must work without a terminal.
 pub async fn passwords_come_through_a_pipe(scene: Scene) -> Result<Verdict> {
     let sides = both!(scene);
     let lines: [(&[&str], &[u8]); 6] = [
@@ -348,55 +352,56 @@ pub async fn passwords_come_through_a_pipe(scene: Scene) -> Result<Verdict> {
         (&["put", "k", "v", "--user=alice"], b"new\n"),
         (&["get", "k", "--user=alice"], b"new\n"),
     ];
-    for (words, input) in lines {
+    for (args, input) in lines {
         let mut printed = Vec::new();
         for side in &sides {
-            let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            let output = finish(side.command(&words), input).await?;
+            let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+            let output = finish(side.command(&args), input).await?;
             printed.push((output.status.code(), String::from_utf8(output.stdout)?));
         }
-        ensure!(printed[0] == printed[1], "{words:?}: {printed:?}");
+        ensure!(printed[0] == printed[1], "{args:?}: {printed:?}");
     }
     Ok(Verdict::Passed)
 }
 
-/// Keys and their changes arrive at the destination: from etcd to Instar, and from there to etcd again.
+/// `make-mirror` copies keys and later changes from etcd to Instar, and from Instar to a second
+/// etcd.
 pub async fn a_mirror_follows(scene: Scene) -> Result<Verdict> {
     let [etcd, ours] = both!(scene);
     let between = Plan::new(scene.subject, 1, &scene.directory.join("between")).start().await?;
     let between = &between.members[0].address;
     for (from, to) in [(etcd.address(), between.as_str()), (between, ours.address())] {
-        follow(&ours, from, to).await.with_context(|| format!("from {from} to {to}"))?;
+        check_mirror(&ours, from, to).await.with_context(|| format!("from {from} to {to}"))?;
     }
     Ok(Verdict::Passed)
 }
 
-async fn follow(side: &Side, from: &str, to: &str) -> Result<()> {
-    let at = async |address: &str, words: &[&str]| {
-        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        finish(side.command_at(address, &words), b"").await
+async fn check_mirror(side: &Side, from: &str, to: &str) -> Result<()> {
+    let at = async |address: &str, args: &[&str]| {
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        finish(side.command_at(address, &args), b"").await
     };
     for n in 0..50 {
         at(from, &["put", &format!("m/{n}"), "base"]).await?;
     }
-    let words = ["make-mirror", "--prefix=m/", "--dest-prefix=copy/", to];
-    let words = words.map(str::to_owned);
-    let mut mirror = side.command_at(from, &words).spawn().context("start make-mirror")?;
+    let args = ["make-mirror", "--prefix=m/", "--dest-prefix=copy/", to];
+    let args = args.map(str::to_owned);
+    let mut mirror = side.command_at(from, &args).spawn().context("start make-mirror")?;
     let mut expect_count = async |count: usize| {
         let expected = format!("\"Count\" : {count}\n");
-        let words = ["get", "copy/", "--prefix", "--count-only", "-w", "fields"];
-        while !text(&at(to, &words).await?).contains(&expected) {
-            ensure!(mirror.try_wait()?.is_none(), "the mirror has ended");
+        let args = ["get", "copy/", "--prefix", "--count-only", "-w", "fields"];
+        while !text(&at(to, &args).await?).contains(&expected) {
+            ensure!(mirror.try_wait()?.is_none(), "the mirror exited");
         }
         Ok::<(), anyhow::Error>(())
     };
-    let arrived = tokio::time::timeout(LINE_WITHIN, expect_count(50)).await;
-    arrived.context("the keys do not arrive")??;
+    let arrived = tokio::time::timeout(LINE_TIMEOUT, expect_count(50)).await;
+    arrived.context("the keys were not mirrored")??;
     at(from, &["put", "m/new", "later"]).await?;
     at(from, &["del", "m/1"]).await?;
     at(from, &["del", "m/2"]).await?;
-    let arrived = tokio::time::timeout(LINE_WITHIN, expect_count(49)).await;
-    arrived.context("the changes do not arrive")??;
+    let arrived = tokio::time::timeout(LINE_TIMEOUT, expect_count(49)).await;
+    arrived.context("the changes were not mirrored")??;
     let got = at(to, &["get", "copy/new", "--print-value-only"]).await?;
     ensure!(got.stdout == b"later\n", "{got:?}");
     mirror.kill().await?;

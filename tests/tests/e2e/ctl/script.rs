@@ -1,4 +1,4 @@
-//! Runs the command lines of `commands.txt` on both sides and compares what they print.
+//! Runs the command lines in `commands.txt` on both sides and compares their output.
 
 use std::collections::BTreeMap;
 
@@ -8,51 +8,51 @@ use tests::case::{Scene, Verdict};
 use super::runner::{Side, finish, sides, sides_with};
 
 const SCRIPT: &str = include_str!("commands.txt");
-/// So many lines are promised.
-const LINES_LEAST: usize = 300;
-/// Where the lines about users begin, and what follows them.
-const ABOUT_USERS: [&str; 2] = ["auth status", "version"];
-const LINES_ABOUT_USERS_LEAST: usize = 100;
-/// Terms count elections, of which one program may need more than another.
+/// The minimum number of command lines in the script.
+const MIN_LINES: usize = 300;
+/// The first line of the script's authentication section, and the first line after it.
+const AUTH_SECTION: [&str; 2] = ["auth status", "version"];
+const MIN_AUTH_LINES: usize = 100;
+/// The Raft term is masked, because one server may need more elections than the other.
 const TERMS: [&str; 2] = ["\"raft_term\":", "\"RaftTerm\" : "];
 
-/// How exactly two outputs have to agree.
+/// How two outputs are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Measure {
+enum Comparison {
     Bytes,
-    /// All but numbers and their units, and the order that hangs on them.
+    /// Ignores numbers and their units.
     Shape,
-    /// The first line of standard error: help follows it.
+    /// Compares only the first line of stderr, because help text follows it.
     FirstLine,
-    /// They are known to differ.
+    /// The outputs are known to differ.
     Differs,
 }
 
 struct Line {
     text: &'static str,
-    measure: Measure,
-    /// What the environment has for it.
+    comparison: Comparison,
+    /// Environment variables for the command.
     variables: Vec<(String, String)>,
     words: Vec<String>,
     input: String,
-    /// The name under which the lease in the output is kept.
-    keep: Option<&'static str>,
+    /// The name under which to save the lease ID from the output.
+    save_as: Option<&'static str>,
 }
 
-/// The lines of the script, which explains itself at its top.
+/// Parses the script. Its header describes the syntax.
 fn lines() -> Vec<Line> {
     let lines = SCRIPT.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|text| {
-            let (measure, rest) = match text.split_at_checked(2) {
-                Some(("~ ", rest)) => (Measure::Shape, rest),
-                Some(("? ", rest)) => (Measure::FirstLine, rest),
-                Some(("! ", rest)) => (Measure::Differs, rest),
-                _ => (Measure::Bytes, text),
+            let (comparison, rest) = match text.split_at_checked(2) {
+                Some(("~ ", rest)) => (Comparison::Shape, rest),
+                Some(("? ", rest)) => (Comparison::FirstLine, rest),
+                Some(("! ", rest)) => (Comparison::Differs, rest),
+                _ => (Comparison::Bytes, text),
             };
             let (rest, input) = rest.split_once("<<").unwrap_or((rest, ""));
             let input = unescape(input.strip_prefix(' ').unwrap_or(input));
-            let (rest, keep) = match rest.split_once("=>") {
+            let (rest, save_as) = match rest.split_once("=>") {
                 Some((rest, name)) => (rest, Some(name.trim())),
                 None => (rest, None),
             };
@@ -63,12 +63,12 @@ fn lines() -> Vec<Line> {
                 word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
             });
             let variables = variables.collect();
-            Line { text, measure, variables, words, input, keep }
+            Line { text, comparison, variables, words, input, save_as }
         })
         .collect()
 }
 
-/// `\n` and `\t`; two backslashes are one.
+/// Expands `\n`, `\t` and `\\`.
 fn unescape(text: &str) -> String {
     let mut characters = text.chars();
     let mut result = String::new();
@@ -115,7 +115,7 @@ struct Printed {
     error: String,
 }
 
-/// Leases that earlier lines have granted, in hexadecimal.
+/// The IDs, in hexadecimal, of the leases that earlier lines granted.
 type Leases = BTreeMap<&'static str, String>;
 
 async fn run(side: &Side, line: &Line, leases: &mut Leases) -> Result<Printed> {
@@ -126,7 +126,7 @@ async fn run(side: &Side, line: &Line, leases: &mut Leases) -> Result<Printed> {
     command.envs(line.variables.iter().cloned());
     let output = finish(command, line.input.as_bytes()).await?;
     let mut out = escaped(&output.stdout);
-    if let Some(name) = line.keep
+    if let Some(name) = line.save_as
         && let Some(id) = lease_in(&out)
     {
         leases.insert(name, id);
@@ -135,23 +135,25 @@ async fn run(side: &Side, line: &Line, leases: &mut Leases) -> Result<Printed> {
     for text in [&mut out, &mut error] {
         *text = text.replace(side.address(), "ADDRESS");
         for (name, id) in &*leases {
-            let decimal = i64::from_str_radix(id, 16).context("a lease")?.to_string();
+            let decimal = i64::from_str_radix(id, 16).context("parse a lease ID")?.to_string();
             *text = text.replace(id.as_str(), name).replace(&decimal, name);
         }
     }
-    Ok(match line.measure {
-        Measure::Bytes | Measure::Differs => Printed { code: output.status.code(), out, error },
-        Measure::Shape => {
+    Ok(match line.comparison {
+        Comparison::Bytes | Comparison::Differs => {
+            Printed { code: output.status.code(), out, error }
+        }
+        Comparison::Shape => {
             Printed { code: output.status.code(), out: shape(&out), error: shape(&error) }
         }
-        Measure::FirstLine => {
+        Comparison::FirstLine => {
             let error = error.lines().next().unwrap_or_default().to_owned();
             Printed { code: output.status.code(), out, error }
         }
     })
 }
 
-/// Bytes as text that shows each of them.
+/// Converts bytes to text, escaping them if they are not UTF-8.
 fn escaped(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
@@ -159,14 +161,15 @@ fn escaped(bytes: &[u8]) -> String {
     }
 }
 
-/// Log lines have times in them, and hints are ours. Behind gRPC's first nothing else comes.
+/// Removes log lines, which have timestamps, and hints, which only instarctl prints. Everything
+/// from gRPC's first log line on is dropped.
 fn without_logs(text: &str) -> String {
-    let said = |line: &&str| !line.starts_with("{\"level\"") && !line.starts_with("Hint: ");
+    let is_kept = |line: &&str| !line.starts_with("{\"level\"") && !line.starts_with("Hint: ");
     let lines = text.split_inclusive('\n').take_while(|line| !line.contains(": [core] "));
-    lines.filter(|line| said(&line.trim_end())).collect()
+    lines.filter(|line| is_kept(&line.trim_end())).collect()
 }
 
-/// The id of a lease, however it is printed.
+/// Extracts a lease ID from any output format.
 fn lease_in(out: &str) -> Option<String> {
     let text = out.split("lease ").nth(1).and_then(|rest| rest.split(' ').next());
     if let Some(id) = text {
@@ -184,7 +187,8 @@ fn lease_in(out: &str) -> Option<String> {
     }
 }
 
-/// What is left without numbers, their units, and the lines and blanks that are as long as they are.
+/// Masks numbers and their units, and removes the table borders and padding whose width depends on
+/// them.
 fn shape(text: &str) -> String {
     let is_border = |c: char| "─┌┐└┘├┤┬┴┼│".contains(c);
     let kept: String = text.chars().filter(|c| !c.is_whitespace() && !is_border(*c)).collect();
@@ -200,20 +204,20 @@ fn shape(text: &str) -> String {
     ["0µs", "0ms", "0s"].iter().fold(shape, |shape, unit| shape.replace(unit, "0T"))
 }
 
-/// Every line of the script prints the same on both sides.
+/// Every line of the script produces the same output on both sides.
 pub async fn command_lines_print_the_same(scene: Scene) -> Result<Verdict> {
     let [etcd, ours] = match sides(&scene.directory).await? {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
     let lines = lines();
-    ensure!(lines.len() >= LINES_LEAST, "the script has only {} lines", lines.len());
-    let (mut etcds_leases, mut our_leases) = (Leases::new(), Leases::new());
+    ensure!(lines.len() >= MIN_LINES, "the script has only {} lines", lines.len());
+    let (mut etcd_leases, mut our_leases) = (Leases::new(), Leases::new());
     let mut different = Vec::new();
     for line in &lines {
-        let expected = run(&etcd, line, &mut etcds_leases).await?;
+        let expected = run(&etcd, line, &mut etcd_leases).await?;
         let printed = run(&ours, line, &mut our_leases).await?;
-        if (expected == printed) == (line.measure == Measure::Differs) {
+        if (expected == printed) == (line.comparison == Comparison::Differs) {
             let text = line.text;
             different.push(format!("{text}\n  etcd: {expected:#?}\n  ours: {printed:#?}"));
         }
@@ -223,21 +227,23 @@ pub async fn command_lines_print_the_same(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// The lines about users print the same where Instar answers, with either program.
+/// The authentication section produces the same output against Instar, with etcdctl and with
+/// instarctl.
 pub async fn users_print_the_same(scene: Scene) -> Result<Verdict> {
     let sides = match sides_with(scene.subject, &scene.directory).await? {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let [begin, end] = ABOUT_USERS;
+    let [begin, end] = AUTH_SECTION;
     let mut lines = lines();
-    let place = |lines: &[Line], text: &str| lines.iter().position(|line| line.text == text);
-    lines.truncate(place(&lines, end).context("no end")?);
-    let lines = lines.split_off(place(&lines, begin).context("no beginning")?);
-    ensure!(lines.len() >= LINES_ABOUT_USERS_LEAST, "there are only {} lines", lines.len());
-    // Sizes and times are one program's own; and the bytes of a header have the term in them.
+    let position = |lines: &[Line], text: &str| lines.iter().position(|line| line.text == text);
+    lines.truncate(position(&lines, end).context("the end of the auth section is missing")?);
+    let lines = lines.split_off(position(&lines, begin).context("the auth section is missing")?);
+    ensure!(lines.len() >= MIN_AUTH_LINES, "there are only {} lines", lines.len());
+    // Skip sizes and times, which depend on the server, and protobuf output, whose header contains
+    // the term.
     let is_compared = |line: &&Line| {
-        matches!(line.measure, Measure::Bytes | Measure::FirstLine)
+        matches!(line.comparison, Comparison::Bytes | Comparison::FirstLine)
             && !line.text.ends_with("-w protobuf")
     };
     let mut leases = [Leases::new(), Leases::new(), Leases::new()];

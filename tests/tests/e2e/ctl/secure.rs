@@ -1,4 +1,5 @@
-//! TLS and the environment: both programs against a real etcd that lets in who has a certificate.
+//! TLS flags and environment variables: etcdctl and instarctl against an etcd that requires client
+//! certificates.
 
 use std::path::Path;
 
@@ -10,13 +11,14 @@ use super::runner::{Side, finish, sides};
 use super::scenes::{next_lines, printed, text};
 use crate::certificates::Authority;
 
-/// Files of a certificate authority, of one whom it knows, and of another authority.
+/// The paths of a CA certificate, a certificate and key that it issued, and an unrelated CA
+/// certificate.
 pub struct Files {
     pub authority: String,
     other: String,
     pub cert: String,
     pub key: String,
-    /// The certificates are for its name.
+    /// A Unix socket path whose file name matches the certificate.
     socket: String,
 }
 
@@ -29,8 +31,8 @@ impl Files {
         Ok(Self { authority: authority.file, other, cert: own.cert, key: own.key, socket })
     }
 
-    /// With the files' names in place of their short ones.
-    fn filled(&self, text: &str, server: &str) -> String {
+    /// Replaces the placeholders in `text` with paths and the server's address.
+    fn expand(&self, text: &str, server: &str) -> String {
         let names = [
             ("AUTHORITY", &self.authority),
             ("OTHER", &self.other),
@@ -46,7 +48,8 @@ impl Files {
     }
 }
 
-/// What stands before the command is the environment. The last of them do not get through, each for another reason.
+/// Leading `ETCDCTL_` words are environment variables. The later lines fail, each for a different
+/// reason.
 const LINES: [&str; 21] = [
     "put a b --endpoints=https://SERVER --cacert=AUTHORITY --cert=CERT --key=KEY",
     "get a --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY",
@@ -71,11 +74,11 @@ const LINES: [&str; 21] = [
     "get a --endpoints=SERVER --command-timeout=300ms",
 ];
 
-async fn play(side: &Side, line: &str) -> Result<String> {
-    let mut words: Vec<&str> = line.split(' ').collect();
-    let count = words.iter().take_while(|word| word.starts_with("ETCDCTL_")).count();
-    let variables: Vec<&str> = words.drain(..count).collect();
-    let mut command = side.bare_command(&words);
+async fn run_line(side: &Side, line: &str) -> Result<String> {
+    let mut args: Vec<&str> = line.split(' ').collect();
+    let count = args.iter().take_while(|arg| arg.starts_with("ETCDCTL_")).count();
+    let variables: Vec<&str> = args.drain(..count).collect();
+    let mut command = side.bare_command(&args);
     command.envs(variables.iter().filter_map(|variable| variable.split_once('=')));
     Ok(text(&finish(command, b"").await?))
 }
@@ -97,8 +100,9 @@ pub async fn tls_and_the_environment(scene: Scene) -> Result<Verdict> {
     let _secure = secure.start().await?;
     let mut different = Vec::new();
     for line in LINES {
-        let filled = files.filled(line, &server);
-        let (expected, printed) = (play(&etcd, &filled).await?, play(&ours, &filled).await?);
+        let line_with_paths = files.expand(line, &server);
+        let (expected, printed) =
+            (run_line(&etcd, &line_with_paths).await?, run_line(&ours, &line_with_paths).await?);
         if expected != printed {
             different.push(format!("{line}\n  etcd: {expected}\n  ours: {printed}"));
         }
@@ -109,29 +113,31 @@ pub async fn tls_and_the_environment(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// `check datascale` reads the server's metrics before it begins; it could not over TLS, and always failed.
+/// Regression test: `check datascale` reads the server's metrics before it starts, which failed
+/// over TLS.
 async fn metrics(ours: &Side, files: &Files, server: &str) -> Result<()> {
-    let words = "check datascale --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY";
-    let words = files.filled(words, server);
-    let mut command = ours.bare_command(&words.split(' ').collect::<Vec<_>>());
+    let args = "check datascale --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY";
+    let args = files.expand(args, server);
+    let mut command = ours.bare_command(&args.split(' ').collect::<Vec<_>>());
     let mut check = command.spawn().context("start a check")?;
     let first = next_lines(&mut printed(&mut check)?, 1).await?;
     ensure!(first[0].starts_with("Start data scale check for work load [10000 "), "{first:?}");
-    // A whole one runs elsewhere.
+    // `checks.rs` runs a check to completion.
     check.kill().await?;
     Ok(())
 }
 
-/// A mirror's flags are for its destination.
+/// The `--dest-*` TLS flags of `make-mirror` apply to the destination.
 async fn mirror(ours: &Side, files: &Files, server: &str) -> Result<()> {
     ours.run(&["put", "mirrored", "yes"]).await?;
-    let words = "make-mirror SERVER --dest-cacert=AUTHORITY --dest-cert=CERT --dest-key=KEY";
-    let words = files.filled(words, server).replace("SERVER", server);
-    let mut mirror = ours.start(&words.split(' ').collect::<Vec<_>>()).context("a mirror")?;
+    let args = "make-mirror SERVER --dest-cacert=AUTHORITY --dest-cert=CERT --dest-key=KEY";
+    let args = files.expand(args, server).replace("SERVER", server);
+    let mut mirror =
+        ours.start(&args.split(' ').collect::<Vec<_>>()).context("start make-mirror")?;
     let get = "get mirrored --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY";
-    let get = files.filled(get, server);
-    while !play(ours, &get).await?.contains("yes") {
-        ensure!(mirror.try_wait()?.is_none(), "the mirror has ended");
+    let get = files.expand(get, server);
+    while !run_line(ours, &get).await?.contains("yes") {
+        ensure!(mirror.try_wait()?.is_none(), "the mirror exited");
         tokio::time::sleep(POLL_EVERY).await;
     }
     mirror.kill().await?;

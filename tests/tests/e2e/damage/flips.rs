@@ -1,4 +1,4 @@
-//! A random bit of each file of a real member flips, while the member runs and while it is down.
+//! Flips a random bit in each file of a member, both while it runs and while it is stopped.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use tests::case::{Scene, Verdict};
 use tests::client::everything;
 use tests::cluster::{Flip, Member, Plan};
 
-use super::{alarms, exits_saying};
+use super::{alarms, expect_exit_with};
 
 type Keys = BTreeMap<String, String>;
 
@@ -25,8 +25,8 @@ async fn write(member: &Member, keys: &mut Keys, random: &mut StdRng) -> Result<
     Ok(())
 }
 
-/// The first answer that the member gives has exactly what was acknowledged.
-async fn serves(member: &Member, keys: &Keys) -> Result<()> {
+/// Checks that the member's first successful response contains exactly the acknowledged keys.
+async fn check_keys(member: &Member, keys: &Keys) -> Result<()> {
     let client = member.client();
     let found = member.wait_answer(async || client.range(everything()).await).await?.kvs;
     let found = found.iter().map(|kv| (&kv.key[..], &kv.value[..]));
@@ -37,56 +37,59 @@ async fn serves(member: &Member, keys: &Keys) -> Result<()> {
     Ok(())
 }
 
-/// Starts the damaged member, and says what became of the flip.
+/// Starts the damaged member and returns the outcome of the flip.
 async fn start(member: &mut Member, flip: &Flip) -> Result<&'static str> {
     if member.start().await.is_ok() {
-        let is_noticed = member.log().contains("is damaged");
-        return Ok(if is_noticed { "repaired" } else { "harmless" });
+        let is_detected = member.log().contains("is damaged");
+        return Ok(if is_detected { "repaired" } else { "harmless" });
     }
-    let name = flip.path.file_name().context("a name")?.to_string_lossy();
-    ensure!(name != "state.redb", "the peers are there to repair it");
-    exits_saying(member, &[&format!("{name} is damaged"), "restore a backup"]).await?;
+    let name = flip.path.file_name().context("no file name")?.to_string_lossy();
+    ensure!(name != "state.redb", "state.redb was not repaired from a peer");
+    expect_exit_with(member, &[&format!("{name} is damaged"), "restore a backup"]).await?;
     flip.apply()?;
     member.start().await.context("with the bit restored")?;
     Ok("refused")
 }
 
-pub async fn random_bits_in_every_file(scene: Scene) -> Result<Verdict> {
+pub async fn random_bit_flips_are_never_served(scene: Scene) -> Result<Verdict> {
     let mut random = StdRng::seed_from_u64(scene.seed);
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 30);
     let mut cluster = plan.start().await?;
-    let [damaged, healthy, _] = &mut cluster.members[..] else { unreachable!("there are three") };
-    // The compiled machine is to be one of its files.
+    let [damaged, healthy, _] = &mut cluster.members[..] else {
+        unreachable!("the cluster has three members")
+    };
+    // Keep the compiled state machine in the data directory, so that it gets flipped too.
     damaged.terminate().await?;
     damaged.flags.push("--machine-cache-dir=".to_owned());
     damaged.start().await?;
     let (mut keys, mut counts) = (Keys::new(), BTreeMap::<String, u32>::new());
     for round in 0..2 * scene.campaign {
         for path in damaged.files()? {
-            let runs = round % 2 == 0;
+            let is_running = round % 2 == 0;
             write(healthy, &mut keys, &mut random).await?;
-            serves(damaged, &keys).await?;
-            if !runs {
+            check_keys(damaged, &keys).await?;
+            if !is_running {
                 damaged.kill();
             }
             let flip = Flip::choose(&path, &mut random)?.context("the file is empty")?;
             flip.apply()?;
             let outcome = async {
                 write(healthy, &mut keys, &mut random).await?;
-                if runs && damaged.ended()?.is_none() {
-                    serves(damaged, &keys).await?;
+                if is_running && damaged.ended()?.is_none() {
+                    check_keys(damaged, &keys).await?;
                 }
                 damaged.kill();
                 let outcome = start(damaged, &flip).await?;
-                serves(damaged, &keys).await?;
+                check_keys(damaged, &keys).await?;
                 anyhow::Ok(outcome)
             };
-            let outcome = outcome.await.with_context(|| format!("{flip:?}, running: {runs}"))?;
+            let outcome =
+                outcome.await.with_context(|| format!("{flip:?}, running: {is_running}"))?;
             let kind = path.extension().or(path.file_name()).unwrap_or_default().display();
             *counts.entry(format!("{kind} {outcome}")).or_default() += 1;
         }
     }
-    ensure!(alarms(healthy).await?.is_empty(), "there is an alarm");
+    ensure!(alarms(healthy).await?.is_empty(), "an alarm was raised");
     cluster.wait_equal().await?;
     scene.note(format!("{counts:?}"));
     Ok(Verdict::Passed)

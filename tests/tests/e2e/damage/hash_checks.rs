@@ -1,5 +1,5 @@
-//! etcd's corruption checks, against rows that differ although their checksums are right. Nobody writes those keys, so the
-//! state digests stay equal.
+//! etcd's corruption checks detect rows that differ between members but have valid checksums. No
+//! client writes those keys, so the state digests stay equal.
 
 use std::fs;
 
@@ -8,15 +8,16 @@ use proto::etcdserverpb as pb;
 use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Plan};
 
-use super::{KEY, VALUE, alarms, exits_saying, file, is_healthy, wait_until};
+use super::{KEY, VALUE, alarms, check_healthy, expect_exit_with, file, wait_until};
 use crate::maintenance::corrupt;
 
-/// A cluster with a stopped follower whose rows were changed; and that follower's position and id.
+/// Returns a cluster with a stopped follower whose rows were altered, and that follower's index and
+/// ID.
 async fn with_wrong_rows(plan: Plan) -> Result<(Cluster, usize, u64)> {
     let mut cluster = plan.start().await?;
     let leader = cluster.leader().await?;
     cluster.client(leader).put(KEY, VALUE).await?;
-    is_healthy(&cluster).await?;
+    check_healthy(&cluster).await?;
     let wrong = (leader + 1) % 3;
     let id = cluster.id(leader, wrong).await?;
     cluster.members[wrong].terminate().await?;
@@ -24,7 +25,7 @@ async fn with_wrong_rows(plan: Plan) -> Result<(Cluster, usize, u64)> {
     Ok((cluster, wrong, id))
 }
 
-/// The remedy that the messages name.
+/// Applies the fix that the error messages recommend.
 async fn replace_state(cluster: &mut Cluster, at: usize) -> Result<()> {
     cluster.members[at].kill();
     fs::remove_file(file(&cluster.members[at], "state.redb"))?;
@@ -37,20 +38,20 @@ async fn wait_for_alarm(cluster: &Cluster, wrong: usize, member_id: u64) -> Resu
     wait_until("the alarm is raised", async || Ok(alarms(other).await? == expected)).await
 }
 
-pub async fn the_initial_check_refuses_a_member_that_differs(scene: Scene) -> Result<Verdict> {
+pub async fn initial_check_stops_diverged_member(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory);
     let (mut cluster, wrong, _) =
         with_wrong_rows(plan.flag("feature-gates", "InitialCorruptCheck=true")).await?;
     cluster.members[wrong].spawn()?;
-    exits_saying(&mut cluster.members[wrong], &["found data inconsistency with peers"]).await?;
-    ensure!(!cluster.members[wrong].log().contains("ready to serve"), "it has served");
+    expect_exit_with(&mut cluster.members[wrong], &["found data inconsistency with peers"]).await?;
+    ensure!(!cluster.members[wrong].log().contains("ready to serve"), "the member served clients");
     replace_state(&mut cluster, wrong).await?;
     ensure!(cluster.members[wrong].log().contains("initial corruption checking passed"));
-    is_healthy(&cluster).await?;
+    check_healthy(&cluster).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn the_periodic_check_raises_the_alarm(scene: Scene) -> Result<Verdict> {
+pub async fn periodic_check_raises_alarm(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("corrupt-check-time", "200ms");
     let (mut cluster, wrong, id) = with_wrong_rows(plan).await?;
     cluster.members[wrong].start().await?;
@@ -58,7 +59,7 @@ pub async fn the_periodic_check_raises_the_alarm(scene: Scene) -> Result<Verdict
     Ok(Verdict::Passed)
 }
 
-pub async fn the_check_after_a_compaction_raises_the_alarm(scene: Scene) -> Result<Verdict> {
+pub async fn compact_hash_check_raises_alarm(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(scene.subject, 3, &scene.directory)
         .flag("feature-gates", "CompactHashCheck=true")
         .flag("compact-hash-check-time", "200ms");
@@ -66,7 +67,7 @@ pub async fn the_check_after_a_compaction_raises_the_alarm(scene: Scene) -> Resu
     cluster.members[wrong].start().await?;
     let mut client = cluster.client((wrong + 1) % 3);
     let revision = client.put("another", "v").await?.header.unwrap_or_default().revision;
-    ensure!(alarms(&cluster.members[wrong]).await?.is_empty(), "nothing was compacted yet");
+    ensure!(alarms(&cluster.members[wrong]).await?.is_empty(), "alarm before any compaction");
     client.kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
     wait_for_alarm(&cluster, wrong, id).await?;
     Ok(Verdict::Passed)

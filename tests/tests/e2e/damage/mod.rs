@@ -1,4 +1,4 @@
-//! Damage on disk: it is detected, never served, and repaired where peers can help.
+//! On-disk corruption is detected, never served, and repaired from peers where possible.
 
 mod flips;
 mod hash_checks;
@@ -16,31 +16,30 @@ use tests::case::Case;
 use tests::cases;
 use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
 
-use self::flips::random_bits_in_every_file;
+use self::flips::random_bit_flips_are_never_served;
 use self::hash_checks::{
-    the_check_after_a_compaction_raises_the_alarm, the_initial_check_refuses_a_member_that_differs,
-    the_periodic_check_raises_the_alarm,
+    compact_hash_check_raises_alarm, initial_check_stops_diverged_member,
+    periodic_check_raises_alarm,
 };
-use self::log::the_last_frame_is_corrected_or_refused;
+use self::log::last_log_frame_is_corrected_or_rejected;
 use self::state::{
-    a_lone_member_stops_with_the_remedy, damage_at_the_start_is_repaired_from_a_peer,
-    damage_is_not_served_applied_or_backed_up,
-    the_scrub_finds_damage_and_the_leader_repairs_itself,
-    two_damaged_members_repair_themselves_from_the_third,
+    damage_at_startup_is_repaired_from_peer, damage_is_not_served_applied_or_backed_up,
+    scrub_detects_damage_and_leader_is_repaired, single_member_exits_with_recovery_advice,
+    two_damaged_members_are_repaired_from_third,
 };
 use crate::damage;
 
 pub const CASES: &[Case] = &cases![
-    damage::the_scrub_finds_damage_and_the_leader_repairs_itself: early,
+    damage::scrub_detects_damage_and_leader_is_repaired: early,
     damage::damage_is_not_served_applied_or_backed_up,
-    damage::damage_at_the_start_is_repaired_from_a_peer,
-    damage::two_damaged_members_repair_themselves_from_the_third: early,
-    damage::a_lone_member_stops_with_the_remedy: early,
-    damage::the_initial_check_refuses_a_member_that_differs,
-    damage::the_periodic_check_raises_the_alarm,
-    damage::the_check_after_a_compaction_raises_the_alarm,
-    damage::random_bits_in_every_file: early,
-    damage::the_last_frame_is_corrected_or_refused,
+    damage::damage_at_startup_is_repaired_from_peer,
+    damage::two_damaged_members_are_repaired_from_third: early,
+    damage::single_member_exits_with_recovery_advice: early,
+    damage::initial_check_stops_diverged_member,
+    damage::periodic_check_raises_alarm,
+    damage::compact_hash_check_raises_alarm,
+    damage::random_bit_flips_are_never_served: early,
+    damage::last_log_frame_is_corrected_or_rejected,
 ];
 
 const KEY: &str = "account";
@@ -58,31 +57,31 @@ fn flip(path: &Path, offset: usize, bit: u8) -> Result<()> {
     Ok(file.write_all_at(&[byte[0] ^ (1 << bit)], offset as u64)?)
 }
 
-/// Where a file has `VALUE`.
-fn places(path: &Path) -> Result<Vec<usize>> {
+/// Returns the offsets of `VALUE` in a file.
+fn value_offsets(path: &Path) -> Result<Vec<usize>> {
     let content = fs::read(path)?;
     let windows = content.windows(VALUE.len()).enumerate();
     Ok(windows.filter(|(_, found)| *found == VALUE.as_bytes()).map(|(at, _)| at).collect())
 }
 
-/// Makes 9000 of the balance, in every copy that the file has.
+/// Flips one bit in every copy of `VALUE` in a file, which turns the balance into 9000.
 fn flip_value(path: &Path) -> Result<()> {
-    let places = places(path)?;
-    ensure!(!places.is_empty(), "{} does not have the value", path.display());
-    places.into_iter().try_for_each(|at| flip(path, at + "balance=".len(), 3))
+    let value_offsets = value_offsets(path)?;
+    ensure!(!value_offsets.is_empty(), "{} does not contain the value", path.display());
+    value_offsets.into_iter().try_for_each(|at| flip(path, at + "balance=".len(), 3))
 }
 
-async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let began = Instant::now();
-    while !holds().await? {
-        ensure!(began.elapsed() < READY_WITHIN, "waited in vain until {what}");
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    while !condition().await? {
+        ensure!(started.elapsed() < READY_WITHIN, "timed out waiting until {what}");
         tokio::time::sleep(5 * POLL_EVERY).await;
     }
     Ok(())
 }
 
-/// The first answer that the member gives is the right one.
-async fn serves_the_value(member: &Member) -> Result<()> {
+/// Checks that the member's first successful response has the correct value.
+async fn check_value(member: &Member) -> Result<()> {
     let client = member.client();
     let read = member.wait_answer(async || client.get(KEY).await).await?;
     let value = &read.kvs.first().context("the key is lost")?.value;
@@ -96,23 +95,24 @@ async fn alarms(member: &Member) -> Result<Vec<pb::AlarmMember>> {
     Ok(member.wait_answer(list).await?.into_inner().alarms)
 }
 
-/// All members serve the value and the same keys, and there is no alarm.
-async fn is_healthy(cluster: &Cluster) -> Result<()> {
+/// Checks that all members serve the value, have the same keys, and report no alarm.
+async fn check_healthy(cluster: &Cluster) -> Result<()> {
     for member in &cluster.members {
-        serves_the_value(member).await?;
+        check_value(member).await?;
         let alarms = alarms(member).await?;
         ensure!(alarms.is_empty(), "{} has alarms: {alarms:?}", member.name);
     }
     cluster.wait_equal().await.map(drop)
 }
 
-/// Waits for the member to exit with status 1, and for its last line to have all these words.
-async fn exits_saying(member: &mut Member, words: &[&str]) -> Result<()> {
+/// Waits for the member to exit with status 1, and checks that its last log line contains all
+/// `fragments`.
+async fn expect_exit_with(member: &mut Member, fragments: &[&str]) -> Result<()> {
     let exit = member.wait_exit(READY_WITHIN).await?;
-    ensure!(exit.status.code() == Some(1), "it ended with {}", exit.status);
+    ensure!(exit.status.code() == Some(1), "unexpected exit: {}", exit.status);
     let log = member.log();
     let last = log.lines().last().unwrap_or_default();
-    ensure!(words.iter().all(|words| last.contains(words)), "it says {last}");
+    ensure!(fragments.iter().all(|part| last.contains(part)), "unexpected last line: {last}");
     ensure!(!log.contains("panicked") && !last.contains("threads"), "{log}");
     Ok(())
 }

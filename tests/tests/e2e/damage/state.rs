@@ -8,14 +8,15 @@ use tests::case::{Scene, Verdict};
 use tests::cluster::{Cluster, Member, Plan};
 
 use super::{
-    KEY, REPAIRED, VALUE, exits_saying, file, flip, flip_value, is_healthy, places,
-    serves_the_value, wait_until,
+    KEY, REPAIRED, VALUE, check_healthy, check_value, expect_exit_with, file, flip, flip_value,
+    value_offsets, wait_until,
 };
 use crate::raw;
 
 const STATE: &str = "state.redb";
 
-/// A cluster with a short log, whose state files all have the value, on a page that later writes leave alone.
+/// Starts a cluster with a short log. Every state file holds the value, on a page that later writes
+/// do not touch.
 async fn filled(scene: &Scene, members: usize) -> Result<Cluster> {
     let plan = Plan::new(scene.subject, members, &scene.directory);
     let cluster = plan.flag("snapshot-count", 20).start().await?;
@@ -29,27 +30,27 @@ async fn filled(scene: &Scene, members: usize) -> Result<Cluster> {
         let path = file(member, STATE);
         let has_all = async || {
             let is_last = |found: &[u8]| found == b"the last filler";
-            Ok(fs::read(&path)?.windows(15).any(is_last) && !places(&path)?.is_empty())
+            Ok(fs::read(&path)?.windows(15).any(is_last) && !value_offsets(&path)?.is_empty())
         };
         wait_until("the state file has the keys", has_all).await?;
     }
     Ok(cluster)
 }
 
-async fn counts_repairs(member: &Member, repairs: u32) -> Result<()> {
+async fn check_repair_metrics(member: &Member, repairs: u32) -> Result<()> {
     let page = raw::http(&member.address, "GET", "/metrics").await?.body;
     for line in [
         format!("instar_state_damage_detected_total {repairs}"),
         format!("instar_state_repairs_total {repairs}"),
         "instar_state_damaged 0".to_owned(),
     ] {
-        ensure!(page.lines().any(|found| found == line), "{} has no {line}", member.name);
+        ensure!(page.lines().any(|found| found == line), "{} lacks the metric {line}", member.name);
     }
     Ok(())
 }
 
-/// Nobody reads the page from the file, and the other members take writes all the time.
-pub async fn the_scrub_finds_damage_and_the_leader_repairs_itself(scene: Scene) -> Result<Verdict> {
+/// No request reads the damaged page from disk. The other members accept writes throughout.
+pub async fn scrub_detects_damage_and_leader_is_repaired(scene: Scene) -> Result<Verdict> {
     let mut cluster = filled(&scene, 3).await?;
     let leader = cluster.leader().await?;
     let (damaged, healthy) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
@@ -63,17 +64,18 @@ pub async fn the_scrub_finds_damage_and_the_leader_repairs_itself(scene: Scene) 
     })
     .await?;
     ensure!(damaged.log().contains("state.redb is damaged: the page at byte"), "{}", damaged.log());
-    is_healthy(&cluster).await?;
-    counts_repairs(damaged, 1).await?;
-    counts_repairs(healthy, 0).await?;
+    check_healthy(&cluster).await?;
+    check_repair_metrics(damaged, 1).await?;
+    check_repair_metrics(healthy, 0).await?;
     cluster.members[leader].kill();
     cluster.members[leader].start().await?;
-    is_healthy(&cluster).await?;
-    counts_repairs(&cluster.members[leader], 0).await?;
+    check_healthy(&cluster).await?;
+    check_repair_metrics(&cluster.members[leader], 0).await?;
     Ok(Verdict::Passed)
 }
 
-/// Whether the member sends a backup; if it does, that has the right value.
+/// Returns whether the member sends a complete backup. Fails if that backup lacks the correct
+/// value.
 async fn sends_a_backup(member: &Member) -> Result<bool> {
     let mut backup = Vec::new();
     let Ok(stream) = member.client().maintenance.snapshot(pb::SnapshotRequest {}).await else {
@@ -87,11 +89,11 @@ async fn sends_a_backup(member: &Member) -> Result<bool> {
             Err(_) => return Ok(false),
         }
     }
-    ensure!(backup.windows(VALUE.len()).any(|found| found == VALUE.as_bytes()), "a wrong backup");
+    ensure!(backup.windows(VALUE.len()).any(|found| found == VALUE.as_bytes()), "corrupt backup");
     Ok(true)
 }
 
-/// A defragmentation leaves the member with no page in its cache, as a large state does.
+/// Defragmentation empties the member's page cache, which simulates a state too large to cache.
 pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<Verdict> {
     let cluster = filled(&scene, 3).await?;
     let (damaged, healthy) = (&cluster.members[0], &cluster.members[1]);
@@ -99,12 +101,13 @@ pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<V
         damaged.client().maintenance.defragment(pb::DefragmentRequest {}).await?;
         flip_value(&file(damaged, STATE))?;
         match reader {
-            "a client" => serves_the_value(damaged).await?,
+            "a client" => check_value(damaged).await?,
             "a backup" => {
                 wait_until("there is a backup", async || sends_a_backup(damaged).await).await?
             }
             _ => {
-                // It copies the stored value. The puts after it make raft ask for a snapshot meanwhile.
+                // This put copies the stored value. The following puts make Raft request a snapshot
+                // during the repair.
                 let again =
                     pb::PutRequest { key: KEY.into(), ignore_value: true, ..Default::default() };
                 let client = healthy.client();
@@ -115,15 +118,16 @@ pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<V
             }
         }
         let is_repaired = async || Ok(damaged.log().matches(REPAIRED).count() == repairs as usize);
-        wait_until(&format!("what {reader} found is repaired"), is_repaired).await?;
-        is_healthy(&cluster).await?;
-        counts_repairs(damaged, repairs).await?;
+        wait_until(&format!("the damage found by {reader} is repaired"), is_repaired).await?;
+        check_healthy(&cluster).await?;
+        check_repair_metrics(damaged, repairs).await?;
     }
     Ok(Verdict::Passed)
 }
 
-/// The log is purged, so that only the state or the flags name the peers; and the cluster moves on while the member is down.
-pub async fn damage_at_the_start_is_repaired_from_a_peer(scene: Scene) -> Result<Verdict> {
+/// The log is purged, so only the state file or the flags name the peers. The cluster keeps writing
+/// while the member is down.
+pub async fn damage_at_startup_is_repaired_from_peer(scene: Scene) -> Result<Verdict> {
     let mut cluster = filled(&scene, 3).await?;
     let flags = cluster.members[0].flags.clone();
     for (number, damage) in ["a row", "the header", "no file"].into_iter().enumerate() {
@@ -146,35 +150,35 @@ pub async fn damage_at_the_start_is_repaired_from_a_peer(scene: Scene) -> Result
             other.wait_answer(async || client.put("meanwhile", damage).await).await?;
         }
         cluster.members[0].start().await?;
-        is_healthy(&cluster).await?;
+        check_healthy(&cluster).await?;
         ensure!(cluster.members[0].log().contains(REPAIRED), "{damage} was not repaired");
-        counts_repairs(&cluster.members[0], 1).await?;
+        check_repair_metrics(&cluster.members[0], 1).await?;
     }
-    // It is a full member again.
+    // The repaired member counts towards the quorum again.
     cluster.members[1].kill();
     let client = cluster.client(0);
     cluster.members[0].wait_answer(async || client.put("afterwards", "v").await).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn two_damaged_members_repair_themselves_from_the_third(scene: Scene) -> Result<Verdict> {
+pub async fn two_damaged_members_are_repaired_from_third(scene: Scene) -> Result<Verdict> {
     let cluster = filled(&scene, 3).await?;
     let leader = cluster.leader().await?;
     let damaged = [&cluster.members[leader], &cluster.members[(leader + 1) % 3]];
     damaged.iter().try_for_each(|member| flip_value(&file(member, STATE)))?;
     let are_repaired = async || Ok(damaged.iter().all(|member| member.log().contains(REPAIRED)));
     wait_until("both are repaired", are_repaired).await?;
-    is_healthy(&cluster).await?;
+    check_healthy(&cluster).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn a_lone_member_stops_with_the_remedy(scene: Scene) -> Result<Verdict> {
+pub async fn single_member_exits_with_recovery_advice(scene: Scene) -> Result<Verdict> {
     let mut cluster = filled(&scene, 1).await?;
     let member = &mut cluster.members[0];
     flip_value(&file(member, STATE))?;
-    let words = ["state.redb is damaged", "restore a backup"];
-    exits_saying(member, &words).await?;
+    let fragments = ["state.redb is damaged", "restore a backup"];
+    expect_exit_with(member, &fragments).await?;
     member.spawn()?;
-    exits_saying(member, &words).await?;
+    expect_exit_with(member, &fragments).await?;
     Ok(Verdict::Passed)
 }

@@ -8,7 +8,7 @@ use tests::cluster::{Fsync, Plan, Program, Shape};
 
 const DELAY: Duration = Duration::from_millis(100);
 
-/// Durations have lower bounds only, which hold on a busy machine too.
+/// Asserts only lower bounds on durations, which also hold on a busy host.
 pub async fn disk_and_link_faults_take_effect(scene: Scene) -> Result<Verdict> {
     let plan = Plan::new(Program::Instar, 2, &scene.directory).flag("election-timeout", 1_000);
     let mut cluster = plan.with_links().with_disks().start().await?;
@@ -24,7 +24,7 @@ pub async fn disk_and_link_faults_take_effect(scene: Scene) -> Result<Verdict> {
     ensure!(put(&cluster.members[0]).await? >= DELAY, "a put was faster than the link");
     cluster.shape_all(Shape::default())?;
 
-    // The setting lasts over a restart.
+    // The setting persists across a restart.
     cluster.members[1].set_fsync(Fsync::Slow(DELAY))?;
     cluster.members[1].restart_with(&Program::Instar.binary()?).await?;
     put(&cluster.members[0]).await?;

@@ -1,7 +1,7 @@
-//! Carries out a schedule of faults on a cluster.
+//! Applies a fault schedule to a cluster.
 //!
-//! Whenever a fault starts or ends, the state of every process, disk and link is derived anew from the active faults. So faults
-//! may overlap in any way, and the end of one never undoes another.
+//! Whenever a fault starts or ends, the state of every process, disk and link is recomputed from
+//! the active faults. Faults may therefore overlap in any way, and ending one never undoes another.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use tokio::time::{Instant, sleep_until};
 use super::journal::Journal;
 use super::schedule::{Fault, Kind};
 
-/// How long members get to say whether they lead. Faults do not wait for an election.
-const STATUS_WITHIN: Duration = Duration::from_millis(100);
+/// The timeout for asking members whether they lead. Faults do not wait for an election.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Runs all faults to their ends. Returns, for each member, whether its files were damaged.
+/// Runs all faults to completion. Returns, for each member, whether its files were damaged.
 ///
-/// A damaged member that exits is started again at the next step, as a service manager would do.
+/// A damaged member that exits is restarted at the next step, as a service manager would do.
 pub async fn inject(
     cluster: &mut Cluster,
     mut faults: Vec<Fault>,
@@ -47,8 +47,8 @@ pub async fn inject(
         for fault in faults.iter_mut().filter(|fault| fault.during.start == now) {
             let first = if fault.from_leader { leader(cluster).await } else { 0 };
             fault.members.iter_mut().for_each(|at| *at = (first + *at) % size);
-            let lasts = fault.during.end - now;
-            journal.note(format!("{:?} of {:?} for {lasts:?}", fault.kind, fault.members))?;
+            let duration = fault.during.end - now;
+            journal.note(format!("{:?} of {:?} for {duration:?}", fault.kind, fault.members))?;
             let Kind::Flip { bits, is_stopped } = fault.kind else { continue };
             for &at in &fault.members {
                 is_damaged[at] = true;
@@ -67,7 +67,8 @@ pub async fn inject(
     Ok(is_damaged)
 }
 
-/// Flips a bit, most often in the state or the log. Damage to one of the small files always ends in the same refusal to start.
+/// Flips a bit, usually in the state or the log, because damage to any of the small files causes
+/// the same startup failure.
 fn flip(member: &Member, random: &mut StdRng) -> Result<Flip> {
     let file = match random.random_range(0..10) {
         0..5 => "member/state.redb",
@@ -80,13 +81,13 @@ fn flip(member: &Member, random: &mut StdRng) -> Result<Flip> {
     }
 }
 
-/// The member that claims to lead in the highest term; the first one if none does.
+/// Returns the member that claims leadership in the highest term, or member 0 if none does.
 async fn leader(cluster: &Cluster) -> usize {
     let mut statuses = JoinSet::new();
     for at in (0..cluster.members.len()).filter(|at| cluster.members[*at].is_serving()) {
         let client = cluster.client(at);
         statuses.spawn(async move {
-            let status = within(STATUS_WITHIN, client.status()).await.ok()?;
+            let status = within(STATUS_TIMEOUT, client.status()).await.ok()?;
             (status.leader == status.header?.member_id).then_some((status.raft_term, at))
         });
     }

@@ -1,4 +1,4 @@
-//! `faults.log`: what a run did and when, next to the members' logs.
+//! `faults.log`: a timestamped record of a run's actions, stored next to the members' logs.
 
 use std::fs::File;
 use std::io::Write;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 pub struct Journal {
     file: File,
-    /// The origin of the times in the journal and in the leases' histories.
+    /// The zero point for times in the journal and in the lease histories.
     pub epoch: Instant,
 }
 
@@ -19,7 +19,7 @@ impl Journal {
         Ok(Self { file, epoch: Instant::now() })
     }
 
-    /// Each line has the UTC time of day, as the members' lines do, and the time since `epoch`.
+    /// Writes a line with the UTC time of day, as in the members' logs, and the time since `epoch`.
     pub fn note(&self, line: impl AsRef<str>) -> Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let (seconds, millis) = (now.as_secs(), now.subsec_millis());

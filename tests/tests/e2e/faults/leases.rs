@@ -1,4 +1,5 @@
-//! Clients that renew a lease for a while and then watch it expire, for `check::leases`.
+//! Clients that renew a lease for a while and then watch it expire. `check::leases` verifies their
+//! histories.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,12 @@ use tonic::Code;
 
 const LEASES: i64 = 6;
 const KEYS_PER_LEASE: usize = 2;
-const REQUEST_WITHIN: Duration = Duration::from_millis(700);
-const REQUEST_EVERY: Duration = Duration::from_millis(150);
-/// How much later than its TTL a lease may expire after the faults. It is generous because the machine may be busy, and a
-/// renewal whose response was lost counts too.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(700);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
+/// How long past its TTL a lease may live after the faults. The bound is generous because the host
+/// may be busy, and a renewal whose response was lost still extends the lease.
 const EXTENSION: Duration = Duration::from_secs(15);
-const EXPIRED_WITHIN: Duration = Duration::from_secs(60);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Holders(JoinSet<LeaseHistory>);
 
@@ -53,10 +54,11 @@ impl Holders {
         Ok(Self(holders))
     }
 
-    /// Waits until all leases have expired, and checks their histories. The cluster has been healthy since `healed`.
+    /// Waits until all leases have expired, and checks their histories. The cluster has been
+    /// healthy since `healed`.
     pub async fn finish(self, address: &str, healed: Duration) -> Result<()> {
-        let histories = tokio::time::timeout(EXPIRED_WITHIN, self.0.join_all()).await;
-        for mut history in histories.context("a lease does not expire")? {
+        let histories = tokio::time::timeout(EXPIRY_TIMEOUT, self.0.join_all()).await;
+        for mut history in histories.context("a lease did not expire")? {
             history.keys = keys_by_revision(address, history.id).await?;
             let health = Health { since: healed, extension: EXTENSION };
             judge(&history, health).map_err(anyhow::Error::msg)?;
@@ -65,7 +67,8 @@ impl Holders {
     }
 }
 
-/// How many keys a lease had after each revision that changed one, until it had none.
+/// Returns the lease's key count after each revision that changed one of its keys, until none is
+/// left.
 async fn keys_by_revision(address: &str, id: i64) -> Result<Vec<(i64, usize)>> {
     let pb::RangeRequest { key, range_end, .. } = prefix(&directory(id));
     let request =
@@ -93,12 +96,12 @@ struct Holder {
 }
 
 impl Holder {
-    /// Grants the lease and attaches its keys. It can be retried.
+    /// Grants the lease and attaches its keys. Safe to retry.
     async fn grant(&mut self, client: &Client) -> Result<(), tonic::Status> {
         let (id, sent) = (self.history.id, self.epoch.elapsed());
         match client.grant(id, self.history.ttl.as_secs() as i64).await {
             Ok(_) => self.note(sent, What::Renewed),
-            // An earlier attempt has granted it.
+            // An earlier attempt already granted it.
             Err(status) if status.code() == Code::FailedPrecondition => {}
             Err(status) => return Err(status),
         }
@@ -121,7 +124,8 @@ impl Holder {
         self.history.seen.push(Seen { sent, answered: self.epoch.elapsed(), what });
     }
 
-    /// Renews the lease or reads its keys, through a random member. True if the response says that the lease is gone.
+    /// Renews the lease or reads its keys through a random member. Returns true if the response
+    /// shows that the lease is gone.
     async fn is_gone(&mut self, renews: bool) -> bool {
         let client = &self.members[self.random.random_range(0..self.members.len())];
         let (id, sent) = (self.history.id, self.epoch.elapsed());
@@ -133,7 +137,7 @@ impl Holder {
             })
         };
         // A request without a response proves nothing.
-        let Ok(what) = within(REQUEST_WITHIN, request).await else { return false };
+        let Ok(what) = within(REQUEST_TIMEOUT, request).await else { return false };
         self.note(sent, what);
         what == What::Gone
     }
@@ -141,9 +145,9 @@ impl Holder {
     async fn run(mut self, renewed_for: Duration) -> LeaseHistory {
         let until = Instant::now() + renewed_for;
         while !self.is_gone(Instant::now() < until).await {
-            tokio::time::sleep(REQUEST_EVERY).await;
+            tokio::time::sleep(REQUEST_INTERVAL).await;
         }
-        // It must not come back.
+        // An expired lease must not reappear.
         for renews in [false, true, false] {
             self.is_gone(renews).await;
         }

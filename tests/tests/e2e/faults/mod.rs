@@ -10,7 +10,7 @@ mod schedule;
 
 use tests::case::Case;
 
-// The name under which the cases are listed.
+// The prefix of the test names.
 use self::run as faults;
 
 pub const CASES: &[Case] = &tests::cases![

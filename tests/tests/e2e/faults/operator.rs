@@ -1,7 +1,8 @@
-//! What an operator does once the faults have ended: restart members that exit, replace those that ask for it, and wait for
-//! full service.
+//! Simulates an operator after the faults have ended: restarts members that exit, replaces those
+//! whose error message asks for it, and waits for full service.
 //!
-//! Only a member whose files were damaged may exit. If it refuses to start, it must name the remedy.
+//! Only a member whose files were damaged may exit. If it cannot start, its error message must say
+//! how to recover.
 
 use std::time::{Duration, Instant};
 
@@ -13,18 +14,18 @@ use tests::cluster::{Cluster, Member};
 use super::journal::Journal;
 use crate::raw;
 
-/// The bound on recovery, replacement of members included.
-const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
-/// For several requests in a row, on a busy machine.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(10);
-const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// In the message of a member that must be removed and added again with an empty data directory.
-const REMEDIES: [&str; 2] = ["member remove", "move the data directory away"];
-/// In the message about a damaged file that is the same on all members.
-const COPY_REMEDY: &str = "copy this file from another member";
+/// The timeout for recovery, including member replacement.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Long enough for several sequential requests on a busy host.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Log fragments of a member that must be removed and re-added with an empty data directory.
+const REPLACE_ADVICE: [&str; 2] = ["member remove", "move the data directory away"];
+/// Log fragment for a damaged file that is identical on all members.
+const COPY_ADVICE: &str = "copy this file from another member";
 const COPIED_FILE: &str = "member/first-machine";
-/// A member may exit when it finds damage, and repair it at its next start.
-const EXITS_MOST: usize = 3;
+/// A member may exit when it detects damage, and repair it at the next start.
+const MAX_EXITS: usize = 3;
 
 pub struct Operator<'r> {
     cluster: &'r mut Cluster,
@@ -61,12 +62,12 @@ impl<'r> Operator<'r> {
 
     /// Waits until every member is ready, has no alarm, and serves a write and a linearizable read.
     pub async fn wait_full_service(&mut self) -> Result<()> {
-        self.ask_all("full service", serves).await.map(drop)
+        self.query_all("full service", check_serving).await.map(drop)
     }
 
-    /// Checks that all members have the same history. Nobody may be writing.
+    /// Checks that all members have the same history. No client may be writing.
     pub async fn check_equal(&mut self) -> Result<()> {
-        let hashes = self.ask_all("HashKV", async |member| {
+        let hashes = self.query_all("HashKV", async |member| {
             let client = member.client();
             client.get("any").await?;
             let hash = client.hash_kv(0).await?;
@@ -78,37 +79,38 @@ impl<'r> Operator<'r> {
         Ok(())
     }
 
-    /// Retries until all members answer in one round, and looks after them in between.
-    async fn ask_all<T>(
+    /// Retries until all members respond in the same round. Before each round, restarts or replaces
+    /// members that have exited.
+    async fn query_all<T>(
         &mut self,
         what: &str,
-        ask: impl AsyncFn(&Member) -> Result<T>,
+        query: impl AsyncFn(&Member) -> Result<T>,
     ) -> Result<Vec<T>> {
         let started = Instant::now();
         loop {
             for at in 0..self.members.len() {
-                self.look_after(at).await?;
+                self.supervise(at).await?;
             }
             let round = async {
-                let mut answers = Vec::new();
+                let mut responses = Vec::new();
                 for member in &self.cluster.members {
-                    let answer = tokio::time::timeout(ATTEMPT_WITHIN, ask(member)).await;
-                    let answer = answer.context("timeout").and_then(|answer| answer);
-                    answers.push(answer.with_context(|| member.name.clone())?);
+                    let response = tokio::time::timeout(ATTEMPT_TIMEOUT, query(member)).await;
+                    let response = response.context("timeout").and_then(|response| response);
+                    responses.push(response.with_context(|| member.name.clone())?);
                 }
-                anyhow::Ok(answers)
+                anyhow::Ok(responses)
             };
             match round.await {
-                Ok(answers) => return Ok(answers),
-                Err(error) if started.elapsed() > RECOVERS_WITHIN => {
-                    bail!("no {what} within {RECOVERS_WITHIN:?}: {error:#}")
+                Ok(responses) => return Ok(responses),
+                Err(error) if started.elapsed() > RECOVERY_TIMEOUT => {
+                    bail!("no {what} within {RECOVERY_TIMEOUT:?}: {error:#}")
                 }
-                Err(_) => tokio::time::sleep(RETRY_AFTER).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    async fn look_after(&mut self, at: usize) -> Result<()> {
+    async fn supervise(&mut self, at: usize) -> Result<()> {
         let intact_copy = self.cluster.members[self.undamaged()].data_directory.join(COPIED_FILE);
         let (member, record) = (&mut self.cluster.members[at], &mut self.members[at]);
         if let Some(status) = member.ended()? {
@@ -119,12 +121,12 @@ impl<'r> Operator<'r> {
             member.kill();
             record.exits += 1;
             let log = member.log();
-            record.is_being_replaced = REMEDIES.iter().any(|remedy| log.contains(remedy));
+            record.is_being_replaced = REPLACE_ADVICE.iter().any(|advice| log.contains(advice));
             self.journal
                 .note(format!("{name} exited; to replace: {}", record.is_being_replaced))?;
             if !record.is_being_replaced {
-                ensure!(record.exits <= EXITS_MOST, "{name} keeps exiting, and names no remedy");
-                if log.contains(COPY_REMEDY) {
+                ensure!(record.exits <= MAX_EXITS, "{name} keeps exiting without recovery advice");
+                if log.contains(COPY_ADVICE) {
                     std::fs::copy(intact_copy, member.data_directory.join(COPIED_FILE))?;
                 }
                 member.spawn()?;
@@ -133,30 +135,31 @@ impl<'r> Operator<'r> {
         if !record.is_being_replaced {
             return Ok(());
         }
-        // The cluster refuses changes for some seconds after a member has come back.
+        // The cluster rejects membership changes for a few seconds after a member reconnects.
         match self.readd(at).await {
             Ok(members) => self.start_empty(at, &members),
             Err(status) => self.journal.note(format!("replacing m{at}: {}", status.message())),
         }
     }
 
-    /// One attempt to remove a member and add it under the same URL. Each step may have happened in an earlier attempt.
+    /// Makes one attempt to remove a member and re-add it with the same URL. Skips steps that an
+    /// earlier attempt completed.
     async fn readd(&self, at: usize) -> Result<Vec<pb::Member>, tonic::Status> {
         let (client, id) = (self.cluster.client(self.undamaged()), self.members[at].id);
         let url = self.cluster.members[at].peer_url();
-        let mut members = within(ATTEMPT_WITHIN, client.members()).await?;
+        let mut members = within(ATTEMPT_TIMEOUT, client.members()).await?;
         if members.iter().any(|member| member.id == id) {
-            members = within(ATTEMPT_WITHIN, client.member_remove(id)).await?;
+            members = within(ATTEMPT_TIMEOUT, client.member_remove(id)).await?;
         }
         if !members.iter().any(|member| member.peer_ur_ls.contains(&url)) {
-            members = within(ATTEMPT_WITHIN, client.member_add(&url, false)).await?.members;
+            members = within(ATTEMPT_TIMEOUT, client.member_add(&url, false)).await?.members;
         }
         Ok(members)
     }
 
     fn start_empty(&mut self, at: usize, members: &[pb::Member]) -> Result<()> {
         let member = &mut self.cluster.members[at];
-        // Kept for whoever looks into a failure.
+        // Keep the damaged directory for debugging.
         std::fs::rename(&member.data_directory, member.data_directory.with_extension("damaged"))?;
         member.joins(members);
         member.spawn()?;
@@ -165,14 +168,14 @@ impl<'r> Operator<'r> {
         self.journal.note(format!("{} was replaced", member.name))
     }
 
-    /// The position of a member whose files were never damaged.
+    /// Returns the index of a member whose files were never damaged.
     pub fn undamaged(&self) -> usize {
         let intact = self.members.iter().position(|member| !member.is_damaged);
         intact.expect("only a minority is damaged")
     }
 }
 
-async fn serves(member: &Member) -> Result<()> {
+async fn check_serving(member: &Member) -> Result<()> {
     let ready = raw::http(&member.address, "GET", "/readyz").await?;
     ensure!(ready.status == "200", "/readyz: {}", ready.body);
     let client = member.client();

@@ -1,4 +1,5 @@
-//! One randomised run: clients work while faults overlap; then the cluster must recover, and all histories must hold.
+//! One randomised run. Clients work while faults overlap; then the cluster must recover and all
+//! histories must pass their checks.
 
 use std::time::{Duration, Instant};
 
@@ -18,12 +19,13 @@ use super::operator::Operator;
 use super::schedule;
 use crate::watch::{Intensity, WatchLoad};
 
-/// How long the faults go on, times `INSTAR_CAMPAIGN`.
+/// The duration of the fault phase, multiplied by `INSTAR_CAMPAIGN`.
 const LENGTH: Duration = Duration::from_secs(6);
 const RECORDED_CLIENTS: usize = 6;
-/// Responses before the faults and after them, so that a history is never empty.
+/// The number of responses to wait for before and after the faults, so that a history is never
+/// empty.
 const RESPONSES_WHILE_HEALTHY: u64 = 60;
-/// Light, so that several runs share two cores.
+/// A light load, so that several runs can share two cores.
 const WATCH_LOAD: Intensity = Intensity {
     writers: 2,
     watchers: 4,
@@ -77,7 +79,7 @@ async fn run(scene: &Scene, size: usize) -> Result<Verdict> {
     let (history, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
     check_history(scene, &history)?;
     holders.finish(intact, in_service).await?;
-    // A damaged member may find its damage only now, when all of its state is read.
+    // A member may detect its damage only now, when its whole state is read.
     operator.check_equal().await?;
     operator.wait_full_service().await?;
     scene.note(format!(
@@ -94,5 +96,5 @@ fn check_history(scene: &Scene, history: &History) -> Result<()> {
     let Err(violation) = check_among_other_writes(history) else { return Ok(()) };
     let lines = history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}\n"));
     std::fs::write(scene.directory.join("history.txt"), lines.collect::<String>())?;
-    Err(violation).context("the history is not linearizable; it is in history.txt")
+    Err(violation).context("the history is not linearizable; see history.txt")
 }

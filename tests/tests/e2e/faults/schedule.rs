@@ -1,4 +1,5 @@
-//! Which faults a run has, and when. A schedule depends on its seed alone; the timing of the members does not.
+//! Generates the fault schedule of a run. The schedule is determined by the seed; the members'
+//! timing is not.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,27 +9,28 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use tests::cluster::{Fsync, Shape};
 
-/// Between the starts of two faults, in milliseconds. They last longer, so two or three are active at a time.
+/// The gap between the starts of two faults. Faults last longer than this, so two or three are
+/// active at a time.
 const GAP_MS: Range<u64> = 100..800;
 /// From well below the election timeout to above the TTL of some leases.
-const LASTS_MS: Range<u64> = 100..2_400;
+const DURATION_MS: Range<u64> = 100..2_400;
 
-/// What happens to a set of members.
+/// The fault applied to a set of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Kill,
     Pause,
-    /// Cuts links between these members and the others: those that lead to them, from them, or both.
+    /// Cuts the links between these members and the others: inbound, outbound or both.
     Partition {
         inbound: bool,
         outbound: bool,
     },
     /// Cuts the links among these members only, so that a third member still reaches both.
     CutBetween,
-    /// Shapes all links of these members.
+    /// Adds latency or a bandwidth limit to all links of these members.
     SlowLinks(Shape),
     Disk(Fsync),
-    /// Flips so many bits in each member's files, after killing it if `is_stopped`.
+    /// Flips `bits` bits in each member's files, after killing the member if `is_stopped`.
     Flip {
         bits: usize,
         is_stopped: bool,
@@ -39,32 +41,32 @@ pub enum Kind {
 pub struct Fault {
     pub kind: Kind,
     pub members: Vec<usize>,
-    /// Whether `members` count from the member that leads when the fault starts.
+    /// Whether `members` are offsets from the leader at the time the fault starts.
     pub from_leader: bool,
-    /// Since the start of the schedule.
+    /// Relative to the start of the schedule.
     pub during: Range<Duration>,
 }
 
-/// Faults in the order of their starts. All have ended after `length`.
+/// Returns faults ordered by start time. All of them end within `length`.
 pub fn draw(random: &mut StdRng, size: usize, length: Duration) -> Vec<Fault> {
     // Only a minority is ever damaged: no store survives the loss of a majority's disks.
-    let damageable = some(random, size, size / 2);
+    let damageable = random_members(random, size, size / 2);
     let (mut faults, mut start) = (Vec::new(), Duration::ZERO);
     while start < length {
         let (kind, count) = kind(random, size);
         let (members, from_leader) = match kind {
             Kind::Flip { .. } => (vec![damageable[random.random_range(0..size / 2)]], false),
             _ if count == 1 && random.random() => (vec![0], true),
-            _ => (some(random, size, count), false),
+            _ => (random_members(random, size, count), false),
         };
-        let end = length.min(start + millis(random, LASTS_MS));
+        let end = length.min(start + millis(random, DURATION_MS));
         faults.push(Fault { kind, members, from_leader, during: start..end });
         start += millis(random, GAP_MS);
     }
     faults
 }
 
-/// A kind of fault, and how many members it hits.
+/// Picks a kind of fault and the number of members that it affects.
 fn kind(random: &mut StdRng, size: usize) -> (Kind, usize) {
     let minority = random.random_range(1..=size / 2);
     let any = random.random_range(1..=size);
@@ -89,13 +91,13 @@ fn kind(random: &mut StdRng, size: usize) -> (Kind, usize) {
         _ => {
             let kinds = [Kind::Kill, Kind::Pause, Kind::CutBetween, Kind::Disk(Fsync::Hung)];
             let kind = kinds[random.random_range(0..kinds.len())];
-            let least = if kind == Kind::CutBetween { size } else { size / 2 + 1 };
-            (kind, random.random_range(least..=size))
+            let min = if kind == Kind::CutBetween { size } else { size / 2 + 1 };
+            (kind, random.random_range(min..=size))
         }
     }
 }
 
-fn some(random: &mut StdRng, size: usize, count: usize) -> Vec<usize> {
+fn random_members(random: &mut StdRng, size: usize, count: usize) -> Vec<usize> {
     let mut members: Vec<usize> = (0..size).collect();
     members.shuffle(random);
     members.truncate(count);

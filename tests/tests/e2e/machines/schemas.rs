@@ -1,4 +1,5 @@
-//! A machine with another schema takes over while clients write, is taken back, and comes to stay.
+//! A state machine with a newer schema is activated under load, rolled back, activated again and
+//! finalised.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,14 +17,14 @@ use tokio::process::Command;
 use super::{machines_of, put};
 
 const WRITERS: usize = 6;
-/// Keys that are there before: some steps of the migration.
+/// Keys written beforehand, enough for the migration to take several steps.
 const KEYS: usize = 12_000;
 const KEYS_PER_TXN: usize = 100;
-/// Directories that are counted again and again.
+/// The prefixes that are counted repeatedly.
 const DIRECTORIES: [&str; 4] = ["seed/", "seed/3/", "busy/1/", "busy/"];
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What runs, stands, or is left, in one place to stop and to count.
+/// The stop flag and counters shared by the load tasks.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
@@ -31,7 +32,7 @@ struct Load {
     counts: AtomicU64,
 }
 
-/// Keys come and go in a few directories. A request may fail while a leader is killed.
+/// Puts and deletes keys in a few directories. Requests may fail while a leader is killed.
 async fn write(client: Client, writer: usize, load: Arc<Load>) {
     let mut number = 0;
     while !load.stop.load(Ordering::Relaxed) {
@@ -49,16 +50,17 @@ async fn write(client: Client, writer: usize, load: Arc<Load>) {
     }
 }
 
-/// A count and a list, of one state.
+/// Checks that a count and a listing in one transaction agree. Returns false if the request failed.
 async fn compare(client: &Client, directory: &str) -> Result<bool> {
-    let ask = |request: pb::RangeRequest| pb::RequestOp {
+    let range_op = |request: pb::RangeRequest| pb::RequestOp {
         request: Some(pb::request_op::Request::RequestRange(request)),
     };
     let count = pb::RangeRequest { count_only: true, ..prefix(directory) };
     let list = pb::RangeRequest { keys_only: true, ..prefix(directory) };
-    let txn = pb::TxnRequest { success: vec![ask(count), ask(list)], ..Default::default() };
-    let Ok(answer) = client.txn(txn).await else { return Ok(false) };
-    let ranges: Vec<_> = answer
+    let txn =
+        pb::TxnRequest { success: vec![range_op(count), range_op(list)], ..Default::default() };
+    let Ok(response) = client.txn(txn).await else { return Ok(false) };
+    let ranges: Vec<_> = response
         .responses
         .into_iter()
         .filter_map(|response| match response.response {
@@ -66,10 +68,10 @@ async fn compare(client: &Client, directory: &str) -> Result<bool> {
             _ => None,
         })
         .collect();
-    let [count, list] = ranges.as_slice() else { anyhow::bail!("two ranges have two answers") };
+    let [count, list] = ranges.as_slice() else { anyhow::bail!("expected two range responses") };
     ensure!(
         count.count == list.kvs.len() as i64,
-        "{directory} has {} keys, and {} are counted",
+        "{directory} has {} keys, but the count is {}",
         list.kvs.len(),
         count.count
     );
@@ -104,32 +106,40 @@ async fn listed(cluster: &Cluster, at: usize) -> Result<machine_pb::Machines> {
     Ok(machines_of(cluster, at).await?.list(machine_pb::ListRequest {}).await?.into_inner())
 }
 
-/// Waits until something is so.
-async fn wait<F: Future<Output = Result<bool>>>(what: &str, is_so: impl Fn() -> F) -> Result<()> {
+/// Waits until `condition` returns true.
+async fn wait<F: Future<Output = Result<bool>>>(
+    what: &str,
+    condition: impl Fn() -> F,
+) -> Result<()> {
     let started = Instant::now();
-    while !is_so().await.unwrap_or(false) {
-        ensure!(started.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+    while !condition().await.unwrap_or(false) {
+        ensure!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
 }
 
-/// The upgrade, the way back, and the upgrade once more; a member restarts in between. Returns the new machine.
+/// Upgrades, rolls back, upgrades again, and restarts a member. Returns the digest of the new state
+/// machine.
 async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
     let mut client = machines_of(cluster, 0).await?;
     let digest = put(&mut client, &Bytes::from_static(machines::KV_1_1)).await?.digest;
     let request = machine_pb::PrepareRequest { digest: digest.clone() };
     let before = client.prepare(request).await?.into_inner();
-    let prepared =
-        before.components.iter().find(|it| it.digest == digest).context("it is there")?;
+    let prepared = before
+        .components
+        .iter()
+        .find(|it| it.digest == digest)
+        .context("the component is not listed")?;
     for voter in &prepared.voters {
-        let rehearsal = voter.rehearsal.as_ref().context("its migration was rehearsed")?;
+        let dry_run = voter.rehearsal.as_ref().context("no dry run result")?;
         let steps = (KEYS / 2_000) as u64..=(KEYS / 100) as u64;
-        ensure!(rehearsal.is_whole && steps.contains(&rehearsal.steps), "{rehearsal:?}");
-        // While clients write, all members have begun with the same state, and written the same.
-        let of_first = prepared.voters[0].rehearsal.context("its migration was rehearsed")?;
-        let is_same = (rehearsal.index, rehearsal.written) == (of_first.index, of_first.written);
-        ensure!(is_same && rehearsal.index > 0, "{rehearsal:?}, and {of_first:?}");
+        ensure!(dry_run.is_whole && steps.contains(&dry_run.steps), "{dry_run:?}");
+        // Despite concurrent writes, all members start the dry run from the same state and write
+        // the same data.
+        let first_voter = prepared.voters[0].rehearsal.context("no dry run result")?;
+        let is_same = (dry_run.index, dry_run.written) == (first_voter.index, first_voter.written);
+        ensure!(is_same && dry_run.index > 0, "{dry_run:?} vs. {first_voter:?}");
     }
     let activate = machine_pb::ActivateRequest { digest: digest.clone(), ..Default::default() };
     for expected in [&digest, &before.active, &digest] {
@@ -138,7 +148,7 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
             false => client.rollback(machine_pb::RollbackRequest::default()).await?,
         };
         let after = after.into_inner();
-        ensure!(after.active == *expected, "another machine is active than was asked for");
+        ensure!(after.active == *expected, "the wrong machine is active");
         ensure!(after.schema_version == 1 && after.migration.is_none(), "{after:?}");
         let counts = load.counts.load(Ordering::Relaxed);
         wait("counts", async || Ok(load.counts.load(Ordering::Relaxed) > counts + 8)).await?;
@@ -150,7 +160,7 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
     Ok(digest)
 }
 
-/// Raises the schema, and kills the leader meanwhile.
+/// Migrates the schema and kills the leader during the migration.
 async fn finalise(cluster: &mut Cluster) -> Result<u64> {
     let leader = cluster.leader().await?;
     let through = &cluster.members[(leader + 1) % 3].address;
@@ -160,7 +170,7 @@ async fn finalise(cluster: &mut Cluster) -> Result<u64> {
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "finalise: {error}");
     let text = String::from_utf8_lossy(&output.stdout);
-    ensure!(text.contains("schema: 2"), "it says how it stands: {text}");
+    ensure!(text.contains("schema: 2"), "unexpected output: {text}");
     let steps = listed(cluster, (leader + 1) % 3).await?.migration.map_or(u64::MAX, |it| it.steps);
     cluster.members[leader].kill();
     cluster.members[leader].start().await?;
@@ -176,7 +186,7 @@ async fn finalise(cluster: &mut Cluster) -> Result<u64> {
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "finalise --wait: {error}");
     for at in 0..3 {
-        wait("the migration is over", async || {
+        wait("the end of the migration", async || {
             let machines = listed(cluster, at).await?;
             Ok(machines.schema_version == 2 && machines.migration.is_none())
         })
@@ -185,27 +195,27 @@ async fn finalise(cluster: &mut Cluster) -> Result<u64> {
     Ok(steps)
 }
 
-/// No digest, no hash, and no count differs, on any member.
+/// Checks that digests, hashes and counts are equal on all members.
 async fn compare_members(cluster: &Cluster) -> Result<i64> {
     let revision = cluster.wait_equal().await?;
     let mut hashes = Vec::new();
     for member in &cluster.members {
         let client = member.client();
         for directory in DIRECTORIES {
-            ensure!(compare(&client, directory).await?, "a quiet cluster answers");
+            ensure!(compare(&client, directory).await?, "a request to an idle cluster failed");
         }
-        // Over all durable tables, those that count among them.
-        let answer = client.maintenance.clone().hash(pb::HashRequest {}).await?;
-        hashes.push(answer.into_inner().hash);
+        // The hash covers all durable tables, including those with the counts.
+        let response = client.maintenance.clone().hash(pb::HashRequest {}).await?;
+        hashes.push(response.into_inner().hash);
         ensure!(client.status().await?.errors.is_empty(), "an alarm was raised");
     }
-    ensure!(hashes.iter().all(|hash| *hash == hashes[0]), "hashes of all tables: {hashes:?}");
+    ensure!(hashes.iter().all(|hash| *hash == hashes[0]), "table hashes differ: {hashes:?}");
     Ok(revision)
 }
 
 pub async fn a_schema_is_raised(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
@@ -225,7 +235,7 @@ pub async fn a_schema_is_raised(scene: Scene) -> Result<Verdict> {
     for writer in writers {
         writer.await?;
     }
-    counting.await?.context("while it was written")?;
+    counting.await?.context("counting under load")?;
     let revision = compare_members(&cluster).await?;
     let (writes, counts) =
         (load.writes.load(Ordering::Relaxed), load.counts.load(Ordering::Relaxed));
@@ -234,34 +244,35 @@ pub async fn a_schema_is_raised(scene: Scene) -> Result<Verdict> {
         u64::MAX => "after the last step".to_owned(),
         steps => format!("after step {steps}"),
     };
-    scene.note(format!("raised in {took:?}, with the leader killed {leader_killed}"));
+    scene.note(format!("migrated in {took:?}, with the leader killed {leader_killed}"));
 
     let mut client = machines_of(&cluster, 1).await?;
-    let refused = client.rollback(machine_pb::RollbackRequest::default()).await;
-    let status = refused.expect_err("there is no way back");
+    let rejected = client.rollback(machine_pb::RollbackRequest::default()).await;
+    let status = rejected.expect_err("rollback must fail after finalise");
     ensure!(status.message().contains("no previous machine"), "{status}");
-    wait("the machine before is gone", async || {
+    wait("removal of the previous machine", async || {
         Ok(listed(&cluster, 1).await?.components.iter().all(|it| it.digest == digest))
     })
     .await?;
     let built_in = put(&mut client, &Bytes::new()).await?.digest;
     let prepare = machine_pb::PrepareRequest { digest: built_in };
-    let status = client.prepare(prepare).await.expect_err("its schema is over");
+    let status = client.prepare(prepare).await.expect_err("the old schema must be rejected");
     ensure!(status.message().contains("there is no way back"), "{status}");
 
-    // The log is shortened by a thousand entries at once, and a slow machine has not written so many.
+    // The log is purged 1,000 entries at a time, and a slow host may not have written that many
+    // yet.
     let filler = cluster.client(1);
     for number in 0..1_500 {
         filler.put("busy/0/filling", &number.to_string()).await?;
     }
-    let newcomer = cluster.grow(0, false).await?;
-    let log = cluster.members[newcomer].log();
-    ensure!(log.contains("applied a snapshot"), "the newcomer was sent no snapshot");
+    let new_member = cluster.grow(0, false).await?;
+    let log = cluster.members[new_member].log();
+    ensure!(log.contains("applied a snapshot"), "the new member got no snapshot");
     ensure!(
-        listed(&cluster, newcomer).await?.active == digest,
-        "the newcomer runs another machine"
+        listed(&cluster, new_member).await?.active == digest,
+        "the new member runs the wrong machine"
     );
-    cluster.client(newcomer).put("busy/1/after", "all").await?;
+    cluster.client(new_member).put("busy/1/after", "all").await?;
     compare_members(&cluster).await?;
     Ok(Verdict::Passed)
 }

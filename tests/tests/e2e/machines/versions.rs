@@ -1,4 +1,4 @@
-//! Another version of the program, with another machine built in, on the data of an earlier one.
+//! A server starts on the data of an earlier version that had a different built-in state machine.
 
 use std::fs;
 
@@ -16,15 +16,16 @@ use tonic::{Code, Status};
 
 use super::{machines_of, put, twin};
 
-/// The alarm of a member that cannot run what the cluster runs, as it is in messages.
+/// The number of the alarm that a member raises when it cannot run the cluster's state machine.
 const STALLED: i32 = 1_000;
 
-/// The data directories as an earlier version leaves them before it has served anything: that one had this machine built in.
-fn begun_with(members: &[Member], machine: &[u8]) -> Result<()> {
+/// Creates data directories as an earlier version with `machine` built in would, before it serves
+/// any request.
+fn init_data_dirs(members: &[Member], machine: &[u8]) -> Result<()> {
     let flags = members.iter().map(|member| format!("{}={}", member.name, member.peer_url()));
     let cluster = InitialCluster::parse(&flags.collect::<Vec<_>>().join(","), "etcd-cluster")?;
     for member in members {
-        let member_id = cluster.member(&member.name).context("it is a member")?.id;
+        let member_id = cluster.member(&member.name).context("not in the initial cluster")?.id;
         let identity = Identity { cluster_id: cluster.cluster_id, member_id, incarnation: [7; 16] };
         DataDir::begin(&member.data_directory, identity, machine)?;
     }
@@ -35,20 +36,21 @@ async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
     let wanted = Sha256::digest(machine);
     for at in 0..cluster.members.len() {
         let listed = machines_of(cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
-        ensure!(listed.active == wanted.as_slice(), "member {at} runs another machine");
+        ensure!(listed.active == wanted.as_slice(), "member {at} runs the wrong machine");
     }
     cluster.wait_equal().await?;
     Ok(())
 }
 
-/// Members of a newer version used to run their own machine on an older one's log, without a word. They run what the cluster
-/// has, also those that join, until the operator activates what is built in.
+/// All members, including new ones, run the cluster's state machine until the operator activates
+/// the built-in one. Regression test: a newer version silently ran its own state machine on an
+/// older version's log.
 pub async fn another_built_in(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to replace".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
-    begun_with(&cluster.members, &twin())?;
+    init_data_dirs(&cluster.members, &twin())?;
     cluster.start_all().await?;
     cluster.client(0).put("versions/a", "1").await?;
     expect_active(&cluster, &twin()).await?;
@@ -58,13 +60,13 @@ pub async fn another_built_in(scene: Scene) -> Result<Verdict> {
         cluster.client(at).put("versions/b", &at.to_string()).await?;
     }
     expect_active(&cluster, &twin()).await?;
-    let kept = cluster.members[2].data_directory.join("member/first-machine");
+    let first_machine = cluster.members[2].data_directory.join("member/first-machine");
     ensure!(
-        std::fs::read(kept)?.starts_with(&twin()),
-        "whoever joins next would be told of another machine"
+        std::fs::read(first_machine)?.starts_with(&twin()),
+        "the member would send the wrong first machine to new members"
     );
 
-    // No component at all stands for the one that the server has built in.
+    // An empty upload selects the server's built-in state machine.
     let mut client = machines_of(&cluster, 1).await?;
     let digest = put(&mut client, &Bytes::new()).await?.digest;
     client.prepare(pb::PrepareRequest { digest: digest.clone() }).await?;
@@ -74,22 +76,22 @@ pub async fn another_built_in(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Waits until a member tells of these alarms, and no others.
+/// Waits until a member reports exactly these alarms.
 async fn wait_alarms(member: &Member, expected: &[AlarmMember]) -> Result<()> {
     let client = member.client();
-    let ask = async || {
-        let answer = client.maintenance.clone().alarm(AlarmRequest::default()).await?;
-        let alarms = answer.into_inner().alarms;
+    let check = async || {
+        let response = client.maintenance.clone().alarm(AlarmRequest::default()).await?;
+        let alarms = response.into_inner().alarms;
         match alarms == expected {
             true => Ok(()),
-            false => Err(Status::failed_precondition(format!("its alarms are {alarms:?}"))),
+            false => Err(Status::failed_precondition(format!("unexpected alarms: {alarms:?}"))),
         }
     };
-    member.wait_answer(ask).await
+    member.wait_answer(check).await
 }
 
-/// On how many members the first one lists the active machine as running.
-async fn runs_on(cluster: &Cluster) -> Result<usize> {
+/// Returns the number of members that run the active state machine, according to member 0.
+async fn count_running(cluster: &Cluster) -> Result<usize> {
     let listed = machines_of(cluster, 0).await?.list(pb::ListRequest {}).await?.into_inner();
     let active = listed.components.iter().find(|it| it.digest == listed.active);
     let active = active.context("the active machine is not listed")?;
@@ -97,37 +99,37 @@ async fn runs_on(cluster: &Cluster) -> Result<usize> {
     Ok(active.voters.iter().filter(|voter| voter.ready).count())
 }
 
-/// A member that has lost the machine of its cluster keeps the log, serves nobody, and tells the others by an alarm, which it
-/// takes back when it has the machine again.
+/// A member that has lost its cluster's state machine keeps replicating the log, serves no
+/// requests, and raises an alarm. It clears the alarm once the state machine is back.
 pub async fn a_lost_machine(scene: Scene) -> Result<Verdict> {
     if !scene.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no machine to lose".to_owned()));
+        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let mut cluster = Plan::new(scene.subject, 2, &scene.directory).prepare()?;
-    begun_with(&cluster.members, &twin())?;
+    init_data_dirs(&cluster.members, &twin())?;
     cluster.start_all().await?;
     cluster.client(0).put("versions/a", "1").await?;
-    ensure!(runs_on(&cluster).await? == 2, "it runs on both");
+    ensure!(count_running(&cluster).await? == 2, "expected the machine to run on both members");
     let id = cluster.id(0, 1).await?;
     cluster.members[1].terminate().await?;
-    let kept = cluster.members[1].data_directory.join("member/first-machine");
+    let first_machine = cluster.members[1].data_directory.join("member/first-machine");
     let elsewhere = scene.directory.join("first-machine");
-    fs::rename(&kept, &elsewhere)?;
+    fs::rename(&first_machine, &elsewhere)?;
     cluster.members[1].spawn()?;
     wait_alarms(&cluster.members[0], &[AlarmMember { member_id: id, alarm: STALLED }]).await?;
-    ensure!(runs_on(&cluster).await? == 1, "it runs on one only");
+    ensure!(count_running(&cluster).await? == 1, "expected the machine to run on one member");
 
-    // One of two members commits nothing by itself.
+    // With two members, this commits only if the stalled one still replicates.
     cluster.client(0).put("versions/b", "1").await?;
     let client = cluster.client(1);
     for read in [client.get("versions/a").await, client.get_serializable("versions/a").await] {
-        let refused = read.err().context("it serves reads")?;
-        ensure!(refused.code() == Code::Unavailable, "{refused}");
-        ensure!(refused.message().contains("start the Instar that made it"), "{refused}");
+        let rejected = read.err().context("the stalled member served a read")?;
+        ensure!(rejected.code() == Code::Unavailable, "{rejected}");
+        ensure!(rejected.message().contains("start the Instar that made it"), "{rejected}");
     }
 
     cluster.members[1].terminate().await?;
-    fs::rename(&elsewhere, &kept)?;
+    fs::rename(&elsewhere, &first_machine)?;
     cluster.members[1].start().await?;
     wait_alarms(&cluster.members[0], &[]).await?;
     expect_active(&cluster, &twin()).await?;
