@@ -103,7 +103,7 @@ async fn run_with_leader_fault(scene: &Scene, fault: Fault) -> Result<()> {
 /// - It retried its own clients' proposals forever.
 /// - Proposals forwarded by followers waited in its sockets. Still acting as leader, it accepted
 ///   them and passed them to the new leader, more than 10 s after their clients had received an
-///   error.
+///   error (see `raft/transport/message_age.rs`).
 pub async fn none_while_the_leader_was_away(scene: Scene) -> Result<Verdict> {
     tokio::try_join!(
         run_with_leader_fault(&scene, Fault::IsCutOff),
