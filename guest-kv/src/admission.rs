@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::auth::NAME_BYTES_MAX;
-use crate::auth_request::{AuthChange, AuthCheck, AuthQuery};
-use crate::lease_request::LeaseGrant;
+use crate::mvcc::txn;
 use crate::rejection::Rejection;
-use crate::request::{AlarmAction, DeleteRange, Op, Put, Range, Request, Txns};
-use crate::txn;
+use crate::wire::auth::{AuthChange, AuthCheck, AuthQuery};
+use crate::wire::lease::LeaseGrant;
+use crate::wire::request::{AlarmAction, DeleteRange, Op, Put, Range, Request, Txns};
 
 /// The maximum lease TTL, in seconds.
 const LEASE_TTL_MAX: i64 = 9_000_000_000;

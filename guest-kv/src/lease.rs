@@ -10,13 +10,13 @@
 
 use std::ops::ControlFlow;
 
-use crate::lease_request::{LeaseExpiry, LeaseGrant, LeaseTimeToLive};
+use crate::mvcc::attachments::{self, lease_exists, lease_key};
+use crate::mvcc::state::State;
+use crate::mvcc::write::Writer;
 use crate::rejection::Rejection;
-use crate::row::corrupt;
-use crate::state::State;
-use crate::tables::{ATTACHED, LEASE, LEASE_GRANT, Tables, scan_all};
+use crate::tables::{ATTACHED, LEASE, LEASE_GRANT, Tables, corrupt, scan_all};
+use crate::wire::lease::{LeaseExpiry, LeaseGrant, LeaseTimeToLive};
 use crate::wire::{self, Content, Fields};
-use crate::write::Writer;
 use crate::{Applied, Row};
 
 /// Leases per scan when listing, and keys per scan when revoking.
@@ -69,18 +69,10 @@ impl Lease {
     }
 
     fn read<T: Tables>(tables: &T, id: i64) -> Option<Self> {
-        tables.get(LEASE, &row_key(id), |row| {
+        tables.get(LEASE, &lease_key(id), |row| {
             Lease::parse(row).unwrap_or_else(|| corrupt("a row of the lease table is no Lease"))
         })
     }
-}
-
-fn row_key(id: i64) -> [u8; 8] {
-    id.to_be_bytes()
-}
-
-pub fn exists<T: Tables>(tables: &T, id: i64) -> bool {
-    tables.get(LEASE, &row_key(id), |_| ()).is_some()
 }
 
 /// Grants a lease, validating the request in etcd's order.
@@ -94,11 +86,11 @@ pub fn grant<T: Tables>(
     if grant.id == 0 {
         return Err(Rejection::lease_not_found());
     }
-    if exists(tables, grant.id) {
+    if lease_exists(tables, grant.id) {
         return Err(Rejection::lease_exists());
     }
     let lease = Lease { id: grant.id, ttl: grant.ttl, remaining_ttl: 0 };
-    let key = row_key(lease.id);
+    let key = lease_key(lease.id);
     tables.put(LEASE, &key, &lease.encode());
     tables.put(LEASE_GRANT, &key, &index.to_be_bytes());
     let mut body = Vec::new();
@@ -109,7 +101,7 @@ pub fn grant<T: Tables>(
 
 /// Revokes a lease and deletes its keys, all in one revision.
 pub fn revoke<T: Tables>(tables: &mut T, state: State, id: i64) -> Result<Applied, Rejection> {
-    if !exists(tables, id) {
+    if !lease_exists(tables, id) {
         return Err(Rejection::lease_not_found());
     }
     let mut writer = Writer::new(tables, state);
@@ -126,7 +118,7 @@ pub fn expire<T: Tables>(tables: &mut T, mut state: State, expiry: &LeaseExpiry)
             break;
         }
         handled += 1;
-        if !exists(tables, *id) || grant_index(tables, *id) != *granted_index {
+        if !lease_exists(tables, *id) || grant_index(tables, *id) != *granted_index {
             continue;
         }
         let mut writer = Writer::new(tables, state);
@@ -145,7 +137,7 @@ pub fn checkpoint<T: Tables>(tables: &mut T, state: State, checkpoints: &[(i64, 
     let mut events = Vec::new();
     for (id, remaining_ttl) in checkpoints {
         let Some(lease) = Lease::read(tables, *id) else { continue };
-        let key = row_key(*id);
+        let key = lease_key(*id);
         tables.put(LEASE, &key, &Lease { remaining_ttl: *remaining_ttl, ..lease }.encode());
         events.push(Row { table: LEASE, key: key.to_vec() });
     }
@@ -163,22 +155,12 @@ pub fn time_to_live<T: Tables>(
     wire::put_int64(&mut body, ID_FIELD, lease.id);
     wire::put_int64(&mut body, GRANTED_TTL_FIELD, lease.ttl);
     if request.keys {
-        let _ = visit_attached(tables, Some(lease.id), &mut |key| {
+        let _ = attachments::visit_attached(tables, Some(lease.id), &mut |key| {
             wire::put_message(&mut body, KEYS_FIELD, key);
             ControlFlow::Continue(())
         });
     }
     Ok(body)
-}
-
-/// Visits the keys of one lease, or of all leases, until `visit` breaks.
-pub fn visit_attached<T: Tables>(
-    tables: &T,
-    id: Option<i64>,
-    visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
-) -> ControlFlow<()> {
-    let (start, end) = id.map(span).unwrap_or_default();
-    scan_all(tables, ATTACHED, &start, &end, PAGE_ROWS, &mut |row, _| visit(&row[8..]))
 }
 
 /// Returns the body of a LeaseLeasesResponse, sorted by ID.
@@ -194,46 +176,25 @@ pub fn list<T: Tables>(tables: &T) -> Vec<u8> {
     body
 }
 
-/// Moves a key from lease `before` to lease `after`; 0 means no lease.
-pub fn reattach<T: Tables>(tables: &mut T, key: &[u8], before: i64, after: i64) {
-    if before == after {
-        return;
-    }
-    if before != 0 {
-        tables.delete(ATTACHED, &attachment(before, key));
-    }
-    if after != 0 {
-        tables.put(ATTACHED, &attachment(after, key), &[]);
-    }
-}
-
-pub fn is_attached<T: Tables>(tables: &T, id: i64, key: &[u8]) -> bool {
-    tables.get(ATTACHED, &attachment(id, key), |_| ()).is_some()
-}
-
-/// Splits a row key of `attached` into lease ID and user key. Returns `None` if it is malformed.
-pub fn parse_attachment(row_key: &[u8]) -> Option<(i64, &[u8])> {
-    let (id, key) = row_key.split_first_chunk()?;
-    (!key.is_empty()).then_some((i64::from_be_bytes(*id), key))
-}
-
 /// Checks that a row of `lease` is encoded exactly as etcd would encode it.
 pub fn check_row(key: &[u8], row: &[u8]) -> Result<(), String> {
     match Lease::parse(row) {
-        Some(lease) if lease.id != 0 && row_key(lease.id) == key && lease.encode() == row => Ok(()),
+        Some(lease) if lease.id != 0 && lease_key(lease.id) == key && lease.encode() == row => {
+            Ok(())
+        }
         _ => Err(format!("the lease table has the malformed row {key:?}")),
     }
 }
 
 /// Whether a row of `lease` decodes and is stored under its own ID.
 pub fn is_row(key: &[u8], row: &[u8]) -> bool {
-    Lease::parse(row).is_some_and(|lease| lease.id != 0 && row_key(lease.id) == key)
+    Lease::parse(row).is_some_and(|lease| lease.id != 0 && lease_key(lease.id) == key)
 }
 
 /// Deletes a lease and its keys, in key order. Returns the number of keys.
 fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
     let mut removed = 0;
-    let (start, end) = span(id);
+    let (start, end) = attachments::span(id);
     loop {
         let mut keys = Vec::new();
         writer.tables().scan(ATTACHED, &start, &end, PAGE_ROWS, &mut |row, _| {
@@ -248,7 +209,7 @@ fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
         }
         removed += keys.len() as u64;
     }
-    let key = row_key(id);
+    let key = lease_key(id);
     writer.tables_mut().delete(LEASE, &key);
     writer.tables_mut().delete(LEASE_GRANT, &key);
     writer.note_lease(&key);
@@ -256,20 +217,11 @@ fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
 }
 
 fn grant_index<T: Tables>(tables: &T, id: i64) -> u64 {
-    let index = tables.get(LEASE_GRANT, &row_key(id), |row| row.try_into().map(u64::from_be_bytes));
+    let index =
+        tables.get(LEASE_GRANT, &lease_key(id), |row| row.try_into().map(u64::from_be_bytes));
     match index {
         None => 0,
         Some(Ok(index)) => index,
         Some(Err(_)) => corrupt("a row of the lease_grant table has another length"),
     }
-}
-
-fn attachment(id: i64, key: &[u8]) -> Vec<u8> {
-    [&row_key(id), key].concat()
-}
-
-/// The start and exclusive end of one lease's rows in `attached`.
-fn span(id: i64) -> (Vec<u8>, Vec<u8>) {
-    let end = (id as u64).checked_add(1).map(u64::to_be_bytes);
-    (row_key(id).to_vec(), end.map_or_else(Vec::new, |end| end.to_vec()))
 }

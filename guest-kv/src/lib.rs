@@ -1,4 +1,4 @@
-//! The built-in state machine: etcd's MVCC store, as a plain library and, compiled to Wasm, as a component.
+//! The built-in state machine: etcd's MVCC store, as a plain library and as a Wasm component.
 //!
 //! The functions in this file are the exports of the WIT interface (`wit/machine.wit`), generic
 //! over `tables::Tables`. `component` binds them to the host's tables; tests and native hosts
@@ -26,36 +26,16 @@
 //! - Nothing depends on time, randomness, addresses or hash map order.
 
 mod admission;
-mod alarm;
-mod also;
 #[cfg(any(test, all(target_arch = "wasm32", feature = "component")))]
 mod arena;
 mod auth;
-mod auth_request;
-mod backup;
-mod check;
-mod compaction;
-mod counters;
-mod figures;
-mod hash;
-mod index;
 mod lease;
-mod lease_request;
-mod listing;
-mod permission;
-mod range;
-mod rebuild;
+mod maintenance;
+mod module_writes;
+mod mvcc;
 mod rejection;
-mod request;
-mod revision;
-mod row;
-mod state;
-mod stream;
 pub mod tables;
-mod txn;
-mod watch;
 mod wire;
-mod write;
 
 #[cfg(target_arch = "wasm32")]
 extern crate self as guest_kv;
@@ -66,20 +46,23 @@ pub mod memory;
 #[cfg(feature = "model")]
 pub mod model;
 
-use also::ModuleWrites;
-use auth_request::Caller;
-
 pub use admission::{Admission, Route};
-pub use backup::{check_revision, check_row};
-pub use check::check;
-pub use figures::{Figure, figures};
-pub use rebuild::rebuild;
+pub use maintenance::backup::{check_revision, check_row};
+pub use maintenance::check::check;
+pub use maintenance::metrics::{Figure, figures};
+pub use maintenance::rebuild::rebuild;
+pub use mvcc::key_value::KeyValue;
 pub use rejection::Rejection;
-use request::{AlarmAction, DeleteRange, Put, Request};
-pub use row::KeyValue;
-use state::State;
+
+use auth::permission;
+use maintenance::{alarm, hash};
+use module_writes::ModuleWrites;
+use mvcc::state::State;
+use mvcc::write::{Writer, check_put};
+use mvcc::{compaction, counters, range, range_stream, txn, watch};
 use tables::{Answer, DESCRIPTIONS, Table, TableDescription, Tables};
-use write::{Writer, check_put};
+use wire::auth::Caller;
+use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
@@ -203,7 +186,7 @@ pub fn query<T: Tables>(
             range::range(tables, answer, &view, range, range::Purpose::Response)?.append_to(answer);
         }
         Request::RangeStream(step) => {
-            let (revision, mut next) = stream::step(tables, answer, &view, step)?;
+            let (revision, mut next) = range_stream::step(tables, answer, &view, step)?;
             // Each step is authorised again, so revoking a permission ends the stream.
             next.iter_mut().for_each(|next| caller.append_to(next));
             answered = Answered { revision: revision as u64, next };
@@ -266,7 +249,8 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
     let request = Request::parse(entry.command).map_err(|_| Rejection::malformed())?;
     // The configured operation limit is not enforced here, because it may differ between members.
     admission::check(&request, u32::MAX)?;
-    let (also, caller) = ModuleWrites::parse(entry.command).map_err(|_| Rejection::malformed())?;
+    let (module_writes, caller) =
+        ModuleWrites::parse(entry.command).map_err(|_| Rejection::malformed())?;
     if state.auth_enabled {
         permission::check_caller(tables, &caller, &request)?;
     }
@@ -274,14 +258,16 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
     if state.auth_enabled {
         permission::check_keys(tables, &caller, &request)?;
     }
-    also.check(tables)?;
+    module_writes.check(tables)?;
     match &request {
-        Request::Put(put) => apply_put(tables, state, put, &also),
-        Request::DeleteRange(delete) => Ok(apply_delete_range(tables, state, delete, &also)),
+        Request::Put(put) => apply_put(tables, state, put, &module_writes),
+        Request::DeleteRange(delete) => {
+            Ok(apply_delete_range(tables, state, delete, &module_writes))
+        }
         Request::Txn(txns) => {
             let mut writer = Writer::new(tables, state);
             let body = txn::execute(&mut writer, txns)?;
-            also.write(&mut writer);
+            module_writes.write(&mut writer);
             Ok(Applied::new(body, writer))
         }
         Request::Compaction(revision) => {
@@ -295,12 +281,12 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
         Request::LeaseGrant(grant) => lease::grant(tables, state, entry.index, grant),
         Request::LeaseRevoke(id) => {
             let revoked = lease::revoke(tables, state, *id)?;
-            Ok(also.follow(tables, state, revoked))
+            Ok(module_writes.follow(tables, state, revoked))
         }
         Request::LeaseCheckpoint(checkpoints) => Ok(lease::checkpoint(tables, state, checkpoints)),
         Request::LeaseExpiry(expiry) => {
             let expired = lease::expire(tables, state, expiry);
-            Ok(also.follow(tables, state, expired))
+            Ok(module_writes.follow(tables, state, expired))
         }
         Request::Alarm(alarm) => {
             let (body, state) = alarm::execute(tables, state, alarm)?;
@@ -328,7 +314,7 @@ fn apply_put<T: Tables>(
     tables: &mut T,
     state: State,
     put: &Put<'_>,
-    also: &ModuleWrites<'_>,
+    module_writes: &ModuleWrites<'_>,
 ) -> Result<Applied, Rejection> {
     if put.lease != 0 || put.ignore_value || put.ignore_lease {
         check_put(tables, put)?;
@@ -336,7 +322,7 @@ fn apply_put<T: Tables>(
     let mut writer = Writer::new(tables, state);
     let mut body = Vec::new();
     writer.put(put, &mut body);
-    also.write(&mut writer);
+    module_writes.write(&mut writer);
     Ok(Applied::new(body, writer))
 }
 
@@ -344,12 +330,12 @@ fn apply_delete_range<T: Tables>(
     tables: &mut T,
     state: State,
     delete: &DeleteRange<'_>,
-    also: &ModuleWrites<'_>,
+    module_writes: &ModuleWrites<'_>,
 ) -> Applied {
     let mut writer = Writer::new(tables, state);
     let mut body = Vec::new();
     writer.delete_range(delete, &mut body);
-    also.write(&mut writer);
+    module_writes.write(&mut writer);
     Applied::new(body, writer)
 }
 

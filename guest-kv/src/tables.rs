@@ -148,3 +148,8 @@ pub trait Answer {
     /// The number of bytes appended so far.
     fn length(&self) -> u64;
 }
+
+/// Aborts the call because the tables are corrupt and no response could be trusted.
+pub(crate) fn corrupt(what: &str) -> ! {
+    panic!("the machine's state is corrupt: {what}")
+}

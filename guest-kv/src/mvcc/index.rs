@@ -16,10 +16,9 @@
 
 use std::ops::ControlFlow;
 
-use crate::revision::{KEY_LENGTH, Revision, number};
-use crate::row::corrupt;
-use crate::state::State;
-use crate::tables::{CURRENT, HISTORY, Tables};
+use crate::mvcc::revision::{KEY_LENGTH, Revision, number};
+use crate::mvcc::state::State;
+use crate::tables::{CURRENT, HISTORY, Tables, corrupt};
 
 /// The entry length of a key without a lease.
 pub const ENTRY_LENGTH: usize = 33;

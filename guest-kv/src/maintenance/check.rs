@@ -14,12 +14,14 @@ use std::ops::ControlFlow;
 
 use crate::Progress;
 use crate::auth;
-use crate::counters;
-use crate::index::{self, Entry, HistoryRow};
 use crate::lease;
-use crate::revision::Revision;
-use crate::row::KeyValue;
-use crate::state::State;
+use crate::maintenance::rebuild::derive_state;
+use crate::mvcc::attachments;
+use crate::mvcc::counters;
+use crate::mvcc::index::{self, Entry, HistoryRow};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
 use crate::tables::{ATTACHED, CURRENT, DIRECTORY, HISTORY, KEY, LEASE, META, Tables};
 
 /// Rows per step.
@@ -97,7 +99,7 @@ fn walk<T: Tables>(
 }
 
 fn check_state<T: Tables>(tables: &T) -> Result<(), String> {
-    let (read, derived) = (State::read(tables), State::derive(tables));
+    let (read, derived) = (State::read(tables), derive_state(tables));
     if read != derived {
         return Err(format!("the state row says {read:?}, the durable tables say {derived:?}"));
     }
@@ -138,7 +140,7 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
     }
     let newest = index::newest(tables, kv.key);
     if !tombstone && newest == Some(entry) {
-        if kv.lease != 0 && !lease::is_attached(tables, kv.lease, kv.key) {
+        if kv.lease != 0 && !attachments::is_attached(tables, kv.lease, kv.key) {
             return fail("the key is not attached to its lease");
         }
         return match index::last_history_revision(tables, kv.key) {
@@ -158,7 +160,7 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
 }
 
 fn check_attachment<T: Tables>(tables: &T, key: &[u8], _: &[u8]) -> Result<(), String> {
-    let Some((lease, user_key)) = lease::parse_attachment(key) else {
+    let Some((lease, user_key)) = attachments::parse_attachment(key) else {
         return Err(format!("the attached table has the malformed row {key:?}"));
     };
     match index::newest(tables, user_key) {

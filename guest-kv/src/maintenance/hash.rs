@@ -12,15 +12,15 @@ use std::ops::ControlFlow;
 
 use crc::{CRC_32_ISCSI, Crc, Digest, Table as CrcTable};
 
-use crate::index;
-use crate::listing;
+use crate::mvcc::index;
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::listing;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::request::Span;
-use crate::revision::Revision;
-use crate::row::{KeyValue, corrupt};
-use crate::state::State;
-use crate::tables::{DESCRIPTIONS, KEY, TableKind, Tables, scan_all};
+use crate::tables::{DESCRIPTIONS, KEY, TableKind, Tables, corrupt, scan_all};
 use crate::wire;
+use crate::wire::request::Span;
 
 static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
 

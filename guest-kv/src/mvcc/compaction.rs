@@ -11,14 +11,13 @@
 
 use std::ops::ControlFlow;
 
-use crate::index::{self, HistoryRow};
+use crate::mvcc::index::{self, HistoryRow};
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::{self, State};
 use crate::rejection::Rejection;
-use crate::request::{self, CompactionStep};
-use crate::revision::Revision;
-use crate::row::corrupt;
-use crate::state::{self, State};
-use crate::tables::{HISTORY, KEY, Tables};
+use crate::tables::{HISTORY, KEY, Tables, corrupt};
 use crate::wire;
+use crate::wire::request::{self, CompactionStep};
 
 /// Rows examined per step. Dead rows are scattered over `key` and may cost a page each, so a step
 /// takes a few milliseconds with a million rows.
@@ -189,8 +188,8 @@ fn is_dead<T: Tables>(
 mod tests {
     use super::*;
     use crate::memory::MemoryTables;
-    use crate::request::{Put, Request};
-    use crate::write::Writer;
+    use crate::mvcc::write::Writer;
+    use crate::wire::request::{Put, Request};
 
     /// Writes `revisions` revisions of 100 keys, cycling through `values`, and compacts them all.
     /// Returns the maximum number of rows accessed and of bytes removed in one step.

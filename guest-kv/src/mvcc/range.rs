@@ -5,15 +5,15 @@
 
 use std::ops::ControlFlow;
 
-use crate::index::Entry;
-use crate::listing;
+use crate::mvcc::index::Entry;
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::listing;
+use crate::mvcc::revision::KEY_LENGTH;
+use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::request::{self, Range, Span};
-use crate::revision::KEY_LENGTH;
-use crate::row::{KeyValue, corrupt};
-use crate::state::State;
-use crate::tables::{Answer, KEY, Table, Tables};
+use crate::tables::{Answer, KEY, Table, Tables, corrupt};
 use crate::wire;
+use crate::wire::request::{self, Range, Span};
 
 /// `kvs` of a RangeResponse.
 const KVS_FIELD: u32 = 2;

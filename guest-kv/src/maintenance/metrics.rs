@@ -1,6 +1,6 @@
 //! The etcd metrics that only the state machine can compute.
 
-use crate::state::State;
+use crate::mvcc::state::State;
 use crate::tables::{CURRENT, Tables};
 
 /// A Prometheus gauge.

@@ -12,11 +12,11 @@
 use std::ops::ControlFlow;
 
 use crate::auth::{self, Role, User};
-use crate::auth_request::{AuthCheck, AuthQuery, Caller, Permission};
-use crate::lease;
+use crate::mvcc::attachments;
 use crate::rejection::Rejection;
-use crate::request::{AlarmAction, DeleteRange, Op, Put, Request, Span, Txns};
 use crate::tables::Tables;
+use crate::wire::auth::{AuthCheck, AuthQuery, Caller, Permission};
+use crate::wire::request::{AlarmAction, DeleteRange, Op, Put, Request, Span, Txns};
 
 const READ: i32 = 0;
 const WRITE: i32 = 1;
@@ -195,7 +195,7 @@ impl<T: Tables> KeyChecker<'_, T> {
             return Ok(());
         }
         let (tables, mut result) = (self.tables, Ok(()));
-        let _ = lease::visit_attached(tables, id, &mut |key| {
+        let _ = attachments::visit_attached(tables, id, &mut |key| {
             result = check(self, Span { key, end: None });
             if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });

@@ -9,11 +9,8 @@
 //! keys), and `compactionCursor`, the key of `history` at which an unfinished compaction resumes.
 //! Its other rows belong to `auth`.
 
-use crate::alarm::Raised;
-use crate::auth;
-use crate::revision::{Revision, number};
-use crate::row::corrupt;
-use crate::tables::{META, STATE, Tables};
+use crate::mvcc::revision::{Revision, number};
+use crate::tables::{META, STATE, Tables, corrupt};
 
 /// The revision of an empty store.
 pub const FIRST_REVISION: i64 = 1;
@@ -25,6 +22,26 @@ const STATE_KEY: &[u8] = b"state";
 const SCHEDULED_KEY: &[u8] = b"scheduledCompactRev";
 const FINISHED_KEY: &[u8] = b"finishedCompactRev";
 const CURSOR_KEY: &[u8] = b"compactionCursor";
+
+/// The alarm types that are active on any member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Raised {
+    pub no_space: bool,
+    pub corrupt: bool,
+}
+
+impl Raised {
+    const NO_SPACE: u8 = 1;
+    const CORRUPT: u8 = 2;
+
+    pub fn to_byte(self) -> u8 {
+        (u8::from(self.no_space) * Self::NO_SPACE) | (u8::from(self.corrupt) * Self::CORRUPT)
+    }
+
+    pub fn from_byte(byte: u8) -> Raised {
+        Raised { no_space: byte & Self::NO_SPACE != 0, corrupt: byte & Self::CORRUPT != 0 }
+    }
+}
 
 /// The decoded state row. Its `Debug` output is part of an error that `check` returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,28 +85,6 @@ impl State {
         row[16] = u8::from(self.compaction_pending);
         row[17] = self.raised.to_byte() | (u8::from(self.auth_enabled) * Self::AUTH_ENABLED);
         tables.put(STATE, STATE_KEY, &row);
-    }
-
-    /// Computes the state from the durable tables, like etcd's `restore`.
-    ///
-    /// A compaction may have removed the newest rows, so the revision is at least the compacted
-    /// revision.
-    pub fn derive<T: Tables>(tables: &T) -> State {
-        let newest =
-            tables.last(crate::tables::KEY, &[], &[], |key, _| match Revision::parse(key) {
-                Some((revision, _)) => revision.main,
-                None => corrupt("a key of the key table is no revision"),
-            });
-        let scheduled = scheduled_compaction(tables);
-        let finished = finished_compaction(tables);
-        let compacted = scheduled.max(finished).unwrap_or(NEVER_COMPACTED);
-        State {
-            revision: newest.unwrap_or(FIRST_REVISION).max(compacted).max(FIRST_REVISION),
-            compacted,
-            compaction_pending: scheduled > finished,
-            raised: Raised::derive(tables),
-            auth_enabled: auth::is_enabled(tables),
-        }
     }
 
     /// The revision for response headers.

@@ -10,15 +10,15 @@
 
 use std::ops::ControlFlow;
 
-use crate::listing;
-use crate::range::{self, Buffer, Purpose};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::listing;
+use crate::mvcc::range::{self, Buffer, Purpose};
+use crate::mvcc::state::State;
+use crate::mvcc::write::{Writer, check_put};
 use crate::rejection::Rejection;
-use crate::request::{Compare, Op, Operand, Range, Txns};
-use crate::row::KeyValue;
-use crate::state::State;
 use crate::tables::Tables;
 use crate::wire;
-use crate::write::{Writer, check_put};
+use crate::wire::request::{Compare, Op, Operand, Range, Txns};
 
 const HEADER_FIELD: u32 = 1;
 /// `revision` of a ResponseHeader.

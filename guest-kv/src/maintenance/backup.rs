@@ -1,12 +1,12 @@
 //! Validation of rows restored from a backup. The state machine trusts its tables, so rows must be
 //! checked before import.
 
-use crate::alarm;
 use crate::auth;
 use crate::lease;
-use crate::revision::Revision;
-use crate::row::KeyValue;
-use crate::state;
+use crate::maintenance::alarm;
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state;
 use crate::tables::{ALARM, KEY, LEASE, META, Table};
 
 /// The highest accepted revision. Leaves ample room to increment without overflow.

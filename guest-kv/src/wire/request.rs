@@ -3,8 +3,8 @@
 //! A field that occurs twice is merged by protobuf's rules: the last scalar wins, and messages are
 //! merged. Semantic errors, such as an empty key or an unknown sort order, are left to `admission`.
 
-use crate::auth_request::{self, AuthChange, AuthCheck, AuthQuery};
-use crate::lease_request::{self, LeaseExpiry, LeaseGrant, LeaseTimeToLive};
+use crate::wire::auth::{self, AuthChange, AuthCheck, AuthQuery};
+use crate::wire::lease::{self, LeaseExpiry, LeaseGrant, LeaseTimeToLive};
 use crate::wire::{self, Content, Fields, Malformed};
 
 /// The maximum nesting depth below the outermost transaction. etcd's default limit of 128
@@ -487,7 +487,7 @@ impl<'a> Request<'a> {
                     let check = AuthCheck::parse(message)?;
                     request = check.map_or(Request::Unknown, Request::AuthCheck);
                 }
-                10 => request = Request::AuthUser(auth_request::parse_user_query(message)?),
+                10 => request = Request::AuthUser(auth::parse_user_query(message)?),
                 16 => request = Request::WatchStep(parse_watch_step(message)?),
                 _ => {}
             }
@@ -531,7 +531,7 @@ impl<'a> Request<'a> {
                     request = Request::Alarm(alarm);
                 }
                 11 => {
-                    request = Request::LeaseCheckpoint(lease_request::parse_checkpoints(message)?);
+                    request = Request::LeaseCheckpoint(lease::parse_checkpoints(message)?);
                 }
                 1000.. => {
                     if let Some(parsed) = Self::parse_auth(number, message)? {

@@ -4,13 +4,13 @@
 //! Writes appended to a lease revoke or expiry get their own revision after it.
 
 use crate::Applied;
-use crate::auth_request::Caller;
+use crate::mvcc::state::State;
+use crate::mvcc::write::{Writer, check_put};
 use crate::rejection::Rejection;
-use crate::request::{DeleteRange, Put};
-use crate::state::State;
 use crate::tables::Tables;
+use crate::wire::auth::Caller;
+use crate::wire::request::{DeleteRange, Put};
 use crate::wire::{Content, Fields, Malformed};
-use crate::write::{Writer, check_put};
 
 /// The field number of `instar.kv.Also`, which follows the request's own fields.
 const FIELD: u32 = 17;

@@ -8,6 +8,10 @@
 //!
 //! Nothing in this file recurses, and no input causes a panic.
 
+pub mod auth;
+pub mod lease;
+pub mod request;
+
 /// The bytes are not a valid protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed;

@@ -14,13 +14,14 @@
 //!
 //! Permission checks are in `permission`.
 
+pub mod permission;
+
 use std::ops::ControlFlow;
 
-use crate::auth_request::{AuthChange, AuthQuery, NewPassword, Permission, utf8};
+use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::row::corrupt;
-use crate::state::State;
-use crate::tables::{META, Tables, scan_all};
+use crate::tables::{META, Tables, corrupt, scan_all};
+use crate::wire::auth::{AuthChange, AuthQuery, NewPassword, Permission, utf8};
 use crate::wire::{self, Content, Fields, Malformed};
 
 /// The maximum length of a user or role name, in bytes. A longer name is not a valid bbolt key and

@@ -7,12 +7,14 @@
 use std::ops::ControlFlow;
 
 use crate::Progress;
-use crate::index::{self, Entry};
-use crate::lease;
-use crate::revision::Revision;
-use crate::row::{KeyValue, corrupt};
-use crate::state::State;
-use crate::tables::{CURRENT, KEY, Tables};
+use crate::auth;
+use crate::maintenance::alarm;
+use crate::mvcc::attachments;
+use crate::mvcc::index::{self, Entry};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::{self, FIRST_REVISION, NEVER_COMPACTED, State};
+use crate::tables::{CURRENT, KEY, Tables, corrupt};
 
 /// Rows per step, which takes some tens of milliseconds.
 const STEP_ROWS: u32 = 2000;
@@ -45,7 +47,7 @@ pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
         if let Some(old) = &old {
             index::put_superseded(tables, &key, old);
         }
-        lease::reattach(tables, &key, old.map_or(0, |old| old.lease()), entry.lease());
+        attachments::reattach(tables, &key, old.map_or(0, |old| old.lease()), entry.lease());
         if tombstone {
             index::put_tombstone(tables, &key, entry.revision());
             tables.delete(CURRENT, &key);
@@ -56,9 +58,30 @@ pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
     match next {
         Some(cursor) => Progress::More(cursor),
         None => {
-            let state = State::derive(tables);
+            let state = derive_state(tables);
             state.write(tables);
             Progress::Done
         }
+    }
+}
+
+/// Computes the state from the durable tables, like etcd's `restore`.
+///
+/// A compaction may have removed the newest rows, so the revision is at least the compacted
+/// revision.
+pub fn derive_state<T: Tables>(tables: &T) -> State {
+    let newest = tables.last(KEY, &[], &[], |key, _| match Revision::parse(key) {
+        Some((revision, _)) => revision.main,
+        None => corrupt("a key of the key table is no revision"),
+    });
+    let scheduled = state::scheduled_compaction(tables);
+    let finished = state::finished_compaction(tables);
+    let compacted = scheduled.max(finished).unwrap_or(NEVER_COMPACTED);
+    State {
+        revision: newest.unwrap_or(FIRST_REVISION).max(compacted).max(FIRST_REVISION),
+        compacted,
+        compaction_pending: scheduled > finished,
+        raised: alarm::active(tables),
+        auth_enabled: auth::is_enabled(tables),
     }
 }

@@ -7,17 +7,17 @@
 use std::ops::ControlFlow;
 
 use crate::Row;
-use crate::counters::{self, Changes};
-use crate::index::{self, Entry};
-use crate::lease;
-use crate::range;
+use crate::mvcc::attachments;
+use crate::mvcc::counters::{self, Changes};
+use crate::mvcc::index::{self, Entry};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::range;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::request::{DeleteRange, Put, Span};
-use crate::revision::Revision;
-use crate::row::{KeyValue, corrupt};
-use crate::state::State;
-use crate::tables::{CURRENT, KEY, LEASE, Tables};
+use crate::tables::{CURRENT, KEY, LEASE, Tables, corrupt};
 use crate::wire;
+use crate::wire::request::{DeleteRange, Put, Span};
 
 /// Keys per scan when deleting a range.
 const DELETE_BATCH_ROWS: u32 = 1000;
@@ -143,7 +143,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         let entry = Entry::new(revision, create_revision, version).with_lease(kv.lease);
         self.tables.put(CURRENT, kv.key, entry.row());
         kv.put(self.tables, entry.row_key());
-        lease::reattach(self.tables, kv.key, old.map_or(0, |old| old.lease()), kv.lease);
+        attachments::reattach(self.tables, kv.key, old.map_or(0, |old| old.lease()), kv.lease);
         self.events.push(Row { table: KEY, key: entry.row_key().to_vec() });
     }
 
@@ -180,7 +180,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.tables.delete(CURRENT, key);
         self.count(key, -1);
         KeyValue { key, ..KeyValue::default() }.put(self.tables, &row_key);
-        lease::reattach(self.tables, key, old.lease(), 0);
+        attachments::reattach(self.tables, key, old.lease(), 0);
         self.events.push(Row { table: KEY, key: row_key.to_vec() });
     }
 
@@ -200,7 +200,7 @@ impl<'t, T: Tables> Writer<'t, T> {
 
 /// Validates a put against the current state, in etcd's order.
 pub fn check_put<T: Tables>(tables: &T, put: &Put<'_>) -> Result<(), Rejection> {
-    if put.lease != 0 && !lease::exists(tables, put.lease) {
+    if put.lease != 0 && !attachments::lease_exists(tables, put.lease) {
         return Err(Rejection::lease_not_found());
     }
     if (put.ignore_value || put.ignore_lease) && index::newest(tables, put.key).is_none() {

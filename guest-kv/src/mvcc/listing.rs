@@ -7,15 +7,15 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use crate::counters;
-use crate::index::{
+use crate::mvcc::counters;
+use crate::mvcc::index::{
     Entry, HistoryRow, entry_at, escape, escaped, history_entry, history_key, newest, unescape,
 };
-use crate::request::Span;
-use crate::revision::Revision;
-use crate::row::{KeyValue, corrupt};
-use crate::state::State;
-use crate::tables::{CURRENT, HISTORY, KEY, Tables, scan_all};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
+use crate::tables::{CURRENT, HISTORY, KEY, Tables, corrupt, scan_all};
+use crate::wire::request::Span;
 
 /// Rows per scan: enough to amortise the host call, while keeping a page small.
 const PAGE_ROWS: u32 = 1000;

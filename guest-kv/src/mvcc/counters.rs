@@ -16,9 +16,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use crate::Progress;
-use crate::revision::number;
-use crate::row::corrupt;
-use crate::tables::{CURRENT, DIRECTORY, Tables};
+use crate::mvcc::revision::number;
+use crate::tables::{CURRENT, DIRECTORY, Tables, corrupt};
 
 /// Whether this build keeps counts. The crate's unit tests always do.
 pub const ENABLED: bool = cfg!(any(test, feature = "counters"));

@@ -7,11 +7,12 @@
 
 use std::ops::ControlFlow;
 
+use crate::mvcc::state::{Raised, State};
 use crate::rejection::Rejection;
-use crate::request::{ALARM_CORRUPT, ALARM_NO_SPACE, ALARM_NONE, Alarm, AlarmAction, Request};
-use crate::row::corrupt;
-use crate::state::State;
-use crate::tables::{ALARM, Tables, scan_all};
+use crate::tables::{ALARM, Tables, corrupt, scan_all};
+use crate::wire::request::{
+    ALARM_CORRUPT, ALARM_NO_SPACE, ALARM_NONE, Alarm, AlarmAction, Request,
+};
 use crate::wire::{self, Content, Fields};
 
 /// Rows per scan. Each member has only a few alarms.
@@ -22,35 +23,15 @@ const KIND_FIELD: u32 = 2;
 /// `alarms` of an AlarmResponse.
 const ALARMS_FIELD: u32 = 2;
 
-/// The alarm types that are active on any member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Raised {
-    pub no_space: bool,
-    pub corrupt: bool,
-}
-
-impl Raised {
-    const NO_SPACE: u8 = 1;
-    const CORRUPT: u8 = 2;
-
-    /// Computes the active alarm types from the `alarm` table.
-    pub fn derive<T: Tables>(tables: &T) -> Raised {
-        let mut raised = Raised::default();
-        visit(tables, &mut |_, kind| match kind {
-            ALARM_NO_SPACE => raised.no_space = true,
-            ALARM_CORRUPT => raised.corrupt = true,
-            _ => {}
-        });
-        raised
-    }
-
-    pub fn to_byte(self) -> u8 {
-        (u8::from(self.no_space) * Self::NO_SPACE) | (u8::from(self.corrupt) * Self::CORRUPT)
-    }
-
-    pub fn from_byte(byte: u8) -> Raised {
-        Raised { no_space: byte & Self::NO_SPACE != 0, corrupt: byte & Self::CORRUPT != 0 }
-    }
+/// Computes the active alarm types from the `alarm` table.
+pub fn active<T: Tables>(tables: &T) -> Raised {
+    let mut raised = Raised::default();
+    visit(tables, &mut |_, kind| match kind {
+        ALARM_NO_SPACE => raised.no_space = true,
+        ALARM_CORRUPT => raised.corrupt = true,
+        _ => {}
+    });
+    raised
 }
 
 /// Rejects a command that an active alarm blocks. Reads are not affected, nor are compaction steps,
@@ -106,7 +87,7 @@ pub fn execute<T: Tables>(
         AlarmAction::Deactivate => {}
         AlarmAction::Unknown => return Err(Rejection::unknown_alarm_action()),
     }
-    let state = State { raised: Raised::derive(tables), ..state };
+    let state = State { raised: active(tables), ..state };
     state.write(tables);
     Ok((body, state))
 }

@@ -3,12 +3,11 @@
 
 use std::ops::ControlFlow;
 
-use crate::request::WatchStep;
-use crate::revision::Revision;
-use crate::row::corrupt;
-use crate::state::State;
-use crate::tables::{Answer, KEY, Tables, scan_all};
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
+use crate::tables::{Answer, KEY, Tables, corrupt, scan_all};
 use crate::wire;
+use crate::wire::request::WatchStep;
 
 /// Rows per scan.
 const PAGE_ROWS: u32 = 1000;

@@ -1,6 +1,6 @@
 //! The values of the `key` table: mvccpb.KeyValue, byte for byte as Go marshals it.
 
-use crate::tables::{KEY, Tables};
+use crate::tables::{KEY, Tables, corrupt};
 use crate::wire::{self, Content, Fields};
 
 /// mvccpb.KeyValue. A tombstone has only a key.
@@ -62,9 +62,4 @@ impl<'a> KeyValue<'a> {
         wire::put_bytes(row, 5, self.value);
         wire::put_int64(row, 6, self.lease);
     }
-}
-
-/// Aborts the call because the tables are corrupt and no response could be trusted.
-pub fn corrupt(what: &str) -> ! {
-    panic!("the machine's state is corrupt: {what}")
 }

@@ -2,7 +2,7 @@
 //!
 //! As in Go, a `string` field that is not valid UTF-8 makes the message malformed.
 
-use crate::request::Span;
+use crate::wire::request::Span;
 use crate::wire::{self, Content, Fields, Malformed};
 
 const IDENTITY_FIELD: u32 = 18;

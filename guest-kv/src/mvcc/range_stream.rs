@@ -9,12 +9,12 @@
 //! whichever key ends up last, so it can loop forever. This code also sorts each message, but
 //! resumes after its greatest key.
 
-use crate::listing;
-use crate::range::{self, Purpose};
+use crate::mvcc::listing;
+use crate::mvcc::range::{self, Purpose};
+use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::request::{self, RangeStreamStep, Span};
-use crate::state::State;
 use crate::tables::{Answer, Tables};
+use crate::wire::request::{self, RangeStreamStep, Span};
 use crate::wire::varint_length;
 
 /// The key limit of the first message.

@@ -1,0 +1,19 @@
+//! The multi-version key-value store (etcd's server/storage/mvcc and server/etcdserver/txn).
+//!
+//! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`.
+//! - Reads: `listing`, `range`, `range_stream`, `watch`.
+//! - Writes: `write`, `txn`, `compaction`.
+
+pub mod attachments;
+pub mod compaction;
+pub mod counters;
+pub mod index;
+pub mod key_value;
+pub mod listing;
+pub mod range;
+pub mod range_stream;
+pub mod revision;
+pub mod state;
+pub mod txn;
+pub mod watch;
+pub mod write;
