@@ -70,7 +70,7 @@ impl Lease {
 
     fn read<T: Tables>(tables: &T, id: i64) -> Option<Self> {
         tables.get(LEASE, &lease_key(id), |row| {
-            Lease::parse(row).unwrap_or_else(|| corrupt("a row of the lease table is no Lease"))
+            Lease::parse(row).unwrap_or_else(|| corrupt("invalid row in the lease table"))
         })
     }
 }
@@ -222,6 +222,6 @@ fn grant_index<T: Tables>(tables: &T, id: i64) -> u64 {
     match index {
         None => 0,
         Some(Ok(index)) => index,
-        Some(Err(_)) => corrupt("a row of the lease_grant table has another length"),
+        Some(Err(_)) => corrupt("row in the lease_grant table has the wrong length"),
     }
 }

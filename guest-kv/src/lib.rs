@@ -12,8 +12,10 @@
 //! - `wire`, `tables`, `rejection`: protobuf decoding, the storage traits, error responses
 //!
 //! ```text
-//! command -> wire -> admission -> alarm, permission -> { write, txn, compaction, lease, auth } -> index + rows -> outcome
-//! query   -> wire -> admission -> permission -> { range, range_stream, txn, hash, lease, auth } -> response
+//! command -> wire -> admission -> alarm, permission
+//!         -> { write, txn, compaction, lease, auth } -> index + rows -> outcome
+//! query   -> wire -> admission -> permission
+//!         -> { range, range_stream, txn, hash, lease, auth } -> response
 //! ```
 //!
 //! Invariants:

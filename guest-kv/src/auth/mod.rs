@@ -86,7 +86,7 @@ impl<'a> User<'a> {
 
     /// Decodes a stored row. Panics if it is corrupt.
     pub fn expect(row: &'a [u8]) -> Self {
-        User::parse(row).unwrap_or_else(|_| corrupt("a user in the meta table is none"))
+        User::parse(row).unwrap_or_else(|_| corrupt("invalid user in the meta table"))
     }
 
     pub fn has_role(&self, role: &str) -> bool {
@@ -141,7 +141,7 @@ impl<'a> Role<'a> {
 
     /// Decodes a stored row. Panics if it is corrupt.
     pub fn expect(row: &'a [u8]) -> Self {
-        Role::parse(row).unwrap_or_else(|_| corrupt("a role in the meta table is none"))
+        Role::parse(row).unwrap_or_else(|_| corrupt("invalid role in the meta table"))
     }
 
     fn put<T: Tables>(&self, tables: &mut T) {
@@ -165,7 +165,7 @@ pub fn revision<T: Tables>(tables: &T) -> u64 {
         None => 1,
         // etcd treats a stored 0 as uninitialised and raises it to 1 at startup.
         Some(Ok(revision)) => revision.max(1),
-        Some(Err(_)) => corrupt("the revision of authentication has another length"),
+        Some(Err(_)) => corrupt("auth revision has the wrong length"),
     }
 }
 

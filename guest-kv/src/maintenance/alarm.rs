@@ -134,7 +134,7 @@ fn visit<T: Tables>(tables: &T, visitor: &mut dyn FnMut(&[u8], i32)) {
                 Ok(Some((KIND_FIELD, Content::Varint(number)))) => kind = number as i32,
                 Ok(Some(_)) => {}
                 Ok(None) => break,
-                Err(_) => corrupt("a key of the alarm table is no AlarmMember"),
+                Err(_) => corrupt("invalid key in the alarm table"),
             }
         }
         visitor(row, kind);

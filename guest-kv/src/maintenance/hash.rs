@@ -77,7 +77,7 @@ fn hash_rows<T: Tables>(
     let end = Revision { main: revision, sub: i64::MAX }.tombstone_key();
     let _ = scan_all(tables, KEY, &[], &end, PAGE_ROWS, &mut |key, row| {
         let Some((at, tombstone)) = Revision::parse(key) else {
-            corrupt("a key of the key table is no revision")
+            corrupt("invalid revision key in the key table")
         };
         let included = at.main > state.compacted
             || (!tombstone && is_newest(tables, KeyValue::expect(row).key, at, horizon));

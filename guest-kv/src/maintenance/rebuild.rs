@@ -16,7 +16,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::state::{self, FIRST_REVISION, NEVER_COMPACTED, State};
 use crate::tables::{CURRENT, KEY, Tables, corrupt};
 
-/// Rows per step, which takes some tens of milliseconds.
+/// Rows per step, which takes on the order of 10 ms.
 const STEP_ROWS: u32 = 2000;
 
 /// Runs one rebuild step. `cursor` is the key of the `key` table to resume from, or empty to start.
@@ -24,7 +24,7 @@ pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
     let mut rows = Vec::new();
     let next = tables.scan(KEY, cursor, &[], STEP_ROWS, &mut |key, row| {
         let Some((revision, tombstone)) = Revision::parse(key) else {
-            corrupt("a key of the key table is no revision")
+            corrupt("invalid revision key in the key table")
         };
         let kv = KeyValue::expect(row);
         let entry = Entry::new(revision, kv.create_revision, kv.version).with_lease(kv.lease);
@@ -72,7 +72,7 @@ pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
 pub fn derive_state<T: Tables>(tables: &T) -> State {
     let newest = tables.last(KEY, &[], &[], |key, _| match Revision::parse(key) {
         Some((revision, _)) => revision.main,
-        None => corrupt("a key of the key table is no revision"),
+        None => corrupt("invalid revision key in the key table"),
     });
     let scheduled = state::scheduled_compaction(tables);
     let finished = state::finished_compaction(tables);

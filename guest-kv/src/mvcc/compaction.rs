@@ -173,7 +173,7 @@ fn is_dead<T: Tables>(
     }
     let successor = successor.or_else(|| {
         let Some(key) = index::unescape(row.escaped_key()) else {
-            corrupt("a key of the history table is not escaped")
+            corrupt("invalid key escaping in the history table")
         };
         // A key's live revision is newer than all its rows in `history`.
         index::newest(tables, &key).map(|entry| entry.revision())

@@ -53,7 +53,7 @@ impl Counted {
         let counted = tables.get(DIRECTORY, COUNTED_KEY, |row| match row {
             [0, key @ ..] => Counted::Before(key.to_vec()),
             [1] => Counted::Everything,
-            _ => corrupt("keys are counted up to nowhere"),
+            _ => corrupt("invalid migration progress in the directory table"),
         });
         counted.unwrap_or(Counted::Nothing)
     }
@@ -111,7 +111,7 @@ impl Changes {
         for (directory, change) in self.deltas.into_iter().filter(|(_, change)| *change != 0) {
             let key = row_key(&directory);
             match tables.get(DIRECTORY, &key, read_count).unwrap_or(0).checked_add_signed(change) {
-                None => corrupt("a directory has fewer keys than none"),
+                None => corrupt("directory count is negative"),
                 Some(0) => tables.delete(DIRECTORY, &key),
                 Some(count) => tables.put(DIRECTORY, &key, &count.to_be_bytes()),
             }
@@ -212,7 +212,7 @@ fn row_key(directory: &[u8]) -> Vec<u8> {
 
 fn read_count(row: &[u8]) -> u64 {
     let count = number(row, 0).and_then(|count| u64::try_from(count).ok());
-    count.unwrap_or_else(|| corrupt("the count of a directory is no number"))
+    count.unwrap_or_else(|| corrupt("invalid directory count"))
 }
 
 #[cfg(test)]

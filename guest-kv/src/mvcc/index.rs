@@ -49,7 +49,7 @@ impl Entry {
         match row.len() {
             ENTRY_LENGTH => bytes[..ENTRY_LENGTH].copy_from_slice(row),
             LEASED_ENTRY_LENGTH => bytes.copy_from_slice(row),
-            _ => corrupt("a row of the current table has another length"),
+            _ => corrupt("row in the current table has the wrong length"),
         }
         Entry(bytes)
     }
@@ -61,13 +61,13 @@ impl Entry {
 
     /// The key of its row in the `key` table.
     pub fn row_key(&self) -> &[u8; KEY_LENGTH] {
-        self.0.first_chunk().unwrap_or_else(|| corrupt("an entry is too short"))
+        self.0.first_chunk().unwrap_or_else(|| corrupt("index entry is too short"))
     }
 
     pub fn revision(&self) -> Revision {
         match Revision::parse(self.row_key()) {
             Some((revision, _)) => revision,
-            None => corrupt("an entry of the index names no revision"),
+            None => corrupt("invalid revision in an index entry"),
         }
     }
 
@@ -89,7 +89,7 @@ impl Entry {
     }
 
     fn number(&self, at: usize) -> i64 {
-        number(&self.0, at).unwrap_or_else(|| corrupt("an entry is too short"))
+        number(&self.0, at).unwrap_or_else(|| corrupt("index entry is too short"))
     }
 }
 
@@ -153,8 +153,7 @@ impl<'a> HistoryRow<'a> {
     }
 
     pub fn expect(key: &'a [u8], value: &[u8]) -> Self {
-        Self::parse(key, value)
-            .unwrap_or_else(|| corrupt("a row of the history table is malformed"))
+        Self::parse(key, value).unwrap_or_else(|| corrupt("invalid row in the history table"))
     }
 
     /// The index entry for this revision, or `None` for a tombstone.

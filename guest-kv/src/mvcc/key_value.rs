@@ -35,7 +35,7 @@ impl<'a> KeyValue<'a> {
 
     /// Decodes a row that the state machine wrote. Panics if it is corrupt.
     pub fn expect(row: &'a [u8]) -> Self {
-        Self::parse(row).unwrap_or_else(|| corrupt("a row of the key table is no KeyValue"))
+        Self::parse(row).unwrap_or_else(|| corrupt("invalid KeyValue in the key table"))
     }
 
     pub fn encode(&self) -> Vec<u8> {

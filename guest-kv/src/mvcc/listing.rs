@@ -150,7 +150,7 @@ fn visit_past<T: Tables>(
         } else if let Some((escaped_key, entry)) = past {
             match unescape(&escaped_key) {
                 Some(key) => visit(&key, entry)?,
-                None => corrupt("a key of the history table is not escaped"),
+                None => corrupt("invalid key escaping in the history table"),
             }
         }
     }

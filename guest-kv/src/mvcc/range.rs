@@ -270,7 +270,7 @@ struct Item {
 pub fn row<T: Tables, R>(tables: &T, entry: &Entry, read: impl FnOnce(&[u8]) -> R) -> R {
     tables
         .get(KEY, entry.row_key(), read)
-        .unwrap_or_else(|| corrupt("the index names a row that is not there"))
+        .unwrap_or_else(|| corrupt("index entry points to a missing row"))
 }
 
 /// Batches the rows of a response.
@@ -339,7 +339,7 @@ impl<T: Tables> Answer for Buffer<'_, T> {
         for key in keys.chunks_exact(key_length as usize) {
             let row = self.tables.get(table, key, |row| wire::put_message(self.bytes, field, row));
             if row.is_none() {
-                corrupt("the index names a row that is not there");
+                corrupt("index entry points to a missing row");
             }
         }
     }

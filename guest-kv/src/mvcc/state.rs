@@ -147,6 +147,6 @@ pub fn set_compaction_cursor<T: Tables>(tables: &mut T, cursor: &[u8]) {
 fn compaction_row<T: Tables>(tables: &T, key: &[u8]) -> Option<i64> {
     tables.get(META, key, |row| match Revision::parse(row) {
         Some((revision, false)) => revision.main,
-        _ => corrupt("a compaction revision in the meta table is none"),
+        _ => corrupt("invalid compaction revision in the meta table"),
     })
 }

@@ -286,7 +286,7 @@ fn put_range_response<T: Tables>(tables: &T, view: &State, range: &Range<'_>, ou
     let mut buffer = Buffer { tables, bytes: &mut response };
     match range::range(tables, &mut buffer, view, range, Purpose::Response) {
         Ok(found) => found.append_to(&mut buffer),
-        Err(rejection) => unreachable!("a range that was checked: {rejection:?}"),
+        Err(rejection) => unreachable!("a validated range failed: {rejection:?}"),
     }
     put_response(out, RANGE_FIELD, &response);
 }

@@ -23,7 +23,7 @@ pub fn page<T: Tables>(tables: &T, answer: &mut impl Answer, view: &State, step:
     let mut field = Vec::new();
     let _ = scan_all(tables, KEY, &start, &[], PAGE_ROWS, &mut |key, row| {
         let Some((at, _)) = Revision::parse(key) else {
-            corrupt("a key of the key table is no revision")
+            corrupt("invalid revision key in the key table")
         };
         if at.main != last && bytes >= step.target_bytes {
             next = at.main;

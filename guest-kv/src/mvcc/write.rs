@@ -122,7 +122,7 @@ impl<'t, T: Tables> Writer<'t, T> {
     pub fn delete_key(&mut self, key: &[u8]) {
         match index::newest(self.tables, key) {
             Some(old) => self.delete(key, &old, None),
-            None => corrupt("a key that is attached to a lease is not alive"),
+            None => corrupt("lease attachment refers to a deleted key"),
         }
     }
 

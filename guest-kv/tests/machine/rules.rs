@@ -70,7 +70,8 @@ fn hashes_match_etcd() {
     );
 }
 
-/// The history of etcd's key_index_test.go: foo at 2, 4, 6 (deleted), 8, 10, 12 (deleted), 14, 15.1, 16 (deleted).
+/// The history of etcd's key_index_test.go: foo at 2, 4, 6 (deleted), 8, 10, 12 (deleted),
+/// 14, 15.1, 16 (deleted).
 fn foo() -> Store {
     let mut store = Store::default();
     for revision in 2..=16 {
