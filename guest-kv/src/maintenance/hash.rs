@@ -1,0 +1,107 @@
+//! HashKV and Hash (server/storage/mvcc/hash.go): CRC-32C over a table's name and rows.
+//!
+//! HashKV covers the rows of the `key` table up to the requested revision. A row at or below the
+//! compacted revision is included only if it is not a tombstone and is its key's newest row at the
+//! requested revision. The hash is therefore the same before, during and after the removal of dead
+//! rows, and matches etcd's.
+//!
+//! One etcd behaviour is not reproduced: for the revision of a recent compaction, etcd returns
+//! (until it restarts) the hash that it computed while compacting, which includes the removed rows.
+
+use std::ops::ControlFlow;
+
+use crc::{CRC_32_ISCSI, Crc, Digest, Table as CrcTable};
+
+use crate::mvcc::index;
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::listing;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
+use crate::rejection::Rejection;
+use crate::tables::{DESCRIPTIONS, KEY, TableKind, Tables, corrupt, scan_all};
+use crate::wire;
+use crate::wire::request::Span;
+
+static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
+
+/// Rows per scan.
+const PAGE_ROWS: u32 = 1000;
+
+const KEY_TABLE_NAME: &[u8] = b"key";
+
+/// Returns the body of a HashKVResponse. Revision 0 means the current revision; a negative one
+/// covers no rows.
+pub fn hash_kv<T: Tables>(tables: &T, state: &State, revision: i64) -> Result<Vec<u8>, Rejection> {
+    if revision > 0 && revision < state.compacted {
+        return Err(Rejection::compacted());
+    }
+    if revision > state.revision {
+        return Err(Rejection::future_revision());
+    }
+    let revision = if revision == 0 { state.revision } else { revision };
+    let mut digest = CASTAGNOLI.digest();
+    digest.update(KEY_TABLE_NAME);
+    if revision > 0 {
+        hash_rows(tables, state, revision, &mut digest);
+    }
+    let mut out = Vec::new();
+    wire::put_int64(&mut out, 2, i64::from(digest.finalize()));
+    wire::put_int64(&mut out, 3, state.compacted);
+    wire::put_int64(&mut out, 4, revision);
+    Ok(out)
+}
+
+/// Returns the body of a HashResponse, covering all durable tables.
+pub fn hash<T: Tables>(tables: &T) -> Vec<u8> {
+    let mut digest = CASTAGNOLI.digest();
+    for description in DESCRIPTIONS.iter().filter(|d| d.kind == TableKind::Durable) {
+        digest.update(description.name.as_bytes());
+        let _ = scan_all(tables, description.table, &[], &[], PAGE_ROWS, &mut |key, value| {
+            digest.update(key);
+            digest.update(value);
+            ControlFlow::Continue(())
+        });
+    }
+    let mut out = Vec::new();
+    wire::put_int64(&mut out, 2, i64::from(digest.finalize()));
+    out
+}
+
+fn hash_rows<T: Tables>(
+    tables: &T,
+    state: &State,
+    revision: i64,
+    digest: &mut Digest<'_, u32, CrcTable<16>>,
+) {
+    let horizon = horizon(tables, state, revision);
+    let end = Revision { main: revision, sub: i64::MAX }.tombstone_key();
+    let _ = scan_all(tables, KEY, &[], &end, PAGE_ROWS, &mut |key, row| {
+        let Some((at, tombstone)) = Revision::parse(key) else {
+            corrupt("invalid revision key in the key table")
+        };
+        let included = at.main > state.compacted
+            || (!tombstone && is_newest(tables, KeyValue::expect(row).key, at, horizon));
+        if included {
+            digest.update(key);
+            digest.update(row);
+        }
+        ControlFlow::Continue(())
+    });
+}
+
+/// The revision at which a compacted row must be its key's newest to be hashed. This is the
+/// requested revision, unless no key is live there. In that case etcd's keep set is empty, which
+/// etcd treats as "no compaction", so it hashes every row that the compaction kept.
+fn horizon<T: Tables>(tables: &T, state: &State, revision: i64) -> i64 {
+    let everything = Span { key: &[0], end: Some(&[]) };
+    let mut alive = false;
+    let _ = listing::visit(tables, state, everything, revision, 1, &mut |_, _| {
+        alive = true;
+        ControlFlow::Break(())
+    });
+    if alive { revision } else { state.compacted }
+}
+
+fn is_newest<T: Tables>(tables: &T, key: &[u8], at: Revision, horizon: i64) -> bool {
+    index::successor(tables, key, at).is_none_or(|successor| successor.main > horizon)
+}

@@ -1,0 +1,210 @@
+//! Put and DeleteRange: the only code that adds revisions (server/storage/mvcc/kvstore_txn.go).
+//!
+//! A `Writer` is one transaction. All its changes share one main revision, the store's revision
+//! plus one, and have increasing sub revisions. It reads its own writes. A transaction without
+//! changes does not advance the revision.
+
+use std::ops::ControlFlow;
+
+use crate::Row;
+use crate::mvcc::attachments;
+use crate::mvcc::counters::{self, Changes};
+use crate::mvcc::index::{self, Entry};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::range;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
+use crate::rejection::Rejection;
+use crate::tables::{CURRENT, KEY, LEASE, Tables, corrupt};
+use crate::wire;
+use crate::wire::request::{DeleteRange, Put, Span};
+
+/// Keys per scan when deleting a range.
+const DELETE_BATCH_ROWS: u32 = 1000;
+
+/// `prev_kv` of a PutResponse.
+const PUT_PREV_FIELD: u32 = 2;
+const DELETED_FIELD: u32 = 2;
+/// `prev_kvs` of a DeleteRangeResponse.
+const DELETE_PREV_FIELD: u32 = 3;
+
+/// One transaction's writes.
+pub struct Writer<'t, T> {
+    tables: &'t mut T,
+    begin: State,
+    changes: i64,
+    events: Vec<Row>,
+    /// Pending changes to the directory counts.
+    counts: Option<Changes>,
+}
+
+impl<'t, T: Tables> Writer<'t, T> {
+    pub fn new(tables: &'t mut T, begin: State) -> Self {
+        Writer { tables, begin, changes: 0, events: Vec::new(), counts: None }
+    }
+
+    pub fn tables(&self) -> &T {
+        self.tables
+    }
+
+    pub fn tables_mut(&mut self) -> &mut T {
+        self.tables
+    }
+
+    /// Writes the pending directory counts. Must be called before the transaction counts keys.
+    pub fn flush_counts(&mut self) {
+        if let Some(counts) = self.counts.take() {
+            counts.write(self.tables);
+        }
+    }
+
+    /// Adds an event for a lease that was written or deleted.
+    pub fn note_lease(&mut self, row_key: &[u8]) {
+        self.events.push(Row { table: LEASE, key: row_key.to_vec() });
+    }
+
+    pub fn has_changes(&self) -> bool {
+        self.changes > 0
+    }
+
+    /// The state that reads within the transaction see.
+    pub fn view(&self) -> State {
+        let revision = self.begin.revision + i64::from(self.changes > 0);
+        State { revision, ..self.begin }
+    }
+
+    /// Ends the transaction. Returns the new state and the events for watchers.
+    pub fn finish(mut self) -> (State, Vec<Row>) {
+        self.flush_counts();
+        let state = self.view();
+        if self.changes > 0 {
+            state.write(self.tables);
+        }
+        (state, self.events)
+    }
+
+    /// Executes a validated put and appends the response body.
+    ///
+    /// If the put keeps the value or lease of a key that this transaction has deleted, they are
+    /// empty. (etcd crashes in this case.)
+    pub fn put(&mut self, put: &Put<'_>, out: &mut Vec<u8>) {
+        let old = index::newest(self.tables, put.key);
+        let needs_row = put.prev_kv || put.ignore_value || put.ignore_lease;
+        let row =
+            old.filter(|_| needs_row).map(|old| range::row(self.tables, &old, <[u8]>::to_vec));
+        let mut kv =
+            KeyValue { key: put.key, value: put.value, lease: put.lease, ..KeyValue::default() };
+        if needs_row {
+            let previous = row.as_deref().map(KeyValue::expect).unwrap_or_default();
+            if put.ignore_value {
+                kv.value = previous.value;
+            }
+            if put.ignore_lease {
+                kv.lease = previous.lease;
+            }
+        }
+        self.write(kv, old);
+        if let Some(row) = row.as_ref().filter(|_| put.prev_kv) {
+            wire::put_message(out, PUT_PREV_FIELD, row);
+        }
+    }
+
+    /// Deletes a span and appends the response body.
+    pub fn delete_range(&mut self, request: &DeleteRange<'_>, out: &mut Vec<u8>) {
+        let mut rows = Vec::new();
+        let previous = request.prev_kv.then_some(&mut rows);
+        let deleted = self.delete_span(request.span(), previous);
+        wire::put_int64(out, DELETED_FIELD, deleted);
+        out.extend_from_slice(&rows);
+    }
+
+    /// Deletes a key that is known to be live.
+    pub fn delete_key(&mut self, key: &[u8]) {
+        match index::newest(self.tables, key) {
+            Some(old) => self.delete(key, &old, None),
+            None => corrupt("lease attachment refers to a deleted key"),
+        }
+    }
+
+    fn write(&mut self, kv: KeyValue<'_>, old: Option<Entry>) {
+        let revision = self.next_revision();
+        let (create_revision, version) = match old {
+            Some(old) => {
+                index::put_superseded(self.tables, kv.key, &old);
+                (old.create_revision(), old.version() + 1)
+            }
+            None => {
+                self.count(kv.key, 1);
+                (revision.main, 1)
+            }
+        };
+        let mod_revision = revision.main;
+        let kv = KeyValue { create_revision, mod_revision, version, ..kv };
+        let entry = Entry::new(revision, create_revision, version).with_lease(kv.lease);
+        self.tables.put(CURRENT, kv.key, entry.row());
+        kv.put(self.tables, entry.row_key());
+        attachments::reattach(self.tables, kv.key, old.map_or(0, |old| old.lease()), kv.lease);
+        self.events.push(Row { table: KEY, key: entry.row_key().to_vec() });
+    }
+
+    fn delete_span(&mut self, span: Span<'_>, mut previous: Option<&mut Vec<u8>>) -> i64 {
+        let Some(end) = span.end else {
+            let Some(old) = index::newest(self.tables, span.key) else { return 0 };
+            self.delete(span.key, &old, previous);
+            return 1;
+        };
+        let mut deleted = 0;
+        let mut next = Some(span.key.to_vec());
+        while let Some(start) = next {
+            let mut batch = Vec::new();
+            next = self.tables.scan(CURRENT, &start, end, DELETE_BATCH_ROWS, &mut |key, row| {
+                batch.push((key.to_vec(), Entry::parse(row)));
+                ControlFlow::Continue(())
+            });
+            for (key, old) in batch {
+                self.delete(&key, &old, previous.as_deref_mut());
+                deleted += 1;
+            }
+        }
+        deleted
+    }
+
+    fn delete(&mut self, key: &[u8], old: &Entry, previous: Option<&mut Vec<u8>>) {
+        if let Some(out) = previous {
+            range::row(self.tables, old, |row| wire::put_message(out, DELETE_PREV_FIELD, row));
+        }
+        let revision = self.next_revision();
+        let row_key = revision.tombstone_key();
+        index::put_superseded(self.tables, key, old);
+        index::put_tombstone(self.tables, key, revision);
+        self.tables.delete(CURRENT, key);
+        self.count(key, -1);
+        KeyValue { key, ..KeyValue::default() }.put(self.tables, &row_key);
+        attachments::reattach(self.tables, key, old.lease(), 0);
+        self.events.push(Row { table: KEY, key: row_key.to_vec() });
+    }
+
+    /// Records that a key was created (1) or deleted (-1).
+    fn count(&mut self, key: &[u8], change: i64) {
+        if counters::ENABLED {
+            self.counts.get_or_insert_default().note(self.tables, key, change);
+        }
+    }
+
+    fn next_revision(&mut self) -> Revision {
+        let revision = Revision { main: self.begin.revision + 1, sub: self.changes };
+        self.changes += 1;
+        revision
+    }
+}
+
+/// Validates a put against the current state, in etcd's order.
+pub fn check_put<T: Tables>(tables: &T, put: &Put<'_>) -> Result<(), Rejection> {
+    if put.lease != 0 && !attachments::lease_exists(tables, put.lease) {
+        return Err(Rejection::lease_not_found());
+    }
+    if (put.ignore_value || put.ignore_lease) && index::newest(tables, put.key).is_none() {
+        return Err(Rejection::key_not_found());
+    }
+    Ok(())
+}

@@ -1,0 +1,205 @@
+//! Tests of shadow runs (`instarctl machine prepare --shadow`): a candidate state machine runs in
+//! parallel with the active one, and the differences are reported.
+
+use std::process::{Output, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use serde_json::Value;
+use tests::case::{Scene, Verdict};
+use tests::cluster::{Cluster, Plan, instarctl};
+use tokio::process::Command;
+use tokio::task::JoinHandle;
+
+use super::machines::{Answers, machines_of, put, twin, write};
+
+const WRITERS: usize = 6;
+
+fn skipped() -> Result<Verdict> {
+    Ok(Verdict::Skipped("etcd has no shadow runs".to_owned()))
+}
+
+/// Clients that write to all members until stopped.
+struct Load {
+    stop: Arc<AtomicBool>,
+    writers: Vec<JoinHandle<Result<u64>>>,
+}
+
+impl Load {
+    fn start(cluster: &Cluster) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let writer = |writer| {
+            let client = cluster.client(writer % cluster.members.len());
+            tokio::spawn(write(client, writer, stop.clone(), Answers::default()))
+        };
+        let writers = (0..WRITERS).map(writer).collect();
+        Self { stop, writers }
+    }
+
+    /// Stops the writers and returns the number of writes. Fails if any request failed.
+    async fn end(self) -> Result<u64> {
+        self.stop.store(true, Ordering::Relaxed);
+        let mut writes = 0;
+        for writer in self.writers {
+            writes += writer.await??;
+        }
+        Ok(writes)
+    }
+}
+
+/// Builds the `instarctl machine prepare --shadow` command for one member.
+fn shadow_command(cluster: &Cluster, at: usize, digest: &[u8], time: &str) -> Result<Command> {
+    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut command = Command::new(instarctl()?);
+    command
+        .args(["--endpoints", &cluster.members[at].address, "-w", "json"])
+        .args(["machine", "prepare", &format!("sha256:{hex}"), "--shadow", time])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    Ok(command)
+}
+
+fn report(output: &Output) -> Result<Value> {
+    let error = String::from_utf8_lossy(&output.stderr);
+    serde_json::from_slice(&output.stdout).with_context(|| format!("no report: {error}"))
+}
+
+/// An equivalent state machine shows no differences, on the leader or a follower, and no client
+/// request fails.
+pub async fn equivalent_machine_shows_no_differences(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return skipped();
+    }
+    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let digest = put(&mut machines_of(&cluster, 0).await?, &twin()).await?.digest;
+    let load = Load::start(&cluster);
+    let (leader, mut compared) = (cluster.leader().await?, 0);
+    for at in [leader, (leader + 1) % 3] {
+        let output = shadow_command(&cluster, at, &digest, "2s")?.output().await?;
+        let report = report(&output)?;
+        ensure!(output.status.success(), "the equivalent machine was rejected: {output:?}");
+        ensure!(report["entries"].as_u64() > Some(100), "too few entries were compared: {report}");
+        ensure!(report["differing_entries"] == 0, "outcomes differ: {report}");
+        ensure!(report["differing_batches"] == 0, "writes differ: {report}");
+        for side in ["active", "shadow"] {
+            ensure!(report[side]["fuel"].as_u64() > Some(0), "{side} used no fuel: {report}");
+            ensure!(report[side]["time_us"].as_u64() > Some(0), "{side} took no time: {report}");
+        }
+        // Fuel differs slightly, because the two sides recreate their instances at different
+        // entries.
+        let fuel = |side: &str| report[side]["fuel"].as_f64().unwrap_or_default();
+        let ratio = fuel("shadow") / fuel("active");
+        ensure!((0.99..1.01).contains(&ratio), "fuel differs: {report}");
+        compared += report["entries"].as_u64().unwrap_or_default();
+    }
+    let writes = load.end().await?;
+    cluster.wait_equal().await?;
+    scene.note(format!("{writes} writes, {compared} entries compared, no difference"));
+    Ok(Verdict::Passed)
+}
+
+/// A state machine that responds differently to one request is detected. The report shows the entry
+/// and both responses.
+pub async fn different_machine_is_reported(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return skipped();
+    }
+    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let mut client = machines_of(&cluster, 0).await?;
+    let before = put(&mut client, &twin()).await?.machines.context("machines")?.active;
+    let digest = put(&mut client, &Bytes::from(hostile::kv("answer"))).await?.digest;
+    let trap = put(&mut client, &Bytes::from(hostile::kv("trap"))).await?.digest;
+    // This one writes to a table of its new schema before finalisation, so it would fail once
+    // active.
+    let early = put(&mut client, &Bytes::from(hostile::kv("early"))).await?.digest;
+    let failed = "failed on this request";
+    for (digest, side) in [(&digest, "answered"), (&trap, failed), (&early, failed)] {
+        let load = Load::start(&cluster);
+        let child = shadow_command(&cluster, 1, digest, "2s")?.spawn()?;
+        // Keep sending the trigger, because the start time of the shadow run is unknown.
+        let mut triggers = 0;
+        let mut ended = std::pin::pin!(child.wait_with_output());
+        let output = loop {
+            tokio::select! {
+                output = &mut ended => break output?,
+                () = tokio::time::sleep(std::time::Duration::from_millis(50)) => {}
+            }
+            triggers += 1;
+            cluster.client(0).put("machines/provoke", &triggers.to_string()).await?;
+        };
+        load.end().await?;
+        let report = report(&output)?;
+        ensure!(
+            output.status.code() == Some(1),
+            "the machine was not rejected: {:?}",
+            output.status
+        );
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(error.contains("does not do what the active machine does"), "{error}");
+        let differing = report["differing_entries"].as_u64().unwrap_or_default();
+        ensure!((1..=triggers).contains(&differing), "{triggers} of {report}");
+        let entries = report["entries"].as_u64().unwrap_or_default();
+        ensure!(entries > differing, "only the trigger entries were compared: {report}");
+        let first = &report["differences"][0];
+        ensure!(first["part"] == "response", "unexpected part: {first}");
+        ensure!(first["command"].as_str().is_some_and(|it| it.contains("provoke")), "{first}");
+        ensure!(first["active"].as_str().is_some_and(|it| it.starts_with("answered")), "{first}");
+        ensure!(first["shadow"].as_str().is_some_and(|it| it.contains(side)), "{first}");
+    }
+    let listed = client.list(proto::instar::v1::ListRequest {}).await?.into_inner();
+    ensure!(listed.active == before, "the shadow run changed the active machine");
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+/// Only one shadow run is allowed at a time, and it ends when its caller disconnects.
+pub async fn run_is_exclusive_and_ends_with_caller(scene: Scene) -> Result<Verdict> {
+    if !scene.is_instar() {
+        return skipped();
+    }
+    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut client = machines_of(&cluster, 0).await?;
+    let response = put(&mut client, &twin()).await?;
+    let (digest, active) = (response.digest, response.machines.context("machines")?.active);
+    let output = shadow_command(&cluster, 0, &active, "1s")?.output().await?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(error.contains("is active already"), "the active machine was shadowed: {error}");
+
+    let request = proto::instar::v1::ShadowRequest { digest: digest.clone(), duration_ms: 600_000 };
+    client.prepare(proto::instar::v1::PrepareRequest { digest: digest.clone() }).await?;
+    let mut reports = client.shadow(request.clone()).await?.into_inner();
+    reports.message().await?.context("a report")?;
+    let output = shadow_command(&cluster, 0, &digest, "1s")?.output().await?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        error.contains("another machine is being rehearsed"),
+        "a second shadow run started: {error}"
+    );
+
+    drop(reports);
+    let member = &cluster.members[0];
+    let again = member.wait_answer(async || {
+        machines_of(&cluster, 0).await.map_err(status)?.shadow(request.clone()).await
+    });
+    let mut reports = again.await?.into_inner();
+
+    // Activation aborts the shadow run, and the last report says why.
+    let request = proto::instar::v1::ActivateRequest { digest, ..Default::default() };
+    client.activate(request).await?;
+    let last = loop {
+        let report = reports.message().await?.context("the last report")?;
+        if report.finished {
+            break report;
+        }
+    };
+    ensure!(last.aborted.contains("another machine became active"), "{last:?}");
+    Ok(Verdict::Passed)
+}
+
+fn status(error: anyhow::Error) -> tonic::Status {
+    tonic::Status::unavailable(error.to_string())
+}
