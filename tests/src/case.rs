@@ -28,7 +28,7 @@ pub enum Verdict {
 
 /// The context that the runner passes to a case.
 #[derive(Clone, Debug)]
-pub struct Scene {
+pub struct TestContext {
     /// The case's name.
     pub case: &'static str,
     /// The server under test, from `INSTAR_TEST_SUBJECT` (`instar` or `etcd`). Defaults to Instar;
@@ -37,12 +37,12 @@ pub struct Scene {
     /// An empty scratch directory. It is removed unless the case fails.
     pub directory: PathBuf,
     /// Multiplier for the length of randomised tests, from `INSTAR_CAMPAIGN`. CI uses 1.
-    pub campaign: u64,
+    pub scale: u64,
     /// `INSTAR_SEED`, or random; printed on failure.
     pub seed: u64,
 }
 
-impl Scene {
+impl TestContext {
     /// Prints a line prefixed with the case's name, because concurrent cases interleave their
     /// output.
     pub fn note(&self, line: impl AsRef<str>) {
@@ -73,7 +73,7 @@ pub enum Schedule {
 pub struct Case {
     pub name: &'static str,
     pub schedule: Schedule,
-    pub run: fn(Scene) -> CaseFuture,
+    pub run: fn(TestContext) -> CaseFuture,
 }
 
 /// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
@@ -88,7 +88,7 @@ macro_rules! cases {
         [$($crate::case::Case {
             name: concat!(stringify!($module), "::", stringify!($case)),
             schedule: $crate::cases!(@schedule $($schedule)?),
-            run: |scene| Box::pin($module::$case(scene)),
+            run: |ctx| Box::pin($module::$case(ctx)),
         }),*]
     };
 }

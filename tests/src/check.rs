@@ -23,5 +23,5 @@ pub use history::{
     Action, Condition, Effect, History, Operation, Outcome, Row, Rows, Timeline, Write,
 };
 pub use search::is_linearizable;
-pub use watches::{Session, Sight, Truth, WatchViolation, check_watch};
+pub use watches::{GroundTruth, Observation, Session, WatchViolation, check_watch};
 pub use witness::{Violation, check, check_among_other_writes};

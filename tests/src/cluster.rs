@@ -31,9 +31,9 @@ use crate::client::{Client, within};
 use links::{Links, PeerPort};
 
 /// How long members may take to become ready on a busy host.
-pub const READY_WITHIN: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval for polling a condition.
-pub const POLL_EVERY: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How many times to try with new ports if another process binds one of them first.
 const START_ATTEMPTS: usize = 5;
 /// The messages that Instar and etcd log when a port is taken.
@@ -41,7 +41,7 @@ const PORT_TAKEN: [&str; 2] = ["the port is in use", "address already in use"];
 
 /// The configuration of a test cluster.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ClusterSpec {
     pub program: Program,
     pub members: usize,
     /// The directory for data and logs. Created if missing.
@@ -54,7 +54,7 @@ pub struct Plan {
     binary: Option<PathBuf>,
 }
 
-impl Plan {
+impl ClusterSpec {
     /// A cluster of `members` members of `program` under `directory`, with default flags.
     pub fn new(program: Program, members: usize, directory: &Path) -> Self {
         let directory = directory.to_owned();
@@ -182,15 +182,15 @@ impl Cluster {
     /// Waits until the running members agree on a leader, and returns its index.
     pub async fn leader(&self) -> Result<usize> {
         let mut last = String::new();
-        for _ in 0..READY_WITHIN.as_millis() / POLL_EVERY.as_millis() {
+        for _ in 0..READY_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             match self.current_leader().await {
                 Ok(Some(leader)) => return Ok(leader),
                 Ok(None) => {}
                 Err(status) => last = status.to_string(),
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("no leader within {} s {last}", READY_WITHIN.as_secs())
+        bail!("no leader within {} s {last}", READY_TIMEOUT.as_secs())
     }
 
     async fn current_leader(&self) -> Result<Option<usize>, tonic::Status> {
@@ -212,7 +212,7 @@ impl Cluster {
         let mut hashes = Vec::new();
         for member in &self.members {
             let client = member.client();
-            member.wait_answer(async || client.get("any").await).await?;
+            member.retry_until_ok(async || client.get("any").await).await?;
             hashes.push(client.hash_kv(0).await.context("HashKV")?);
         }
         let rows: Vec<(i64, u32)> =

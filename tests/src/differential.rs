@@ -21,6 +21,6 @@ mod users;
 pub use auth::{AdminCall, AuthCall, AuthMessage};
 pub use call::{Call, Message, Reply};
 pub use generator::Generator;
-pub use run::{Difference, EtcdEnded, InjectedBug, Pair};
+pub use run::{Difference, EtcdExited, InjectedBug, Pair};
 pub use shrink::shrink;
 pub use users::Users;

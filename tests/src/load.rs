@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::POLL_EVERY;
+use crate::cluster::POLL_INTERVAL;
 
 /// How long clients may take to make the expected progress after a fault.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ impl Control {
         while self.acknowledged.load(Ordering::Relaxed) < before + more {
             let waited = started.elapsed();
             ensure!(waited < PROGRESS_TIMEOUT, "no progress within {} s", waited.as_secs());
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ const REQUEST_QUEUE_CAPACITY: usize = 64;
 /// One event or control message that a watcher received, with the revision from the response
 /// header.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum WatchUpdate {
     Created { revision: i64 },
     Refused { revision: i64, reason: String },
     Canceled { revision: i64 },
@@ -34,7 +34,7 @@ pub enum Told {
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     /// The updates for each watch ID.
-    pub told: BTreeMap<i64, Vec<Told>>,
+    pub updates: BTreeMap<i64, Vec<WatchUpdate>>,
     /// The revisions of progress notifications, for all watchers.
     pub progress: Vec<i64>,
     /// The responses to create requests, in order: the watch ID, and whether it was rejected.
@@ -48,8 +48,8 @@ pub struct Log {
 impl Log {
     /// The number of events that a watcher has received since the log was cleared.
     pub fn events(&self, id: i64) -> usize {
-        let told = self.told.get(&id).into_iter().flatten();
-        told.filter(|told| matches!(told, Told::Event { .. })).count()
+        let updates = self.updates.get(&id).into_iter().flatten();
+        updates.filter(|update| matches!(update, WatchUpdate::Event { .. })).count()
     }
 
     fn add(&mut self, response: pb::WatchResponse) {
@@ -58,23 +58,26 @@ impl Log {
         if response.created {
             self.created.push((id, response.canceled));
         }
-        let told = self.told.entry(id).or_default();
+        let updates = self.updates.entry(id).or_default();
         match response {
             pb::WatchResponse { created: true, canceled: true, cancel_reason: reason, .. } => {
-                told.push(Told::Refused { revision, reason });
+                updates.push(WatchUpdate::Refused { revision, reason });
             }
-            pb::WatchResponse { created: true, .. } => told.push(Told::Created { revision }),
+            pb::WatchResponse { created: true, .. } => {
+                updates.push(WatchUpdate::Created { revision })
+            }
             pb::WatchResponse { canceled: true, compact_revision: 0, .. } => {
-                told.push(Told::Canceled { revision });
+                updates.push(WatchUpdate::Canceled { revision });
             }
             pb::WatchResponse { canceled: true, compact_revision, .. } => {
-                told.push(Told::Compacted { revision, compact_revision });
+                updates.push(WatchUpdate::Compacted { revision, compact_revision });
             }
             pb::WatchResponse { events, .. } if events.is_empty() => {
                 self.progress.push(revision);
             }
             pb::WatchResponse { events, .. } => {
-                told.extend(events.into_iter().map(|event| Told::Event { revision, event }));
+                updates
+                    .extend(events.into_iter().map(|event| WatchUpdate::Event { revision, event }));
             }
         }
     }
@@ -82,14 +85,14 @@ impl Log {
 
 /// The client side of a watch stream. Dropping it closes the stream.
 #[derive(Debug)]
-pub struct Watching {
+pub struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
     log: Arc<Mutex<Log>>,
     changed: watch::Receiver<()>,
     reader: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Watching {
+impl Drop for WatchStream {
     fn drop(&mut self) {
         self.reader.abort();
     }
@@ -101,7 +104,7 @@ pub fn channel(address: &str) -> Channel {
     endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy()
 }
 
-impl Watching {
+impl WatchStream {
     /// Opens a stream and creates its first watcher. The server may hold back the gRPC headers
     /// until the first response.
     pub async fn open(channel: Channel, first: pb::WatchCreateRequest) -> Result<Self, Status> {

@@ -10,7 +10,7 @@ use guest_kv::tables::{DESCRIPTIONS, LEASE_GRANT, Table, TableKind};
 use instar_storage::backup::extra_buckets::{
     self, BUCKET, FIRST_MACHINE, FORMAT, MANIFEST, Manifest, TableRecord,
 };
-use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, name_of, with_host_tables};
+use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, digest_name, with_host_tables};
 use instar_storage::{TableSpec, component_digest};
 use prost::Message;
 use proto::instar::log::Slots;
@@ -58,7 +58,7 @@ impl Extra {
         let failed = |fault| BackupError::Extra { bucket: BUCKET.to_owned(), fault };
         let manifest = manifest.map_err(failed)?;
         check_tables(&manifest.tables).map_err(failed)?;
-        let digest = first_machine.as_ref().map(|it| name_of(&component_digest(it)));
+        let digest = first_machine.as_ref().map(|it| digest_name(&component_digest(it)));
         if digest.is_some_and(|digest| digest != manifest.machine) {
             return Err(failed(ExtraFault::FirstMachine));
         }

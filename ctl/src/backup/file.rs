@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bolt::{Audit, Database, Source};
 use guest_kv::tables::{DESCRIPTIONS, KEY, META, Table, TableDescription, TableKind};
-use instar_storage::backup::{AUTH_BUCKETS, extra_buckets, meta_key, place_of};
+use instar_storage::backup::{AUTH_BUCKETS, bucket_of, extra_buckets, meta_key};
 
 use super::error::{BackupError, Fault};
 use super::extra::{Extra, ExtraRows};
@@ -288,7 +288,7 @@ fn at_row(bucket: &'static str, page: u64, key: &[u8], fault: Fault) -> BackupEr
 fn key_of_row<'k>(bucket: &str, key: &'k [u8]) -> Option<Cow<'k, [u8]>> {
     match bucket {
         // etcd has those elsewhere.
-        "meta" if place_of(key).is_some() => None,
+        "meta" if bucket_of(key).is_some() => None,
         _ if AUTH_BUCKETS.contains(&bucket) => meta_key(bucket, key).map(Cow::Owned),
         _ => Some(Cow::Borrowed(key)),
     }

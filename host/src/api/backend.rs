@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::apply::{Standby, TokenKey, WatchEvent};
 use crate::metrics::MachineFigure;
 use crate::raft::{ChangeRefused, MembershipChange};
-use crate::runtime::{Admission, Journal, Rejection};
+use crate::runtime::{Admission, Rejection, Telemetry};
 use crate::watch::Hub;
 
 /// Serves requests. There is one coordinator for each client runtime (a single thread), and everything that it is
@@ -24,7 +24,7 @@ use crate::watch::Hub;
 /// Requests are `instar.kv.Request` messages. A call that is cancelled drops its future: that must be safe at any
 /// time, and leaves open what becomes of a proposal. Time limits are the coordinator's: no future may stay unready
 /// for good.
-pub trait Coordinator: Send + Sync + 'static {
+pub trait Backend: Send + Sync + 'static {
     /// Says how a request is to be served, or refuses it. It must not wait.
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError>;
 
@@ -32,7 +32,7 @@ pub trait Coordinator: Send + Sync + 'static {
     fn propose(
         &self,
         request: Bytes,
-    ) -> impl Future<Output = Result<Proposed, RequestError>> + Send;
+    ) -> impl Future<Output = Result<WriteResponse, RequestError>> + Send;
 
     /// Returns once this member's state is as new as the cluster's was when it was asked.
     fn read_index(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
@@ -44,7 +44,7 @@ pub trait Coordinator: Send + Sync + 'static {
         &self,
         request: Bytes,
         heavy: bool,
-    ) -> impl Future<Output = Result<Answered, RequestError>> + Send;
+    ) -> impl Future<Output = Result<ReadResponse, RequestError>> + Send;
 
     /// Renews a lease, on the leader: the seconds that it has from now on; none if there is no such lease.
     fn renew_lease(
@@ -77,7 +77,7 @@ pub trait Coordinator: Send + Sync + 'static {
     fn snapshot(&self) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
 
     /// Where this member stands in its cluster. Asked for every call, so it has to be cheap.
-    fn standing(&self) -> Standing;
+    fn standing(&self) -> RaftStatus;
 
     /// That of `standing`, which looks at a clock for the rest: it is in every response.
     fn raft_term(&self) -> u64 {
@@ -209,7 +209,7 @@ pub trait Coordinator: Send + Sync + 'static {
     }
 
     /// What modules have done on this member.
-    fn module_journal(&self) -> Option<Arc<Journal>> {
+    fn module_journal(&self) -> Option<Arc<Telemetry>> {
         None
     }
 
@@ -254,14 +254,14 @@ pub struct SnapshotFile {
 
 /// The answer to a proposal that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proposed {
+pub struct WriteResponse {
     pub revision: u64,
     /// The response message without its header.
     pub body: Bytes,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answered {
+pub struct ReadResponse {
     pub revision: u64,
     /// The response message without its header.
     pub body: Bytes,
@@ -270,7 +270,7 @@ pub struct Answered {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     pub raft_term: u64,
     /// 0 if none is known.
     pub leader: u64,
@@ -280,7 +280,7 @@ pub struct Standing {
 /// What `Maintenance.Status` and the health checks tell.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    pub standing: Standing,
+    pub standing: RaftStatus,
     /// The state's revision.
     pub revision: u64,
     /// The index of the last entry that is known to be committed.

@@ -5,7 +5,7 @@
 //!                                          \-> http1 -> health | debug | gateway -> grpc, in this process
 //! ```
 //!
-//! - It holds no replicated state. Everything it knows it asks its `Coordinator` for.
+//! - It holds no replicated state. Everything it knows it asks its `Backend` for.
 //! - It does not decode requests that the state machine answers; it wraps them, and puts a header before responses.
 //! - Whatever bytes a client sends: an error or back-pressure, never a panic, never memory without a limit.
 
@@ -20,10 +20,10 @@ mod tests;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
 pub use backend::{
-    Answered, Coordinator, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, Proposed,
-    RequestError, SnapshotFile, Standing,
+    Backend, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus, ReadResponse,
+    RequestError, SnapshotFile, WriteResponse,
 };
-pub use net::listener::{BindError, Listeners, Purpose};
+pub use net::listener::{BindError, Listeners, Protocols};
 pub use net::workers::{ServeError, Server, serve};
 
 use std::time::Duration;

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_storage::host_table::name_of;
-use instar_storage::{Mark, State, Tables, Views};
+use instar_storage::host_table::digest_name;
+use instar_storage::{AppliedState, State, Tables, Views};
 use proto::instar::log::Slots;
 
 use super::machine::commands::{self as machine_commands, MachineDigest};
@@ -17,22 +17,22 @@ use super::module::hooks::ActiveModules;
 use super::rebuild;
 use super::stall::{Hindrance, Stall};
 use crate::panics;
-use crate::runtime::{Description, Machine, Machines};
+use crate::runtime::{ComponentRegistry, Description, Machine};
 
 /// What applies entries.
-pub struct Running {
+pub struct ActiveComponents {
     pub machine: Machine,
     /// Which machines run, as the state has it.
     pub slots: Slots,
     pub modules: ActiveModules,
 }
 
-impl Running {
+impl ActiveComponents {
     /// What a state says, with the machine's tables in it.
     ///
     /// # Errors
     /// [`Hindrance::CannotRun`]: something of it is not there, or cannot be compiled.
-    pub fn of(state: &mut State, machines: &Arc<Machines>) -> Result<Self, Hindrance> {
+    pub fn of(state: &mut State, machines: &Arc<ComponentRegistry>) -> Result<Self, Hindrance> {
         let view = state.view();
         let slots = machine_commands::slots(&*view)?;
         environment::check(&slots)?;
@@ -47,7 +47,7 @@ impl Running {
 }
 
 /// Which machine is to go on with a state; none if nothing says so, as in a new one.
-fn active(slots: &Slots, mark: &Mark) -> Option<Vec<u8>> {
+fn active(slots: &Slots, mark: &AppliedState) -> Option<Vec<u8>> {
     if !slots.active.is_empty() {
         return Some(slots.active.to_vec());
     }
@@ -55,7 +55,7 @@ fn active(slots: &Slots, mark: &Mark) -> Option<Vec<u8>> {
 }
 
 /// The machine that the log begins with.
-fn first(machines: &Arc<Machines>) -> Result<Machine, Hindrance> {
+fn first(machines: &Arc<ComponentRegistry>) -> Result<Machine, Hindrance> {
     let Some(component) = machines.first() else { return Ok(machines.active()) };
     let machines = machines.clone();
     compile("the first machine", move || machines.compile(&component))
@@ -65,10 +65,10 @@ fn first(machines: &Arc<Machines>) -> Result<Machine, Hindrance> {
 /// snapshot, does it now, and applies nothing meanwhile.
 pub fn obtain(
     tables: &impl Tables,
-    machines: &Arc<Machines>,
+    machines: &Arc<ComponentRegistry>,
     digest: &[u8],
 ) -> Result<Machine, Hindrance> {
-    let name = name_of(digest);
+    let name = digest_name(digest);
     let lost = || {
         Hindrance::CannotRun(format!(
             "the state is of the machine {name}, which is neither in it nor part of this program: start the Instar that \
@@ -117,23 +117,23 @@ pub fn as_activated(slots: &Slots, active: &Description, machine: &Machine) -> M
 }
 
 /// The state that a member starts with, and what goes on with it.
-pub struct Replica {
+pub struct RecoveredState {
     pub state: State,
-    pub machines: Arc<Machines>,
-    pub running: Running,
+    pub machines: Arc<ComponentRegistry>,
+    pub running: ActiveComponents,
     /// Out of service from the beginning, and why.
     pub stall: Option<(Stall, Arc<str>)>,
 }
 
-impl Replica {
+impl RecoveredState {
     /// Makes a state that was just opened ready to go on: the machine that it says is active runs, and its derived
     /// tables are filled. Where that is not possible now, the member starts all the same, and `machines`' active one
     /// stands in where only the types of things are asked for.
     ///
     /// # Errors
     /// The state cannot be read or written.
-    pub fn new(mut state: State, machines: Arc<Machines>) -> io::Result<Self> {
-        let ready = Running::of(&mut state, &machines).and_then(|running| {
+    pub fn new(mut state: State, machines: Arc<ComponentRegistry>) -> io::Result<Self> {
+        let ready = ActiveComponents::of(&mut state, &machines).and_then(|running| {
             rebuild(&running.machine, &mut state)?;
             Ok(running)
         });
@@ -144,7 +144,7 @@ impl Replica {
                 tracing::error!("this member starts without serving anything: {reason}");
                 let slots = machine_commands::slots(&*state.view()).map_err(io::Error::other)?;
                 let modules = ActiveModules::default();
-                let running = Running { machine: machines.active(), slots, modules };
+                let running = ActiveComponents { machine: machines.active(), slots, modules };
                 (running, Some((Stall::new(true, None), reason.into())))
             }
         };

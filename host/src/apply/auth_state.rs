@@ -13,7 +13,7 @@ use proto::instar::kv::AuthUserQuery;
 use proto::instar::kv::request::Kind;
 use proto::instar::log as pb;
 
-use super::internal_request::by_host;
+use super::internal_request::internal_request;
 use super::machine::commands::{
     self as machine_commands, Failed, INVALID_ARGUMENT, MachineDigest, refuse,
 };
@@ -44,7 +44,7 @@ pub fn is_enabled(view: &View) -> Result<bool, StorageError> {
 /// # Errors
 /// This member's own failure. A machine's is none: what fails on the question does not know it.
 pub fn is_known_to(machine: &Machine) -> Result<bool, RuntimeError> {
-    let question = by_host(Kind::AuthUser(AuthUserQuery::default()));
+    let question = internal_request(Kind::AuthUser(AuthUserQuery::default()));
     match machine.reader().admit(&question, 1) {
         Ok(_) => Ok(true),
         Err(QueryError::Rejected(rejection)) => Ok(rejection.code != UNIMPLEMENTED),
@@ -92,11 +92,11 @@ mod tests {
     use proto::instar::log::host_command::Kind as Command;
 
     use super::*;
-    use crate::apply::machine::commands::{Circumstances, carry_out};
+    use crate::apply::machine::commands::{CommandContext, carry_out};
     use crate::apply::machine::schema;
     use crate::runtime::{Description, Rejection};
     use instar_storage::host_table::with_host_tables;
-    use instar_storage::{Mark, State, TableKind, TableSpec, in_memory};
+    use instar_storage::{AppliedState, State, TableKind, TableSpec, in_memory};
 
     const ACTIVE: MachineDigest = [1; 32];
     const OTHER: MachineDigest = [2; 32];
@@ -120,7 +120,7 @@ mod tests {
         }
 
         fn carry_out(&mut self, command: Command) -> Result<Bytes, Rejection> {
-            let circumstances = Circumstances {
+            let circumstances = CommandContext {
                 active: self.active,
                 description: &self.machine,
                 voters: vec![7],
@@ -129,14 +129,18 @@ mod tests {
             let mut overlay = self.state.overlay();
             let answer =
                 carry_out(Some(command), &mut overlay, &circumstances).expect("no disk fails");
-            self.state.commit(overlay.into_writes(), Mark::default()).expect("no disk fails");
+            self.state
+                .commit(overlay.into_writes(), AppliedState::default())
+                .expect("no disk fails");
             answer
         }
 
         fn set_enabled(&mut self, is_enabled: bool) {
             let mut overlay = self.state.overlay();
             overlay.put(META_ID, ENABLED, &[is_enabled.into()]).expect("a row");
-            self.state.commit(overlay.into_writes(), Mark::default()).expect("no disk fails");
+            self.state
+                .commit(overlay.into_writes(), AppliedState::default())
+                .expect("no disk fails");
             assert_eq!(super::is_enabled(&self.state.view()).expect("a row"), is_enabled);
         }
 

@@ -30,9 +30,9 @@ impl Digest {
 
 /// A ring of the latest digests, in the order of their indices. The apply thread writes it, anyone reads it.
 #[derive(Debug, Default)]
-pub struct Digests(Mutex<VecDeque<Digest>>);
+pub struct DigestHistory(Mutex<VecDeque<Digest>>);
 
-impl Digests {
+impl DigestHistory {
     pub fn record(&self, batch: impl IntoIterator<Item = Digest>) {
         let mut ring = self.lock();
         for digest in batch {
@@ -74,7 +74,7 @@ impl Digests {
 
 /// What a comparison has found out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DigestComparison {
     /// A quorum has this member's digest.
     Agrees,
     /// A quorum has another one, at this index.
@@ -87,7 +87,12 @@ pub enum Verdict {
 
 /// Judges this member's digests, the latest first, by what its peers answered. `voters` are all of them, `own_vote` says
 /// whether this member is one; learners do not count, but judge themselves by those who do.
-pub fn judge(own: &[Digest], own_vote: bool, voters: usize, answers: &[Vec<Digest>]) -> Verdict {
+pub fn judge(
+    own: &[Digest],
+    own_vote: bool,
+    voters: usize,
+    answers: &[Vec<Digest>],
+) -> DigestComparison {
     let quorum = voters / 2 + 1;
     for Digest { index, digest } in own {
         let at_index =
@@ -98,16 +103,16 @@ pub fn judge(own: &[Digest], own_vote: bool, voters: usize, answers: &[Vec<Diges
             others.iter().filter(|other| **other == for_digest).count() + usize::from(own_vote)
         };
         if votes(*digest) >= quorum {
-            return Verdict::Agrees;
+            return DigestComparison::Agrees;
         }
         if others.iter().any(|other| votes(*other) >= quorum) {
-            return Verdict::Differs { index: *index };
+            return DigestComparison::Differs { index: *index };
         }
         if others.len() + usize::from(own_vote) == voters {
-            return Verdict::Split { index: *index };
+            return DigestComparison::Split { index: *index };
         }
     }
-    Verdict::Unknown
+    DigestComparison::Unknown
 }
 
 #[cfg(test)]
@@ -120,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_ring_keeps_the_latest() {
-        let ring = Digests::default();
+        let ring = DigestHistory::default();
         let last = limits::DIGESTS_KEPT as u64 + 10;
         ring.record((1..=last).map(|index| Digest { index, digest: u128::from(index) }));
         assert_eq!(ring.find(&[10, 11, last, last + 1]), digests(&[(11, 11), (last, last.into())]));
@@ -144,21 +149,21 @@ mod tests {
             let answers: Vec<_> = answers.iter().map(|answer| answer.to_vec()).collect();
             judge(&own, true, 3, &answers)
         };
-        assert_eq!(of_three(&[&same, &other]), Verdict::Agrees);
-        assert_eq!(of_three(&[&same]), Verdict::Agrees);
-        assert_eq!(of_three(&[&behind]), Verdict::Agrees);
-        assert_eq!(of_three(&[&other, &other]), Verdict::Differs { index: 9 });
-        assert_eq!(of_three(&[&other, &third]), Verdict::Split { index: 9 });
-        assert_eq!(of_three(&[&other]), Verdict::Unknown);
-        assert_eq!(of_three(&[&other, &nothing]), Verdict::Unknown);
-        assert_eq!(of_three(&[]), Verdict::Unknown);
+        assert_eq!(of_three(&[&same, &other]), DigestComparison::Agrees);
+        assert_eq!(of_three(&[&same]), DigestComparison::Agrees);
+        assert_eq!(of_three(&[&behind]), DigestComparison::Agrees);
+        assert_eq!(of_three(&[&other, &other]), DigestComparison::Differs { index: 9 });
+        assert_eq!(of_three(&[&other, &third]), DigestComparison::Split { index: 9 });
+        assert_eq!(of_three(&[&other]), DigestComparison::Unknown);
+        assert_eq!(of_three(&[&other, &nothing]), DigestComparison::Unknown);
+        assert_eq!(of_three(&[]), DigestComparison::Unknown);
         // One of one is a quorum; a learner has no vote.
-        assert_eq!(judge(&own, true, 1, &[]), Verdict::Agrees);
+        assert_eq!(judge(&own, true, 1, &[]), DigestComparison::Agrees);
         assert_eq!(
             judge(&own, false, 1, std::slice::from_ref(&other)),
-            Verdict::Differs { index: 9 }
+            DigestComparison::Differs { index: 9 }
         );
-        assert_eq!(judge(&own, false, 3, &[same.clone(), other]), Verdict::Unknown);
-        assert_eq!(judge(&[], true, 3, &[same]), Verdict::Unknown);
+        assert_eq!(judge(&own, false, 3, &[same.clone(), other]), DigestComparison::Unknown);
+        assert_eq!(judge(&[], true, 3, &[same]), DigestComparison::Unknown);
     }
 }

@@ -7,12 +7,12 @@ use std::slice;
 
 use instar_config::Environment;
 use instar_storage::Overlay;
-use instar_storage::host_table::name_of;
+use instar_storage::host_table::digest_name;
 use proto::instar::log::Slots;
 use proto::instar::log::host_command::Kind;
 
 use super::active::{obtain, under};
-use super::machine::commands::{self as machine_commands, Circumstances, kind_of};
+use super::machine::commands::{self as machine_commands, CommandContext, kind_of};
 use super::machine::{auto_rollback, environment, schema};
 use super::module::hooks::ActiveModules;
 use super::module::removal;
@@ -20,7 +20,7 @@ use super::stall::Hindrance;
 use super::{Applier, command_of, commands_of};
 use crate::metrics::metrics;
 use crate::raft::types::{Command, Entry};
-use crate::runtime::{self, Applied, ApplyError, Cost, Machine, Outcome, Spent};
+use crate::runtime::{self, Applied, ApplyError, Cost, Machine, Outcome, ReusableInstance};
 
 /// What some entries did.
 pub struct Execution {
@@ -38,7 +38,7 @@ impl Execution {
     /// Of an entry that the machine has no part in.
     pub fn of_host(entry: &Entry, overlay: Overlay, outcome: Outcome) -> Self {
         let commands = commands_of(slice::from_ref(entry), overlay.base().mark().time_ms);
-        let (spent, cost) = (Spent::default(), Cost::default());
+        let (spent, cost) = (ReusableInstance::default(), Cost::default());
         let applied = Applied { overlay, outcomes: vec![outcome], spent, cost };
         Self { entries: 1, commands, applied, switch: None, modules: None }
     }
@@ -118,7 +118,7 @@ impl Applier {
         let view = self.state.view();
         let revision = view.mark().revision;
         let membership = self.progress.applied_membership();
-        let circumstances = Circumstances {
+        let circumstances = CommandContext {
             active: self.machine.digest(),
             description: self.machine.description(),
             voters: membership.stored.membership().voter_ids().collect(),
@@ -162,7 +162,7 @@ impl Applier {
         if machine.digest() != self.machine.digest() {
             self.shadows.end("another machine became active: begin again");
             tracing::info!(
-                machine = name_of(&machine.digest()),
+                machine = digest_name(&machine.digest()),
                 version = machine.description().version,
                 "another machine is active"
             );

@@ -1,9 +1,9 @@
 //! Raft's handles, with the reply type that the apply thread produces.
 
-use crate::raft::handle::{Shard, Shards};
+use crate::raft::handle::{RaftHandle, RaftHandles};
 use crate::runtime::Outcome;
 
 /// One thread's handle for proposals and linearizable reads.
-pub type Handle = Shard<Outcome>;
+pub type Handle = RaftHandle<Outcome>;
 /// The handles of all threads.
-pub type Handles = Shards<Outcome>;
+pub type Handles = RaftHandles<Outcome>;

@@ -9,7 +9,7 @@ use proto::instar::kv::request::Kind;
 use proto::instar::kv::{Asker, Request};
 
 /// A request of the host's own, encoded.
-pub fn by_host(kind: Kind) -> Bytes {
+pub fn internal_request(kind: Kind) -> Bytes {
     let mut request = Request { kind: Some(kind) }.encode_to_vec();
     request.extend(mark());
     request.into()

@@ -27,21 +27,21 @@ pub(crate) mod stall;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use active::{Replica, as_activated};
+pub use active::{RecoveredState, as_activated};
 pub use auth_state::{
     TokenKey, is_enabled as is_authentication_enabled,
     is_known_everywhere as is_authentication_known, is_known_to as knows_authentication, token_key,
 };
-pub use digests::Verdict;
+pub use digests::DigestComparison;
 pub use events::event::WatchEvent;
 pub use events::feed::{EventBatch, EventFeed};
-pub use events::prefix_filter::Attention;
+pub use events::prefix_filter::PrefixFilter;
 pub use handles::Handle;
-pub use internal_request::{by_host, mark as host_mark};
+pub use internal_request::{internal_request, mark as host_mark};
 pub use machine::commands::{MachineDigest, blobs, component, readiness, slots};
 pub use machine::environment::{command as settle_command, of as environment_of};
 pub use machine::schema::{check_rehearsed, check_successor};
-pub use machine::shadow::{Rehearsal, ShadowRefused};
+pub use machine::shadow::{ShadowRefused, ShadowRun};
 pub use machine::standby::Standby;
 pub use module::commands::{is_disabled_by_failures, module_slots, row_prefix};
 pub use module::kv_access::MachineKeys;
@@ -58,7 +58,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use instar_config::limits;
-use instar_storage::{AppliedId, Defragmentation, Mark, State, StorageError, View, snapshot};
+use instar_storage::{
+    AppliedId, AppliedState, Defragmentation, State, StorageError, View, snapshot,
+};
 use proto::instar::log::Slots;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::Xxh3;
@@ -68,18 +70,18 @@ use crate::apply::operation_metrics as operations;
 use crate::metrics::metrics;
 use crate::raft::Apply;
 use crate::raft::clock::ReplicatedClock;
-use crate::raft::error::RequestError;
-use crate::raft::log::sync_scheduler::LogPace;
+use crate::raft::error::ProposeError;
+use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::membership::AppliedMembership;
-use crate::raft::status::{Expelled, OutOfService, Progress};
+use crate::raft::status::{EvictionReason, MemberStatus, OutOfService};
 use crate::raft::temporary_file::TemporaryFile;
-use crate::raft::types::{self, Command, Entry, Origin, StoredMembership};
-use crate::runtime::{self, Applied, Machine, Machines, Outcome, UpkeepError};
-use active::Running;
-use digests::{Digest, Digests};
+use crate::raft::types::{self, Command, Entry, ProposalId, StoredMembership};
+use crate::runtime::{self, Applied, ComponentRegistry, Machine, Outcome, StepError};
+use active::ActiveComponents;
+use digests::{Digest, DigestHistory};
 use dispatch::Execution;
 use events::feed;
-use machine::shadow::Shadows;
+use machine::shadow::ShadowSlot;
 use machine::upload_views::Arrivals;
 use module::hooks::ActiveModules;
 use stall::{Backlog, Hindrance, Stall};
@@ -189,20 +191,20 @@ pub struct Applier {
     pub slow_apply: Duration,
     pub state: State,
     pub machine: Machine,
-    pub machines: Arc<Machines>,
+    pub machines: Arc<ComponentRegistry>,
     /// Which machines run, as the state has it.
     pub slots: Slots,
     pub modules: ActiveModules,
     pub shards: Arc<Handles>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     pub clock: Arc<ReplicatedClock>,
     pub feed: Arc<EventFeed>,
     /// Up to which index the state on disk covers the log (`log_store` purges no further).
     pub durable_applied_index: Arc<AtomicU64>,
-    pub log_pace: Arc<LogPace>,
+    pub log_pace: Arc<SyncScheduler>,
     pub observers: Vec<Arc<dyn Observer>>,
-    pub digests: Arc<Digests>,
-    pub shadows: Arc<Shadows>,
+    pub digests: Arc<DigestHistory>,
+    pub shadows: Arc<ShadowSlot>,
     pub arrivals: Arc<Arrivals>,
     /// The last entry that was passed over, because this member is out of service.
     pub passed_over_index: u64,
@@ -326,7 +328,7 @@ impl Applier {
             let (before, behind) =
                 entries.into_iter().partition(|entry| Some(entry.log_id.index) <= covered);
             entries = behind;
-            self.fail_waiters(&before, &RequestError::LeaderLost);
+            self.fail_waiters(&before, &ProposeError::LeaderLost);
             if entries.is_empty() {
                 return Ok(());
             }
@@ -429,7 +431,7 @@ impl Applier {
         self.progress.set_applied(applied_index, task_pending);
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
         self.shards.complete(origins.zip(outcomes.into_iter().map(Ok)));
-        self.shards.fail(entries.iter().filter_map(out_of_term), RequestError::TermOver);
+        self.shards.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
         self.machine.stand_by(spent, &self.state.view());
         self.state.make_room().map_err(io::Error::other)
     }
@@ -442,10 +444,10 @@ impl Applier {
         self.fail_waiters(entries, &why.into());
     }
 
-    fn fail_waiters(&self, entries: &[Entry], error: &RequestError) {
+    fn fail_waiters(&self, entries: &[Entry], error: &ProposeError) {
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
         self.shards.fail(origins, error.clone());
-        self.shards.fail(entries.iter().filter_map(out_of_term), RequestError::TermOver);
+        self.shards.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
     }
 
     /// The membership that the entries lead to; none if they leave it as it is.
@@ -465,7 +467,7 @@ impl Applier {
         let is_removed = membership.removed.contains(&self.own_id);
         self.progress.set_applied_membership(membership);
         if is_removed {
-            self.progress.set_expelled(Expelled::Removed);
+            self.progress.set_expelled(EvictionReason::Removed);
         }
     }
 
@@ -527,9 +529,9 @@ impl Applier {
     }
 
     pub(crate) fn install(&mut self, path: &Path) -> io::Result<()> {
-        metrics().works.installing.set(1);
+        metrics().maintenance.installing.set(1);
         let installed = self.install_file(path);
-        metrics().works.installing.set(0);
+        metrics().maintenance.installing.set(0);
         installed
     }
 
@@ -574,7 +576,8 @@ impl Applier {
 
     /// Runs what the state says is to run, where that did not come about here, entry by entry.
     pub(crate) fn take_up_state(&mut self, must_rebuild: bool) -> Result<(), Hindrance> {
-        let Running { machine, slots, modules } = Running::of(&mut self.state, &self.machines)?;
+        let ActiveComponents { machine, slots, modules } =
+            ActiveComponents::of(&mut self.state, &self.machines)?;
         self.switch_machine(machine, slots);
         self.modules = modules;
         if must_rebuild {
@@ -585,7 +588,7 @@ impl Applier {
 }
 
 /// Fills the derived tables.
-pub fn rebuild(machine: &Machine, state: &mut State) -> Result<(), UpkeepError> {
+pub fn rebuild(machine: &Machine, state: &mut State) -> Result<(), StepError> {
     state.rebuild(|tables| machine.rebuild(tables))
 }
 
@@ -596,7 +599,7 @@ pub(crate) fn command_of(entry: &Entry) -> Option<&Command> {
 }
 
 /// Who waits for a command that is passed over.
-fn out_of_term(entry: &Entry) -> Option<Origin> {
+fn out_of_term(entry: &Entry) -> Option<ProposalId> {
     let command = types::command(entry).filter(|command| !is_in_term(command, entry));
     command.map(|command| command.origin)
 }
@@ -618,7 +621,7 @@ pub(crate) fn commands_of(entries: &[Entry], mut time_ms: u64) -> Vec<runtime::E
 
 /// Moves the mark behind the entries. Gives the digest behind each of them.
 pub(crate) fn advance(
-    mark: &mut Mark,
+    mark: &mut AppliedState,
     entries: &[Entry],
     commands: &[runtime::Entry],
     outcomes: &[Outcome],

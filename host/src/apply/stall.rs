@@ -14,7 +14,7 @@ use instar_storage::StorageError;
 use super::Applier;
 use crate::raft::status::{CATCHING_UP, OutOfService};
 use crate::raft::types::Entry;
-use crate::runtime::{ApplyError, CallError, LocalFailure, UpkeepError};
+use crate::runtime::{ApplyError, CallError, LocalFailure, StepError};
 
 /// When something that failed for this member's own reasons is tried again: after a second, then after twice as long each
 /// time, up to a minute.
@@ -71,10 +71,10 @@ impl From<ApplyError> for Hindrance {
     }
 }
 
-impl From<UpkeepError> for Hindrance {
-    fn from(error: UpkeepError) -> Self {
+impl From<StepError> for Hindrance {
+    fn from(error: StepError) -> Self {
         match error {
-            UpkeepError::Failed(CallError::Local(failure)) => failure.into(),
+            StepError::Failed(CallError::Local(failure)) => failure.into(),
             // The machine's own failure: another build of it may be put in its place.
             error => Hindrance::CannotRun(error.to_string()),
         }

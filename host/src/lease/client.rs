@@ -6,9 +6,9 @@ use std::time::Duration;
 use instar_config::limits;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::lessor::{Keeper, KeeperLinks};
-use crate::node::{LeaseAnswer, LeaseAsk, LeaseRound, LeaseTime, LeaseTimes};
-use crate::raft::error::RequestError;
+use super::lessor::{Lessor, LessorLinks};
+use crate::node::{Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
+use crate::raft::error::ProposeError;
 
 /// How long to wait before asking again after a lease that is about to be revoked, or a leader that has just lost its
 /// leadership.
@@ -16,25 +16,25 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A question that waits for the next round. The answer comes with the index of the state that it was given on.
 struct Waiting {
-    ask: LeaseAsk,
-    reply: oneshot::Sender<Result<(LeaseTime, u64), RequestError>>,
+    ask: TtlRequest,
+    reply: oneshot::Sender<Result<(Ttl, u64), ProposeError>>,
 }
 
 /// The way to the leader's keeper.
-pub struct Leases {
-    keeper: Arc<Keeper>,
-    links: KeeperLinks,
-    rounds: mpsc::Sender<LeaseRound>,
+pub struct LeaseClient {
+    keeper: Arc<Lessor>,
+    links: LessorLinks,
+    rounds: mpsc::Sender<TtlBatch>,
     request_timeout: Duration,
     waiting: Mutex<Vec<Waiting>>,
     filled: Notify,
 }
 
-impl Leases {
+impl LeaseClient {
     pub fn new(
-        keeper: Arc<Keeper>,
-        links: KeeperLinks,
-        rounds: mpsc::Sender<LeaseRound>,
+        keeper: Arc<Lessor>,
+        links: LessorLinks,
+        rounds: mpsc::Sender<TtlBatch>,
         request_timeout: Duration,
     ) -> Self {
         let waiting = Mutex::default();
@@ -42,48 +42,48 @@ impl Leases {
     }
 
     /// Renews a lease: the seconds that it has from now on; none if there is no such lease.
-    pub async fn renew(&self, id: i64) -> Result<Option<i64>, RequestError> {
-        self.ask(LeaseAsk { id, renew: true }).await.map(|(seconds, _)| seconds)
+    pub async fn renew(&self, id: i64) -> Result<Option<i64>, ProposeError> {
+        self.ask(TtlRequest { id, renew: true }).await.map(|(seconds, _)| seconds)
     }
 
     /// The seconds that a lease has left; none if there is no such lease. When it returns, this member is as far as the
     /// leader was that said so.
-    pub async fn remaining(&self, id: i64) -> Result<Option<i64>, RequestError> {
-        let (seconds, applied_index) = self.ask(LeaseAsk { id, renew: false }).await?;
+    pub async fn remaining(&self, id: i64) -> Result<Option<i64>, ProposeError> {
+        let (seconds, applied_index) = self.ask(TtlRequest { id, renew: false }).await?;
         let applied = self.links.progress.wait_applied(applied_index);
         tokio::time::timeout(self.request_timeout, applied)
             .await
-            .map_err(|_| RequestError::TimedOut)?;
+            .map_err(|_| ProposeError::TimedOut)?;
         Ok(seconds)
     }
 
-    async fn ask(&self, ask: LeaseAsk) -> Result<(Option<i64>, u64), RequestError> {
+    async fn ask(&self, ask: TtlRequest) -> Result<(Option<i64>, u64), ProposeError> {
         let asking = async {
             loop {
                 match self.ask_once(ask).await? {
-                    (LeaseTime::Seconds(seconds), index) => return Ok((Some(seconds), index)),
-                    (LeaseTime::Unknown, index) => return Ok((None, index)),
-                    (LeaseTime::Pending, _) => tokio::time::sleep(RETRY_DELAY).await,
+                    (Ttl::Seconds(seconds), index) => return Ok((Some(seconds), index)),
+                    (Ttl::Unknown, index) => return Ok((None, index)),
+                    (Ttl::Pending, _) => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         };
         tokio::time::timeout(self.request_timeout, asking)
             .await
-            .map_err(|_| RequestError::TimedOut)?
+            .map_err(|_| ProposeError::TimedOut)?
     }
 
-    async fn ask_once(&self, ask: LeaseAsk) -> Result<(LeaseTime, u64), RequestError> {
+    async fn ask_once(&self, ask: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
         let answer = {
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
             if waiting.len() >= limits::LEASE_ASKS_PER_SHARD {
-                return Err(RequestError::TooManyRequests);
+                return Err(ProposeError::TooManyRequests);
             }
             let (reply, answer) = oneshot::channel();
             waiting.push(Waiting { ask, reply });
             answer
         };
         self.filled.notify_one();
-        answer.await.map_err(|_| RequestError::Stopped)?
+        answer.await.map_err(|_| ProposeError::Stopped)?
     }
 
     /// The rounds; to be run on the client runtime until the member stops.
@@ -100,9 +100,9 @@ impl Leases {
                 self.filled.notified().await;
                 continue;
             }
-            let asks: Vec<LeaseAsk> = round.iter().map(|waiting| waiting.ask).collect();
+            let asks: Vec<TtlRequest> = round.iter().map(|waiting| waiting.ask).collect();
             match self.round(asks).await {
-                Ok(LeaseTimes { times, applied_index }) => {
+                Ok(Ttls { times, applied_index }) => {
                     for (waiting, time) in round.into_iter().zip(times) {
                         drop(waiting.reply.send(Ok((time, applied_index))));
                     }
@@ -116,18 +116,18 @@ impl Leases {
         }
     }
 
-    async fn round(&self, asks: Vec<LeaseAsk>) -> Result<LeaseTimes, RequestError> {
+    async fn round(&self, asks: Vec<TtlRequest>) -> Result<Ttls, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        let round = LeaseRound { asks: asks.clone(), reply };
-        self.rounds.send(round).await.map_err(|_| RequestError::Stopped)?;
-        match answer.await.map_err(|_| RequestError::Stopped)?? {
-            LeaseAnswer::Told(times) => Ok(times),
-            LeaseAnswer::Leads { term, index } => {
+        let round = TtlBatch { asks: asks.clone(), reply };
+        self.rounds.send(round).await.map_err(|_| ProposeError::Stopped)?;
+        match answer.await.map_err(|_| ProposeError::Stopped)?? {
+            TtlResponse::Told(times) => Ok(times),
+            TtlResponse::Leads { term, index } => {
                 let times = self.keeper.times(&asks, (term, index), &self.links);
                 let times = tokio::time::timeout(self.request_timeout, times).await;
                 // A term that has just ended is as good as a lease that is about to.
-                Ok(times.map_err(|_| RequestError::TimedOut)?.unwrap_or_else(|| LeaseTimes {
-                    times: vec![LeaseTime::Pending; asks.len()],
+                Ok(times.map_err(|_| ProposeError::TimedOut)?.unwrap_or_else(|| Ttls {
+                    times: vec![Ttl::Pending; asks.len()],
                     applied_index: 0,
                 }))
             }

@@ -12,9 +12,9 @@ use super::row::LeaseTables;
 use super::timers::{Renewal, Timers};
 use crate::apply::{Handle, Observer};
 use crate::metrics::metrics;
-use crate::node::{LeaseAsk, LeaseTime, LeaseTimes, PeerLeaseRound};
-use crate::raft::error::RequestError;
-use crate::raft::{Leadership, Progress};
+use crate::node::{PeerTtlBatch, Ttl, TtlRequest, Ttls};
+use crate::raft::error::ProposeError;
+use crate::raft::{Leadership, MemberStatus};
 use crate::runtime::Outcome;
 
 /// How long to wait after a proposal that did not come through.
@@ -23,14 +23,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The timers of the member that leads; none on any other.
-pub struct Keeper {
+pub struct Lessor {
     tables: Option<LeaseTables>,
     minimum_ttl_s: i64,
     /// On top of the time that a lease has when another leader begins: at least that of an election.
     extension: Duration,
     timers: Mutex<Option<Timers>>,
     /// Has the clock of the timers; set when the keeper begins to run.
-    progress: OnceLock<Arc<Progress>>,
+    progress: OnceLock<Arc<MemberStatus>>,
     /// The term of the timers; 0 while there are none.
     term: watch::Sender<u64>,
     /// Told when something may be due earlier than before.
@@ -39,13 +39,13 @@ pub struct Keeper {
 
 /// What the keeper needs of raft.
 #[derive(Clone)]
-pub struct KeeperLinks {
+pub struct LessorLinks {
     pub shard: Arc<Handle>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     pub views: Views,
 }
 
-impl Observer for Keeper {
+impl Observer for Lessor {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
         let Some(tables) = self.tables else { return };
         let changes = outcomes.iter().flat_map(|outcome| &outcome.events);
@@ -71,7 +71,7 @@ impl Observer for Keeper {
     }
 }
 
-impl Keeper {
+impl Lessor {
     pub fn new(tables: &[TableSpec], minimum_ttl_s: i64, extension: Duration) -> Self {
         Self {
             tables: LeaseTables::find(tables),
@@ -94,7 +94,7 @@ impl Keeper {
     }
 
     /// Runs until raft is gone.
-    pub async fn run(self: Arc<Self>, links: KeeperLinks, peers: mpsc::Receiver<PeerLeaseRound>) {
+    pub async fn run(self: Arc<Self>, links: LessorLinks, peers: mpsc::Receiver<PeerTtlBatch>) {
         self.progress.get_or_init(|| links.progress.clone());
         tokio::select! {
             () = self.follow_leadership(&links) => {}
@@ -103,7 +103,7 @@ impl Keeper {
         }
     }
 
-    async fn follow_leadership(&self, links: &KeeperLinks) {
+    async fn follow_leadership(&self, links: &LessorLinks) {
         let mut changes = links.progress.subscribe_leadership();
         loop {
             let Leadership { term, leads } = *changes.borrow_and_update();
@@ -124,7 +124,7 @@ impl Keeper {
 
     /// Makes the timers of a term, once everything of earlier terms is applied here: then what an earlier leader had
     /// decided, renewed or noted is either in the state, or will never be.
-    async fn begin(&self, term: u64, links: &KeeperLinks) {
+    async fn begin(&self, term: u64, links: &LessorLinks) {
         let Some(tables) = self.tables else { return std::future::pending().await };
         while links.shard.read_index().await.is_err() {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -180,7 +180,7 @@ impl Keeper {
     }
 
     /// Proposes what is due, one command at a time: however many leases are over at once, writes have their share.
-    async fn propose_due(&self, links: &KeeperLinks) {
+    async fn propose_due(&self, links: &LessorLinks) {
         let mut has_to_wait = false;
         loop {
             let began = Instant::now();
@@ -201,7 +201,7 @@ impl Keeper {
     }
 
     /// False if nothing was due.
-    async fn propose_once(&self, links: &KeeperLinks) -> Result<bool, RequestError> {
+    async fn propose_once(&self, links: &LessorLinks) -> Result<bool, ProposeError> {
         let before = self.now();
         if !self.timers().as_mut().is_some_and(|timers| timers.has_due(before)) {
             return Ok(false);
@@ -227,7 +227,7 @@ impl Keeper {
     }
 
     /// Revokes leases whose time is over; false if there are none.
-    async fn expire(&self, now: Instant, links: &KeeperLinks) -> Result<bool, RequestError> {
+    async fn expire(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
         let (expired, term) = {
             let mut timers = self.timers();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
@@ -263,7 +263,7 @@ impl Keeper {
     }
 
     /// Notes what leases have left, of which that was not noted for long; false if there are none.
-    async fn checkpoint(&self, now: Instant, links: &KeeperLinks) -> Result<bool, RequestError> {
+    async fn checkpoint(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
         let submitted = {
             let mut timers = self.timers();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
@@ -282,12 +282,12 @@ impl Keeper {
     /// leases.
     pub async fn times(
         &self,
-        asks: &[LeaseAsk],
+        asks: &[TtlRequest],
         (term, index): (u64, u64),
-        links: &KeeperLinks,
-    ) -> Option<LeaseTimes> {
+        links: &LessorLinks,
+    ) -> Option<Ttls> {
         self.wait_begun(term, links).await?;
-        let mut times = vec![LeaseTime::Unknown; asks.len()];
+        let mut times = vec![Ttl::Unknown; asks.len()];
         let mut open: Vec<usize> = (0..asks.len()).collect();
         let mut applied = false;
         loop {
@@ -307,7 +307,7 @@ impl Keeper {
                 applied = true;
                 open = unknown;
             } else {
-                return Some(LeaseTimes { times, applied_index: links.progress.applied_index() });
+                return Some(Ttls { times, applied_index: links.progress.applied_index() });
             }
         }
     }
@@ -316,16 +316,16 @@ impl Keeper {
     /// are being taken back.
     fn look(
         &self,
-        asks: &[LeaseAsk],
+        asks: &[TtlRequest],
         open: &[usize],
-        times: &mut [LeaseTime],
+        times: &mut [Ttl],
         term: u64,
-        links: &KeeperLinks,
+        links: &LessorLinks,
     ) -> Option<(
         Vec<usize>,
         Option<(
             Vec<(usize, u64)>,
-            impl Future<Output = Result<Outcome, RequestError>> + Send + 'static,
+            impl Future<Output = Result<Outcome, ProposeError>> + Send + 'static,
         )>,
     )> {
         let (mut unknown, mut checkpointed, mut renewed) = (Vec::new(), Vec::new(), 0);
@@ -333,7 +333,7 @@ impl Keeper {
         let mut timers = self.timers();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
         for place in open {
-            let LeaseAsk { id, renew } = asks[*place];
+            let TtlRequest { id, renew } = asks[*place];
             let renewal = match renew {
                 true => timers.renew(id, now),
                 false => timers.remaining_s(id, now).map_or(Renewal::Unknown, Renewal::Renewed),
@@ -341,16 +341,16 @@ impl Keeper {
             times[*place] = match renewal {
                 Renewal::Renewed(seconds) => {
                     renewed += u64::from(renew);
-                    LeaseTime::Seconds(seconds)
+                    Ttl::Seconds(seconds)
                 }
-                Renewal::Expired => LeaseTime::Pending,
+                Renewal::Expired => Ttl::Pending,
                 Renewal::Unknown => {
                     unknown.push(*place);
-                    LeaseTime::Unknown
+                    Ttl::Unknown
                 }
                 Renewal::Checkpointed(checkpoint) => {
                     checkpointed.push((*place, checkpoint));
-                    LeaseTime::Pending
+                    Ttl::Pending
                 }
             };
         }
@@ -367,7 +367,7 @@ impl Keeper {
     }
 
     /// Waits until there are timers of this term; none if the term is over.
-    async fn wait_begun(&self, term: u64, links: &KeeperLinks) -> Option<()> {
+    async fn wait_begun(&self, term: u64, links: &LessorLinks) -> Option<()> {
         let mut begun = self.term.subscribe();
         let mut leadership = links.progress.subscribe_leadership();
         loop {
@@ -386,10 +386,10 @@ impl Keeper {
 
     async fn answer_peers(
         self: Arc<Self>,
-        links: &KeeperLinks,
-        mut rounds: mpsc::Receiver<PeerLeaseRound>,
+        links: &LessorLinks,
+        mut rounds: mpsc::Receiver<PeerTtlBatch>,
     ) {
-        while let Some(PeerLeaseRound { asks, term, index, reply }) = rounds.recv().await {
+        while let Some(PeerTtlBatch { asks, term, index, reply }) = rounds.recv().await {
             let (keeper, links) = (self.clone(), links.clone());
             tokio::spawn(async move {
                 // A peer that has given up asks again.

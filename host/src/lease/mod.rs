@@ -27,5 +27,5 @@ mod row;
 mod tests;
 mod timers;
 
-pub use client::Leases;
-pub use lessor::{Keeper, KeeperLinks};
+pub use client::LeaseClient;
+pub use lessor::{Lessor, LessorLinks};

@@ -7,7 +7,7 @@ use instar_storage::{State, TableKind, TableSpec, files};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::lessor::Keeper;
+use super::lessor::Lessor;
 use super::row::{LeaseRow, LeaseTables};
 use super::timers::{CHECKPOINT_INTERVAL, Renewal, Timers};
 
@@ -246,7 +246,7 @@ async fn a_leader_that_cannot_read_the_leases_tries_again() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &[spec(3, "key")]).unwrap();
     let views = state.views();
-    let keeper = Keeper::new(&tables, MINIMUM_TTL_S, EXTENSION);
+    let keeper = Lessor::new(&tables, MINIMUM_TTL_S, EXTENSION);
     let found = LeaseTables::find(&tables).unwrap();
     assert!(found.all(&views.latest()).is_err(), "the tables are not there yet");
     let make = keeper.make_timers(found, 7, &views);

@@ -9,7 +9,7 @@ use super::registrar::Registrar;
 
 /// What is looked up when the metrics are asked for.
 #[derive(Debug, Clone, Default)]
-pub struct Figures {
+pub struct Gauges {
     pub member_id: u64,
     pub etcd_version: &'static str,
     pub cluster_version: &'static str,
@@ -105,7 +105,7 @@ impl FigureGauges {
         }
     }
 
-    pub(super) fn set(&self, figures: &Figures) {
+    pub(super) fn set(&self, figures: &Gauges) {
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         let local = member_label(figures.member_id);
         self.id.with_label_values(&[&local]).set(1);

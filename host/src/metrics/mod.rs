@@ -3,7 +3,7 @@
 //! - Anyone may record; nobody but the API reads. It knows nothing of who records.
 //! - Recording is an atomic addition, or two for a histogram: never a lock, an allocation or a system call. Requests are
 //!   counted by `calls`, a client thread for itself; what is recorded here is recorded once a batch.
-//! - What only has to be looked up is set when it is asked for (`Figures`), and costs nothing before.
+//! - What only has to be looked up is set when it is asked for (`Gauges`), and costs nothing before.
 
 mod calls;
 mod gauges;
@@ -25,7 +25,7 @@ use prometheus::{
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use gauges::FigureGauges;
-pub use gauges::{Figures, MachineFigure};
+pub use gauges::{Gauges, MachineFigure};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;
@@ -72,7 +72,7 @@ pub struct Metrics {
     pub operations: store::Operations,
     pub leases: store::Leases,
     pub watches: store::Watches,
-    pub works: store::Works,
+    pub maintenance: store::Maintenance,
 
     // What clients ask for.
     pub health: Health,
@@ -221,7 +221,7 @@ impl Metrics {
             operations: store::Operations::new(&mut to),
             leases: store::Leases::new(&mut to),
             watches: store::Watches::new(&mut to),
-            works: store::Works::new(&mut to),
+            maintenance: store::Maintenance::new(&mut to),
             health: Health::new(&mut to),
             calls: calls::Vectors::new(&mut to),
             registry: Registry::new(),
@@ -236,7 +236,7 @@ impl Metrics {
     ///
     /// # Errors
     /// A metric that cannot be written, which is a mistake of this module.
-    pub fn render(&self, figures: &Figures, calls: &Calls) -> Result<Vec<u8>, prometheus::Error> {
+    pub fn render(&self, figures: &Gauges, calls: &Calls) -> Result<Vec<u8>, prometheus::Error> {
         let gauges = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
         gauges.set(figures);
         self.calls.set(calls);

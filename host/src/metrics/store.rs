@@ -112,7 +112,7 @@ impl Watches {
 }
 
 /// What is done now and then, on behalf of operators and other members.
-pub struct Works {
+pub struct Maintenance {
     pub hash_seconds: Histogram,
     pub hash_rev_seconds: Histogram,
     pub defragment_seconds: Histogram,
@@ -164,9 +164,9 @@ impl Damage {
     }
 }
 
-impl Works {
-    pub(super) fn new(to: &mut Registrar) -> Works {
-        Works {
+impl Maintenance {
+    pub(super) fn new(to: &mut Registrar) -> Maintenance {
+        Maintenance {
             hash_seconds: to.histogram(
                 "etcd_mvcc_hash_duration_seconds",
                 "The latency distribution of storage hash operation.",

@@ -34,7 +34,7 @@ fn calls_of_all_threads_are_added_up() {
         calls.checked(thread, Shape::Unary, "3.7");
         calls.checked(thread, Shape::Stream, "3.6");
     }
-    let text = metrics().render(&Figures { member_id: 0xab, ..Figures::default() }, &calls);
+    let text = metrics().render(&Gauges { member_id: 0xab, ..Gauges::default() }, &calls);
     let text = String::from_utf8(text.unwrap()).unwrap();
     let labels = r#"grpc_method="Get",grpc_service="s.S",grpc_type="unary""#;
     for line in [
@@ -65,7 +65,7 @@ fn versions_of_clients_take_no_more_room_than_they_may() {
     calls.checked(0, Shape::Unary, "0");
     calls.checked(0, Shape::Unary, "one too many");
     calls.checked(0, Shape::Unary, &"9".repeat(CLIENT_VERSION_BYTES + 1));
-    let text = metrics().render(&Figures::default(), &calls).unwrap();
+    let text = metrics().render(&Gauges::default(), &calls).unwrap();
     let text = String::from_utf8(text).unwrap();
     let series = text.lines().filter(|line| line.starts_with("etcd_server_client_requests_total"));
     assert_eq!(series.count(), CLIENT_VERSIONS + 1, "{text}");
@@ -83,7 +83,7 @@ fn a_figure_of_the_machine_is_a_gauge_unless_there_is_one_of_its_name() {
         figure("zebras", -1),
         figure("aardvarks", 9),
     ];
-    let text = metrics().render(&Figures { machine, ..Figures::default() }, &calls()).unwrap();
+    let text = metrics().render(&Gauges { machine, ..Gauges::default() }, &calls()).unwrap();
     let text = String::from_utf8(text).unwrap();
     let told: Vec<&str> =
         text.lines().filter(|it| it.contains("aard") || it.contains("zeb")).collect();

@@ -13,7 +13,7 @@ impl Node {
         let node = self.clone();
         let work = tokio::spawn(async move {
             let _turn = node.defragmenting.lock().await;
-            let _timer = metrics().works.defragment_seconds.start_timer();
+            let _timer = metrics().maintenance.defragment_seconds.start_timer();
             let _inflight = Inflight::begin();
             let work = node.apply()?.begin_defragment().await?;
             let copying = tokio::task::spawn_blocking(move || {
@@ -35,13 +35,13 @@ struct Inflight;
 
 impl Inflight {
     fn begin() -> Inflight {
-        metrics().works.defragmenting.set(1);
+        metrics().maintenance.defragmenting.set(1);
         Inflight
     }
 }
 
 impl Drop for Inflight {
     fn drop(&mut self) {
-        metrics().works.defragmenting.set(0);
+        metrics().maintenance.defragmenting.set(0);
     }
 }

@@ -6,10 +6,10 @@ use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
 use proto::{Alarm, AlarmKind};
 
-use crate::apply::by_host;
+use crate::apply::internal_request;
 
 fn etcd(request: InternalRaftRequest) -> Bytes {
-    by_host(kv::request::Kind::Etcd(request))
+    internal_request(kv::request::Kind::Etcd(request))
 }
 
 /// A query for all alarms.
@@ -51,12 +51,12 @@ pub fn compact(revision: i64) -> Bytes {
 
 /// A query for the hash of the keys up to a revision; 0 is the current one.
 pub fn hash_kv(revision: i64) -> Bytes {
-    by_host(kv::request::Kind::HashKv(pb::HashKvRequest { revision }))
+    internal_request(kv::request::Kind::HashKv(pb::HashKvRequest { revision }))
 }
 
 /// A query for how far compactions are.
 pub fn compaction_progress() -> Bytes {
-    by_host(kv::request::Kind::CompactionStep(kv::CompactionStep::default()))
+    internal_request(kv::request::Kind::CompactionStep(kv::CompactionStep::default()))
 }
 
 /// The last revision whose compaction has removed all its rows; none if that is no answer to `compaction_progress`.

@@ -14,8 +14,8 @@ use crate::apply::component_gc;
 use crate::apply::handles::Handle;
 use crate::apply::machine::schema;
 use crate::apply::module::removal;
-use crate::raft::status::Progress;
-use crate::runtime::{ActiveReader, CallError, LocalFailure, QueryError};
+use crate::raft::status::MemberStatus;
+use crate::runtime::{ActiveQuerier, CallError, LocalFailure, QueryError};
 
 /// How often a leader with nothing to do looks again; what wakes it at once is an outcome that leaves work.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,9 +29,9 @@ const STEPS_AHEAD: u32 = 16;
 
 /// The task that asks the machine for its next command. It runs on the raft runtime.
 pub struct Upkeep {
-    pub reader: ActiveReader,
+    pub reader: ActiveQuerier,
     pub views: Views,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     /// A shard of its own, whose runtime is raft's.
     pub shard: Arc<Handle>,
 }
@@ -45,7 +45,7 @@ struct Ahead {
 
 impl Ahead {
     /// Waits until one more is not too many.
-    async fn step(&mut self, progress: &Progress) {
+    async fn step(&mut self, progress: &MemberStatus) {
         let on_disk = progress.wait_persisted();
         match self.steps < STEPS_AHEAD {
             true => drop(tokio::time::timeout(DISK_REST, on_disk).await),

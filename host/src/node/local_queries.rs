@@ -12,19 +12,23 @@ use instar_storage::Views;
 use tokio::sync::Mutex;
 
 use super::Node;
-use crate::raft::status::Progress;
-use crate::runtime::Machines;
+use crate::raft::status::MemberStatus;
+use crate::runtime::ComponentRegistry;
 
 /// Answers them for this member.
 pub struct LocalQueries {
     views: Views,
-    machines: Arc<Machines>,
-    progress: Arc<Progress>,
+    machines: Arc<ComponentRegistry>,
+    progress: Arc<MemberStatus>,
     turn: Arc<Mutex<()>>,
 }
 
 impl LocalQueries {
-    pub fn new(views: Views, machines: Arc<Machines>, progress: Arc<Progress>) -> Self {
+    pub fn new(
+        views: Views,
+        machines: Arc<ComponentRegistry>,
+        progress: Arc<MemberStatus>,
+    ) -> Self {
         Self { views, machines, progress, turn: Arc::default() }
     }
 

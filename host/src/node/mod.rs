@@ -15,7 +15,7 @@ pub(crate) mod start;
 mod tests;
 pub(crate) mod upgrade;
 
-pub use lease_queries::{LeaseAnswer, LeaseAsk, LeaseRound, LeaseTime, LeaseTimes, PeerLeaseRound};
+pub use lease_queries::{PeerTtlBatch, Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 pub use local_queries::LocalQueries;
 
 use std::io;
@@ -29,11 +29,11 @@ use tokio::sync::mpsc;
 
 use self::upgrade::Upgrade;
 use crate::apply::ApplyThread;
-use crate::apply::digests::Digests;
+use crate::apply::digests::DigestHistory;
 use crate::apply::events::feed::EventFeed;
 use crate::apply::handles::{Handle, Handles};
-use crate::apply::machine::shadow::Shadows;
-use crate::raft::{Consensus, Progress, RaftOptions};
+use crate::apply::machine::shadow::ShadowSlot;
+use crate::raft::{Consensus, MemberStatus, RaftOptions};
 
 /// What a member is started with.
 pub struct NodeOptions {
@@ -45,20 +45,20 @@ pub struct NodeOptions {
 /// A running member: consensus, the apply thread and the background tasks.
 pub struct Node {
     pub raft: Arc<Consensus>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     /// The events of applied entries.
     pub feed: Arc<EventFeed>,
-    pub shadows: Arc<Shadows>,
+    pub shadows: Arc<ShadowSlot>,
     pub upgrade: Arc<Upgrade>,
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
-    digests: Arc<Digests>,
+    digests: Arc<DigestHistory>,
     /// Held while the state is defragmented.
     defragmenting: tokio::sync::Mutex<()>,
     shards: Arc<Handles>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    lease_rounds: mpsc::Sender<LeaseRound>,
-    peer_lease_rounds: Mutex<Option<mpsc::Receiver<PeerLeaseRound>>>,
+    lease_rounds: mpsc::Sender<TtlBatch>,
+    peer_lease_rounds: Mutex<Option<mpsc::Receiver<PeerTtlBatch>>>,
 }
 
 impl Node {
@@ -88,12 +88,12 @@ impl Node {
     }
 
     /// Where the leader is asked for the time of leases.
-    pub fn lease_rounds(&self) -> mpsc::Sender<LeaseRound> {
+    pub fn lease_rounds(&self) -> mpsc::Sender<TtlBatch> {
         self.lease_rounds.clone()
     }
 
     /// What peers ask this member for while it leads. There is one receiver: later calls give none.
-    pub fn peer_lease_rounds(&self) -> Option<mpsc::Receiver<PeerLeaseRound>> {
+    pub fn peer_lease_rounds(&self) -> Option<mpsc::Receiver<PeerTtlBatch>> {
         self.peer_lease_rounds.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 

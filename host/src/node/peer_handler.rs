@@ -8,22 +8,22 @@ use instar_storage::Views;
 use proto::instar::peer as pb;
 use tokio::sync::{mpsc, oneshot};
 
-use super::lease_queries::{LeaseAsk, PeerLeaseRound};
+use super::lease_queries::{PeerTtlBatch, TtlRequest};
 use super::local_queries::LocalQueries;
 use super::upgrade::Upgrade;
-use crate::apply::digests::Digests;
+use crate::apply::digests::DigestHistory;
 use crate::apply::slots;
-use crate::raft::read::leadership_check::Confirmed;
+use crate::raft::read::leadership_check::ReadState;
 use crate::raft::{HandlerError, PeerHandler};
-use crate::runtime::ActiveReader;
+use crate::runtime::ActiveQuerier;
 
 pub struct NodePeerHandler {
-    pub digests: Arc<Digests>,
+    pub digests: Arc<DigestHistory>,
     pub views: Views,
     /// Peers send few queries, so one instance is enough.
-    pub reader: Mutex<ActiveReader>,
+    pub reader: Mutex<ActiveQuerier>,
     pub local_queries: LocalQueries,
-    pub lease_rounds: mpsc::Sender<PeerLeaseRound>,
+    pub lease_rounds: mpsc::Sender<PeerTtlBatch>,
     /// The component that the log starts with; empty if it is unknown.
     pub first_machine: Bytes,
     pub upgrade: Arc<Upgrade>,
@@ -47,12 +47,12 @@ impl PeerHandler for NodePeerHandler {
     fn lease_times(
         &self,
         requests: Vec<pb::LeaseAsk>,
-        Confirmed { term, index }: Confirmed,
+        ReadState { term, index }: ReadState,
     ) -> BoxFuture<'_, Option<pb::LeaseTimesResponse>> {
-        let asks = requests.iter().map(|it| LeaseAsk { id: it.id, renew: it.renew }).collect();
+        let asks = requests.iter().map(|it| TtlRequest { id: it.id, renew: it.renew }).collect();
         Box::pin(async move {
             let (reply, response) = oneshot::channel();
-            self.lease_rounds.send(PeerLeaseRound { asks, term, index, reply }).await.ok()?;
+            self.lease_rounds.send(PeerTtlBatch { asks, term, index, reply }).await.ok()?;
             Some(response.await.ok()??.into_pb())
         })
     }

@@ -5,7 +5,7 @@ use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
 use super::{Node, kv_requests};
-use crate::runtime::ActiveReader;
+use crate::runtime::ActiveQuerier;
 
 fn own(node: &Node) -> Alarm {
     Alarm { member_id: node.member_id(), kind: AlarmKind::Stalled }
@@ -22,7 +22,7 @@ pub async fn raise(node: &Node) {
 }
 
 /// To be called while the member serves: takes back what it, or an earlier process, has raised.
-pub fn take_back(node: &Node, views: &Views, reader: &mut ActiveReader) {
+pub fn take_back(node: &Node, views: &Views, reader: &mut ActiveQuerier) {
     match reader.query(&views.latest(), &kv_requests::list_alarms()) {
         Ok(answer) if kv_requests::alarms(&answer.body).contains(&own(node)) => {
             node.propose_unattended(kv_requests::disarm(own(node)));

@@ -15,11 +15,11 @@ use super::peer_handler::NodePeerHandler;
 use super::prepare::MachineKeeper;
 use super::upgrade::Upgrade;
 use super::{Node, NodeOptions, lease_queries};
-use crate::apply::active::{Replica, Running};
-use crate::apply::digests::{Digest, Digests};
+use crate::apply::active::{ActiveComponents, RecoveredState};
+use crate::apply::digests::{Digest, DigestHistory};
 use crate::apply::events::feed::EventFeed;
 use crate::apply::machine::auto_rollback;
-use crate::apply::machine::shadow::Shadows;
+use crate::apply::machine::shadow::ShadowSlot;
 use crate::apply::machine::upload_views::Arrivals;
 use crate::apply::{Applier, ApplyThread, Observer};
 use crate::raft::builder::Shared;
@@ -30,9 +30,9 @@ use crate::runtime::Outcome;
 struct Applying {
     apply: ApplyThread,
     thread: JoinHandle<()>,
-    digests: Arc<Digests>,
+    digests: Arc<DigestHistory>,
     feed: Arc<EventFeed>,
-    shadows: Arc<Shadows>,
+    shadows: Arc<ShadowSlot>,
     arrivals: Arc<Arrivals>,
 }
 
@@ -41,7 +41,7 @@ impl Node {
     pub async fn start(
         options: NodeOptions,
         log: (Log, LogState),
-        replica: Replica,
+        replica: RecoveredState,
         observers: Vec<Arc<dyn Observer>>,
         peer_listeners: Vec<PeerListener>,
     ) -> Result<Arc<Self>, StartError> {
@@ -105,18 +105,18 @@ impl Node {
 fn start_applying(
     shared: &Shared<Outcome>,
     slow_apply: Duration,
-    replica: Replica,
+    replica: RecoveredState,
     observers: Vec<Arc<dyn Observer>>,
 ) -> io::Result<Applying> {
-    let Replica { state, machines, running, stall } = replica;
-    let Running { machine, slots, modules } = running;
+    let RecoveredState { state, machines, running, stall } = replica;
+    let ActiveComponents { machine, slots, modules } = running;
     let (stall, reason) = stall.unzip();
     shared.progress.set_stalled(reason);
     let mark = state.view().mark().clone();
-    let digests = Arc::<Digests>::default();
+    let digests = Arc::<DigestHistory>::default();
     digests.restart_from(Digest { index: mark.applied_index(), digest: mark.digest });
     let feed = Arc::new(EventFeed::new(mark.revision, shared.shards.of_clients()));
-    let (shadows, arrivals) = (Arc::<Shadows>::default(), Arc::<Arrivals>::default());
+    let (shadows, arrivals) = (Arc::<ShadowSlot>::default(), Arc::<Arrivals>::default());
     let log = shared.log.clone();
     let (apply, thread) = ApplyThread::start(Applier {
         own_id: shared.peers.own_id(),

@@ -18,34 +18,34 @@ use super::consensus::Consensus;
 use super::disk_health;
 use super::election::driver::Elections;
 use super::error::StartError;
-use super::handle::{ReadRound, ShardLinks, Shards};
-use super::log::flush_callbacks::Flushes;
+use super::handle::{RaftChannels, RaftHandles, ReadIndexBatch};
+use super::log::flush_callbacks::FlushCallbacks;
 use super::log::force_new_cluster::force_new_cluster;
 use super::log::recovery::{begin_log, recover};
 use super::log::store::{LogStore, Recovered};
-use super::log::sync_scheduler::LogPace;
-use super::log::writer::LogThread;
+use super::log::sync_scheduler::SyncScheduler;
+use super::log::writer::LogWriter;
 use super::membership::AppliedMembership;
 use super::peer_service::heartbeats::Heartbeats;
 use super::peer_service::{self, PeerHandler, PeerListener, PeerService};
 use super::proposal::proposer::Proposer;
-use super::read::leadership_check::Confirmer;
+use super::read::leadership_check::LeadershipCheck;
 use super::read::read_index;
-use super::reconfigure::changer::MembershipKeeper;
+use super::reconfigure::changer::MembershipChanger;
 use super::retention::Retention;
 use super::state_machine::{Apply, Raft, StateMachine, applied_state};
-use super::status::Progress;
+use super::status::MemberStatus;
 use super::transport::client::{Network, Peers};
 use super::types::{Member, MemberAttributes, Proposal};
 
 /// What the state machine shares with consensus. `R` is the reply to a proposal.
 pub struct Shared<R> {
-    pub progress: Arc<Progress>,
-    pub shards: Arc<Shards<R>>,
+    pub progress: Arc<MemberStatus>,
+    pub shards: Arc<RaftHandles<R>>,
     pub peers: Arc<Peers>,
     pub clock: Arc<ReplicatedClock>,
     pub log: LogStore,
-    pub log_pace: Arc<LogPace>,
+    pub log_pace: Arc<SyncScheduler>,
     /// The state on disk covers the log up to this index. The log is never purged beyond it.
     pub durable_applied_index: Arc<AtomicU64>,
 }
@@ -55,10 +55,10 @@ pub struct ConsensusBuilder<R> {
     options: RaftOptions,
     views: Views,
     shared: Shared<R>,
-    flushes: Arc<Flushes>,
+    flushes: Arc<FlushCallbacks>,
     proposal_sender: mpsc::Sender<Vec<Proposal>>,
     proposals: mpsc::Receiver<Vec<Proposal>>,
-    reads: mpsc::Receiver<ReadRound>,
+    reads: mpsc::Receiver<ReadIndexBatch>,
 }
 
 impl<R: Send + 'static> ConsensusBuilder<R> {
@@ -75,16 +75,17 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         if membership.removed.contains(&options.own.member_id) {
             return Err(StartError::Removed);
         }
-        let progress = Arc::new(Progress::new(applied_index));
+        let progress = Arc::new(MemberStatus::new(applied_index));
         progress.set_membership(Arc::new(membership.stored.clone()));
         progress.set_applied_membership(membership.clone());
 
         let (log, recovered) = prepare_log(&options, log, &views, membership)?;
-        let (log_pace, flushes) = (Arc::<LogPace>::default(), Arc::<Flushes>::default());
+        let (log_pace, flushes) =
+            (Arc::<SyncScheduler>::default(), Arc::<FlushCallbacks>::default());
         let durable_applied_index = Arc::new(AtomicU64::new(applied_index));
         let reader = log.reader();
         let (writer, thread) =
-            LogThread::start(log, log_pace.clone(), flushes.clone(), progress.clone())?;
+            LogWriter::start(log, log_pace.clone(), flushes.clone(), progress.clone())?;
         let log = LogStore::new(
             writer,
             reader,
@@ -95,7 +96,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 
         let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
         let (read_rounds, reads) = mpsc::channel(limits::READ_ROUNDS);
-        let links = ShardLinks {
+        let links = RaftChannels {
             member_id: options.own.member_id,
             incarnation: options.process_incarnation,
             request_timeout: options.request_timeout,
@@ -108,11 +109,11 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             progress.clone(),
             options.election_timeout(),
             options.snapshot_directory.clone(),
-            options.dialler.clone(),
+            options.connector.clone(),
         );
         let shared = Shared {
             progress,
-            shards: Arc::new(Shards::new(options.shards, &links)),
+            shards: Arc::new(RaftHandles::new(options.shards, &links)),
             peers: Arc::new(peers),
             clock: Arc::new(ReplicatedClock::starting_at(view.mark().time_ms)),
             log,
@@ -195,7 +196,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             Raft::new(own_id, openraft_config(options)?, network, log.clone(), state_machine)
                 .await
                 .map_err(|error| StartError::Raft(error.to_string()))?;
-        let membership = MembershipKeeper::new(
+        let membership = MembershipChanger::new(
             own_id,
             raft.clone(),
             progress.clone(),
@@ -203,7 +204,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             election_timeout,
         );
         Ok(Consensus {
-            confirmer: Arc::new(Confirmer::new(raft.clone(), peers.clone())),
+            confirmer: Arc::new(LeadershipCheck::new(raft.clone(), peers.clone())),
             raft,
             runtime: tokio::runtime::Handle::current(),
             own_id,

@@ -14,12 +14,12 @@ use openraft::{Config, SnapshotPolicy};
 use super::election::timer::Timing;
 use super::error::StartError;
 use super::membership::ChangePolicy;
-use super::transport::client::OwnIdentity;
-use super::transport::connector::Dialler;
+use super::transport::client::LocalIdentity;
+use super::transport::connector::PeerConnector;
 
 /// What a member is started with.
 pub struct RaftOptions {
-    pub own: OwnIdentity,
+    pub own: LocalIdentity,
     pub name: String,
     pub client_urls: Vec<String>,
     /// The members that the cluster begins with, this one among them: id -> name and peer URLs. Every member must be
@@ -41,7 +41,7 @@ pub struct RaftOptions {
     pub change_policy: ChangePolicy,
     /// Begin as the only member, whatever the log says of others.
     pub force_new_cluster: bool,
-    pub dialler: Arc<Dialler>,
+    pub connector: Arc<PeerConnector>,
 }
 
 impl RaftOptions {

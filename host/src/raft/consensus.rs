@@ -13,14 +13,14 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
 use super::election::driver::Elections;
-use super::error::{Ended, MoveLeaderError, RequestError};
-use super::log::flush_callbacks::Flushes;
+use super::error::{ExitReason, MoveLeaderError, ProposeError};
+use super::log::flush_callbacks::FlushCallbacks;
 use super::membership::{MemberRecord, MembershipChange};
-use super::read::leader_client::Leader;
-use super::read::leadership_check::Confirmer;
-use super::reconfigure::changer::{Attempt, ChangeError, MembershipKeeper, is_leaving};
+use super::read::leader_client::LeaderClient;
+use super::read::leadership_check::LeadershipCheck;
+use super::reconfigure::changer::{Attempt, ChangeError, MembershipChanger, is_leaving};
 use super::state_machine::Raft;
-use super::status::{Expelled, Progress};
+use super::status::{EvictionReason, MemberStatus};
 use super::transport::client::Peers;
 use super::types::{Member, StoredMembership};
 
@@ -41,13 +41,13 @@ const LOST_DATA: &str = "it has lost its data since it joined, and with it what 
 /// Built by [`ConsensusBuilder`](super::ConsensusBuilder).
 pub struct Consensus {
     pub(super) raft: Raft,
-    pub(super) confirmer: Arc<Confirmer>,
+    pub(super) confirmer: Arc<LeadershipCheck>,
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) own_id: u64,
-    pub(super) progress: Arc<Progress>,
+    pub(super) progress: Arc<MemberStatus>,
     pub(super) clock: Arc<ReplicatedClock>,
     pub(super) peers: Arc<Peers>,
-    pub(super) membership: Arc<MembershipKeeper>,
+    pub(super) membership: Arc<MembershipChanger>,
     /// Asks the proposer to report when it holds no proposal.
     pub(super) drains: mpsc::Sender<oneshot::Sender<()>>,
     /// Notified once the membership has this member's name and URLs.
@@ -70,8 +70,8 @@ impl Consensus {
     }
 
     /// A client for requests that only the leader can answer.
-    pub fn leader_client(&self) -> Leader {
-        Leader {
+    pub fn leader_client(&self) -> LeaderClient {
+        LeaderClient {
             raft: self.raft.clone(),
             confirmer: self.confirmer.clone(),
             peers: self.peers.clone(),
@@ -85,7 +85,7 @@ impl Consensus {
     }
 
     #[cfg(test)]
-    pub(crate) fn membership_changer(&self) -> &MembershipKeeper {
+    pub(crate) fn membership_changer(&self) -> &MembershipChanger {
         &self.membership
     }
 
@@ -143,13 +143,13 @@ impl Consensus {
                     match this.attempt_change(&change).await? {
                         Attempt::NotNow => tokio::time::sleep(CHANGE_RETRY_DELAY).await,
                         Attempt::Refused(refused) => return Err(ChangeError::Refused(refused)),
-                        Attempt::Unknown => return Err(RequestError::LeaderLost.into()),
+                        Attempt::Unknown => return Err(ProposeError::LeaderLost.into()),
                         Attempt::Changed(changed) => return Ok(changed),
                     }
                 }
             };
             let made = tokio::time::timeout(deadline, made).await;
-            let changed = made.map_err(|_| ChangeError::from(RequestError::TimedOut))??;
+            let changed = made.map_err(|_| ChangeError::from(ProposeError::TimedOut))??;
             let settled = async {
                 tokio::select! {
                     () = this.progress.wait_applied(changed.log_index) => {}
@@ -160,7 +160,7 @@ impl Consensus {
             drop(tokio::time::timeout(this.election_timeout, settled).await);
             Ok(changed.members)
         });
-        changing.await.map_err(|_| RequestError::Stopped)?
+        changing.await.map_err(|_| ProposeError::Stopped)?
     }
 
     async fn attempt_change(&self, change: &MembershipChange) -> Result<Attempt, ChangeError> {
@@ -170,7 +170,7 @@ impl Consensus {
                 let attempt = self.peers.change_membership(leader_id, change).await;
                 attempt.map_err(|error| {
                     tracing::warn!(error = %error, "cannot forward a change of the membership");
-                    RequestError::ConnectionLost.into()
+                    ProposeError::ConnectionLost.into()
                 })
             }
             _ => Ok(Attempt::NotNow),
@@ -228,12 +228,12 @@ impl Consensus {
     }
 
     /// Waits until this member cannot go on, or is removed from the cluster. Never returns while all is well.
-    pub async fn ended(&self) -> Ended {
+    pub async fn ended(&self) -> ExitReason {
         tokio::select! {
-            reason = self.progress.wait_failure() => Ended::Failed(reason),
+            reason = self.progress.wait_failure() => ExitReason::Failed(reason),
             why = self.progress.wait_expelled() => match why {
-                Expelled::Removed => Ended::Removed,
-                Expelled::LostData => Ended::Failed(LOST_DATA.to_owned()),
+                EvictionReason::Removed => ExitReason::Removed,
+                EvictionReason::LostData => ExitReason::Failed(LOST_DATA.to_owned()),
             },
         }
     }
@@ -268,7 +268,7 @@ impl Consensus {
     /// with every entry, in its own time.
     pub(super) async fn follow_metrics(
         self: Arc<Self>,
-        flushes: Arc<Flushes>,
+        flushes: Arc<FlushCallbacks>,
         elections: Arc<Elections>,
     ) {
         let mut changes = self.raft.server_metrics();
@@ -361,7 +361,7 @@ impl Consensus {
     }
 
     /// Why the others do not count this member among them; none if nobody says so.
-    async fn ask_for_expulsion(&self) -> Option<Expelled> {
+    async fn ask_for_expulsion(&self) -> Option<EvictionReason> {
         let membership = self.progress.membership();
         let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.own_id);
         for id in others {

@@ -14,8 +14,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use instar_config::limits;
 
-use super::handle::Shards;
-use super::status::Progress;
+use super::handle::RaftHandles;
+use super::status::MemberStatus;
 use crate::metrics::metrics;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -70,14 +70,14 @@ impl Wait {
 
 /// Starts the thread, which ends with the member.
 pub fn watch<R: Send + 'static>(
-    shards: &Arc<Shards<R>>,
-    progress: Arc<Progress>,
+    shards: &Arc<RaftHandles<R>>,
+    progress: Arc<MemberStatus>,
 ) -> io::Result<()> {
     let shards = Arc::downgrade(shards);
     std::thread::Builder::new().name("disk".into()).spawn(move || run(&shards, &progress)).map(drop)
 }
 
-fn run<R: Send + 'static>(shards: &Weak<Shards<R>>, progress: &Progress) {
+fn run<R: Send + 'static>(shards: &Weak<RaftHandles<R>>, progress: &MemberStatus) {
     let disk = &progress.disk;
     let (mut log, mut state) = (Wait::default(), Wait::default());
     loop {

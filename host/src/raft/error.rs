@@ -8,7 +8,7 @@ use super::status::OutOfService;
 
 /// Why a request got no answer of the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum RequestError {
+pub enum ProposeError {
     /// Nothing was proposed; to be tried again later.
     #[error("too many requests are under way")]
     TooManyRequests,
@@ -59,7 +59,7 @@ pub enum StartError {
 
 /// Why a member has ended by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
+pub enum ExitReason {
     Failed(String),
     /// From the cluster, by an operator.
     Removed,

@@ -13,45 +13,45 @@ use proto::instar::log::HostCommand;
 use proto::instar::log::host_command::Kind;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::error::RequestError;
-use super::status::Progress;
-use super::types::{Command, Origin, Proposal};
+use super::error::ProposeError;
+use super::status::MemberStatus;
+use super::types::{Command, Proposal, ProposalId};
 use super::waiters::{Completion, Waiters};
 
 /// One client runtime's share.
-pub struct Shard<R> {
+pub struct RaftHandle<R> {
     number: u64,
-    links: ShardLinks,
+    links: RaftChannels,
     waiters: Waiters<R>,
     outbox: Mutex<Vec<Proposal>>,
     outbox_filled: Notify,
-    readers: Mutex<Vec<oneshot::Sender<Result<(), RequestError>>>>,
+    readers: Mutex<Vec<oneshot::Sender<Result<(), ProposeError>>>>,
     readers_waiting: Notify,
     completions: mpsc::UnboundedSender<Vec<(u64, Completion<R>)>>,
     inbox: Mutex<Option<mpsc::UnboundedReceiver<Vec<(u64, Completion<R>)>>>>,
 }
 
 /// The reads of one shard that wait for the next round.
-pub struct ReadRound {
-    pub reply: oneshot::Sender<Result<(), RequestError>>,
+pub struct ReadIndexBatch {
+    pub reply: oneshot::Sender<Result<(), ProposeError>>,
 }
 
 /// How a shard reaches raft.
 #[derive(Clone)]
-pub struct ShardLinks {
+pub struct RaftChannels {
     pub member_id: u64,
     pub incarnation: u64,
     pub request_timeout: Duration,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
-    pub read_rounds: mpsc::Sender<ReadRound>,
+    pub read_rounds: mpsc::Sender<ReadIndexBatch>,
 }
 
 /// The number of a shard takes the upper byte of a request id, the waiter's number the rest.
 const SHARD_SHIFT: u32 = 56;
 
-impl<R: Send + 'static> Shard<R> {
-    fn new(number: u64, links: ShardLinks) -> Self {
+impl<R: Send + 'static> RaftHandle<R> {
+    fn new(number: u64, links: RaftChannels) -> Self {
         // There is one for each request that waits: `limits::PROPOSALS_PER_SHARD`.
         let (completions, inbox) = mpsc::unbounded_channel();
         Self {
@@ -71,12 +71,12 @@ impl<R: Send + 'static> Shard<R> {
     ///
     /// An error other than `TooManyRequests`, `NotProposed` and `Stopped` leaves open whether the command was or will be
     /// applied. Dropping the future gives up waiting, and withdraws a command that still waits for a leader.
-    pub async fn propose(&self, request: Bytes) -> Result<R, RequestError> {
+    pub async fn propose(&self, request: Bytes) -> Result<R, ProposeError> {
         self.submit(request, 0)?.await
     }
 
     /// The same with a command of the host's own.
-    pub async fn propose_for_host(&self, kind: Kind) -> Result<R, RequestError> {
+    pub async fn propose_for_host(&self, kind: Kind) -> Result<R, ProposeError> {
         let request = HostCommand { kind: Some(kind) }.encode_to_vec().into();
         let command = Command { request, for_host: true, ..Command::default() };
         self.hand_over(command)?.await
@@ -91,27 +91,27 @@ impl<R: Send + 'static> Shard<R> {
         &self,
         request: Bytes,
         only_in_term: u64,
-    ) -> Result<impl Future<Output = Result<R, RequestError>> + Send + 'static, RequestError> {
+    ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.hand_over(Command { request, only_in_term, ..Command::default() })
     }
 
     fn hand_over(
         &self,
         command: Command,
-    ) -> Result<impl Future<Output = Result<R, RequestError>> + Send + 'static, RequestError> {
+    ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.check_disk()?;
         let progress = &self.links.progress;
         let behind = progress.committed_index().saturating_sub(progress.applied_index());
         // One that applies nothing has only its own alarm to propose.
         let is_late = behind > limits::APPLY_LAG_ENTRIES && progress.out_of_service().is_none();
         if is_late || self.waiters.are_full() {
-            return Err(RequestError::TooManyRequests);
+            return Err(ProposeError::TooManyRequests);
         }
         let receiver = {
             let mut outbox = lock(&self.outbox);
             let deadline = Instant::now() + self.links.request_timeout;
             let (number, receiver) = self.waiters.register(deadline, command.request.len());
-            let origin = Origin {
+            let origin = ProposalId {
                 member_id: self.links.member_id,
                 incarnation: self.links.incarnation,
                 request_id: (self.number << SHARD_SHIFT) | number,
@@ -121,14 +121,14 @@ impl<R: Send + 'static> Shard<R> {
             receiver
         };
         self.outbox_filled.notify_one();
-        Ok(async move { receiver.await.map_err(|_| RequestError::Stopped)? })
+        Ok(async move { receiver.await.map_err(|_| ProposeError::Stopped)? })
     }
 
     /// A follower with a stalled disk takes no entries, so its clients would only wait for their timeout.
-    fn check_disk(&self) -> Result<(), RequestError> {
+    fn check_disk(&self) -> Result<(), ProposeError> {
         let progress = &self.links.progress;
         match progress.disk.stall().filter(|_| !progress.is_leader()) {
-            Some(reason) => Err(RequestError::DiskStalled(reason)),
+            Some(reason) => Err(ProposeError::DiskStalled(reason)),
             None => Ok(()),
         }
     }
@@ -139,14 +139,14 @@ impl<R: Send + 'static> Shard<R> {
     }
 
     /// Waits until this member has applied everything that was acknowledged anywhere before the call.
-    pub async fn read_index(&self) -> Result<(), RequestError> {
+    pub async fn read_index(&self) -> Result<(), ProposeError> {
         self.check_disk()?;
         let (done, confirmed) = oneshot::channel();
         lock(&self.readers).push(done);
         self.readers_waiting.notify_one();
         match tokio::time::timeout(self.links.request_timeout, confirmed).await {
-            Ok(result) => result.map_err(|_| RequestError::Stopped)?,
-            Err(_) => Err(RequestError::TimedOut),
+            Ok(result) => result.map_err(|_| ProposeError::Stopped)?,
+            Err(_) => Err(ProposeError::TimedOut),
         }
     }
 
@@ -181,10 +181,10 @@ impl<R: Send + 'static> Shard<R> {
                 continue;
             }
             let (reply, answer) = oneshot::channel();
-            if self.links.read_rounds.send(ReadRound { reply }).await.is_err() {
+            if self.links.read_rounds.send(ReadIndexBatch { reply }).await.is_err() {
                 return;
             }
-            let result = answer.await.unwrap_or(Err(RequestError::Stopped));
+            let result = answer.await.unwrap_or(Err(ProposeError::Stopped));
             for reader in readers {
                 // A client that has gone away no longer listens.
                 drop(reader.send(result.clone()));
@@ -228,16 +228,17 @@ impl<R: Send + 'static> Shard<R> {
 }
 
 /// All shards of this member, and the way from an origin to its waiter.
-pub struct Shards<R> {
+pub struct RaftHandles<R> {
     member_id: u64,
     incarnation: u64,
-    shards: Vec<Arc<Shard<R>>>,
+    shards: Vec<Arc<RaftHandle<R>>>,
 }
 
-impl<R: Send + 'static> Shards<R> {
+impl<R: Send + 'static> RaftHandles<R> {
     /// One for each of `count` client runtimes, and one for the member itself.
-    pub fn new(count: usize, links: &ShardLinks) -> Self {
-        let shards = (0..=count as u64).map(|number| Arc::new(Shard::new(number, links.clone())));
+    pub fn new(count: usize, links: &RaftChannels) -> Self {
+        let shards =
+            (0..=count as u64).map(|number| Arc::new(RaftHandle::new(number, links.clone())));
         Self {
             member_id: links.member_id,
             incarnation: links.incarnation,
@@ -250,19 +251,19 @@ impl<R: Send + 'static> Shards<R> {
     }
 
     /// The shard of a client runtime.
-    pub fn get(&self, number: usize) -> Option<Arc<Shard<R>>> {
+    pub fn get(&self, number: usize) -> Option<Arc<RaftHandle<R>>> {
         let of_clients = self.shards.split_last().map_or(&[][..], |(_, rest)| rest);
         of_clients.get(number).cloned()
     }
 
     /// The shard of the member itself.
-    pub fn own(&self) -> Arc<Shard<R>> {
+    pub fn own(&self) -> Arc<RaftHandle<R>> {
         self.shards[self.shards.len() - 1].clone()
     }
 
     /// Hands results to their waiters, one hand-off a shard. Those of other members, and of this member before its
     /// last restart, have nobody waiting here.
-    pub fn complete(&self, results: impl IntoIterator<Item = (Origin, Completion<R>)>) {
+    pub fn complete(&self, results: impl IntoIterator<Item = (ProposalId, Completion<R>)>) {
         let mut batches: Vec<Vec<(u64, Completion<R>)>> = Vec::new();
         batches.resize_with(self.shards.len(), Vec::new);
         for (origin, completion) in results {
@@ -280,14 +281,14 @@ impl<R: Send + 'static> Shards<R> {
     }
 
     /// The shard and the number of a waiter of this process.
-    fn locate(&self, origin: Origin) -> Option<(usize, u64)> {
+    fn locate(&self, origin: ProposalId) -> Option<(usize, u64)> {
         let is_own = origin.member_id == self.member_id && origin.incarnation == self.incarnation;
         let shard = (origin.request_id >> SHARD_SHIFT) as usize;
         is_own.then_some((shard, origin.request_id & ((1 << SHARD_SHIFT) - 1)))
     }
 
     /// Removes a waiter whose caller has gone; false if it still waits, or is another member's.
-    pub fn forget_if_abandoned(&self, origin: Origin) -> bool {
+    pub fn forget_if_abandoned(&self, origin: ProposalId) -> bool {
         let Some((shard, number)) = self.locate(origin) else { return false };
         self.shards.get(shard).is_some_and(|shard| shard.waiters.forget_if_abandoned(number))
     }
@@ -299,7 +300,7 @@ impl<R: Send + 'static> Shards<R> {
         }
     }
 
-    pub fn fail(&self, origins: impl IntoIterator<Item = Origin>, error: RequestError) {
+    pub fn fail(&self, origins: impl IntoIterator<Item = ProposalId>, error: ProposeError) {
         self.complete(origins.into_iter().map(|origin| (origin, Err(error.clone()))));
     }
 }
@@ -316,10 +317,10 @@ mod tests {
     #[test]
     fn commands_are_refused_while_too_many_entries_wait_to_be_applied() {
         const APPLIED: u64 = 7;
-        let progress = Arc::new(Progress::new(APPLIED));
+        let progress = Arc::new(MemberStatus::new(APPLIED));
         let (proposals, _proposed) = mpsc::channel(1);
         let (read_rounds, _asked) = mpsc::channel(1);
-        let links = ShardLinks {
+        let links = RaftChannels {
             member_id: 1,
             incarnation: 2,
             request_timeout: Duration::from_secs(1),
@@ -327,13 +328,13 @@ mod tests {
             proposals,
             read_rounds,
         };
-        let shard = Shard::<()>::new(0, links);
+        let shard = RaftHandle::<()>::new(0, links);
         let refusal = || shard.submit(Bytes::new(), 0).err();
 
         progress.set_committed(APPLIED + 5_000);
         assert_eq!(refusal(), None);
         progress.set_committed(APPLIED + 5_001);
-        assert_eq!(refusal(), Some(RequestError::TooManyRequests));
+        assert_eq!(refusal(), Some(ProposeError::TooManyRequests));
         assert_eq!(shard.pending(), 1, "nobody waits for what was refused");
         // One that is out of service applies nothing, and has its own alarm to propose.
         progress.set_corrupt(true);

@@ -13,7 +13,7 @@ use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
 
-use super::transport::connector::Dialler;
+use super::transport::connector::PeerConnector;
 
 /// How long a member of a running cluster may take to tell who the members are; etcd's figure.
 const ASK_WITHIN: Duration = Duration::from_secs(10);
@@ -77,12 +77,12 @@ pub fn join(
     flags: &InitialCluster,
     name: &str,
     max_learners: u32,
-    dialler: &Arc<Dialler>,
+    connector: &Arc<PeerConnector>,
 ) -> Result<Joined, JoinError> {
     runtime()?.block_on(async {
         let patient_until = Instant::now() + CATCH_UP_WITHIN;
         loop {
-            let running = ask_others(flags, name, dialler, ASK_WITHIN).await?;
+            let running = ask_others(flags, name, connector, ASK_WITHIN).await?;
             match find(flags, name, max_learners, &running) {
                 // A peer that lags may still list a removed member that had this URL.
                 Err(
@@ -103,11 +103,11 @@ pub fn join(
 pub fn was_started_before(
     flags: &InitialCluster,
     name: &str,
-    dialler: &Arc<Dialler>,
+    connector: &Arc<PeerConnector>,
 ) -> Result<(), JoinError> {
     let others = flags.members.iter().any(|member| member.name != name);
     let Some(own) = flags.member(name).filter(|_| others) else { return Ok(()) };
-    let Ok(running) = runtime()?.block_on(ask_others(flags, name, dialler, ASK_BRIEFLY)) else {
+    let Ok(running) = runtime()?.block_on(ask_others(flags, name, connector, ASK_BRIEFLY)) else {
         return Ok(());
     };
     let known = running.members.iter().find(|member| member.id == own.id);
@@ -127,13 +127,13 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 async fn ask_others(
     flags: &InitialCluster,
     name: &str,
-    dialler: &Arc<Dialler>,
+    connector: &Arc<PeerConnector>,
     patience: Duration,
 ) -> Result<pb::MembersResponse, JoinError> {
     let others = flags.members.iter().filter(|member| member.name != name);
     let urls: Vec<&Url> = others.flat_map(|member| &member.peer_urls).collect();
     let mut answers: FuturesUnordered<_> =
-        urls.iter().map(|url| tokio::time::timeout(patience, ask(url, dialler))).collect();
+        urls.iter().map(|url| tokio::time::timeout(patience, ask(url, connector))).collect();
     let mut reason = "nobody answers".to_owned();
     while let Some(answer) = answers.next().await {
         match answer {
@@ -147,10 +147,13 @@ async fn ask_others(
     Err(JoinError::Unreachable { asked, reason })
 }
 
-pub(super) async fn ask(url: &Url, dialler: &Arc<Dialler>) -> Result<pb::MembersResponse, String> {
-    let endpoint = dialler.endpoint(url.as_str()).map_err(|error| error.to_string())?;
+pub(super) async fn ask(
+    url: &Url,
+    connector: &Arc<PeerConnector>,
+) -> Result<pb::MembersResponse, String> {
+    let endpoint = connector.endpoint(url.as_str()).map_err(|error| error.to_string())?;
     let channel = match url.is_secure() {
-        true => dialler.secured(&endpoint),
+        true => connector.secured(&endpoint),
         false => endpoint.connect().await.map_err(|error| format!("{url}: {error}"))?,
     };
     let mut client = PeerClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use instar_storage::Mark;
+use instar_storage::AppliedState;
 use prost::Message;
 use thiserror::Error;
 
@@ -85,7 +85,7 @@ pub fn records(membership: &Membership) -> Vec<MemberRecord> {
 ///
 /// # Errors
 /// It is none that this program wrote.
-pub fn recorded_members(mark: &Mark) -> io::Result<Vec<MemberRecord>> {
+pub fn recorded_members(mark: &AppliedState) -> io::Result<Vec<MemberRecord>> {
     let membership = AppliedMembership::decode(&mark.membership).map_err(io::Error::other)?;
     Ok(membership.records())
 }
@@ -94,7 +94,7 @@ pub fn recorded_members(mark: &Mark) -> io::Result<Vec<MemberRecord>> {
 ///
 /// # Errors
 /// As [`recorded_members`].
-pub fn removed_members(mark: &Mark) -> io::Result<BTreeSet<u64>> {
+pub fn removed_members(mark: &AppliedState) -> io::Result<BTreeSet<u64>> {
     let membership = AppliedMembership::decode(&mark.membership).map_err(io::Error::other)?;
     Ok(membership.removed)
 }

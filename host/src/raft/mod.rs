@@ -39,7 +39,7 @@ pub(crate) mod waiters;
 pub use builder::ConsensusBuilder;
 pub use config::RaftOptions;
 pub use consensus::Consensus;
-pub use error::{Ended, MoveLeaderError, RequestError, StartError};
+pub use error::{ExitReason, MoveLeaderError, ProposeError, StartError};
 pub use join::{JoinError, Joined, join, was_started_before};
 pub use membership::{
     ChangePolicy, ChangeRefused, MemberRecord, MembershipChange, recorded_members, removed_members,
@@ -49,6 +49,6 @@ pub use peer_service::{HandlerError, PeerHandler};
 pub use reconfigure::changer::ChangeError;
 pub use repair::{RepairError, StartRepair};
 pub use state_machine::Apply;
-pub use status::{Leadership, OutOfService, Progress};
-pub use transport::client::OwnIdentity;
-pub use transport::connector::Dialler;
+pub use status::{Leadership, MemberStatus, OutOfService};
+pub use transport::client::LocalIdentity;
+pub use transport::connector::PeerConnector;

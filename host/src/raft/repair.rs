@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use instar_config::{Url, limits};
-use instar_storage::{Log, LogBatch, LogState, Mark, State, StorageError};
+use instar_storage::{AppliedState, Log, LogBatch, LogState, State, StorageError};
 use openraft::entry::EntryPayload;
 use thiserror::Error;
 
@@ -21,10 +21,10 @@ use super::consensus::Consensus;
 use super::join;
 use super::membership::recorded_members;
 use super::state_machine::SnapshotData;
-use super::status::Progress;
+use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
-use super::transport::client::{OwnIdentity, Peers};
-use super::transport::connector::Dialler;
+use super::transport::client::{LocalIdentity, Peers};
+use super::transport::connector::PeerConnector;
 use super::types::{self, LogId, Membership, StoredMembership, Vote};
 
 /// How often a member looks whether its log has reached the snapshot that it has fetched.
@@ -110,12 +110,12 @@ impl Consensus {
 
 /// The repair of a member that has not started raft yet.
 pub struct StartRepair {
-    own: OwnIdentity,
+    own: LocalIdentity,
     /// Peer URLs that may belong to other members.
     urls: Vec<Url>,
     election_timeout: Duration,
     snapshot_directory: PathBuf,
-    dialler: Arc<Dialler>,
+    connector: Arc<PeerConnector>,
 }
 
 impl StartRepair {
@@ -125,11 +125,11 @@ impl StartRepair {
     /// # Errors
     /// `Alone`, or the log cannot be read.
     pub fn new(
-        own: OwnIdentity,
-        (log, mark, mut urls): (&Log, Option<&Mark>, Vec<Url>),
+        own: LocalIdentity,
+        (log, mark, mut urls): (&Log, Option<&AppliedState>, Vec<Url>),
         election_timeout: Duration,
         snapshot_directory: PathBuf,
-        dialler: Arc<Dialler>,
+        connector: Arc<PeerConnector>,
     ) -> Result<Self, RepairError> {
         let members: Option<Vec<(u64, Vec<String>)>> = match (last_membership(log)?, mark) {
             (Some(membership), _) => {
@@ -153,7 +153,7 @@ impl StartRepair {
         if urls.is_empty() {
             return Err(RepairError::Alone);
         }
-        Ok(Self { own, urls, election_timeout, snapshot_directory, dialler })
+        Ok(Self { own, urls, election_timeout, snapshot_directory, connector })
     }
 
     /// Fetches a peer's state, and puts it in place in `directory`. Returns the index of its last entry.
@@ -166,14 +166,14 @@ impl StartRepair {
         (log, held): &mut (Log, LogState),
     ) -> Result<u64, RepairError> {
         let (membership, ids) = self.find_members().await?;
-        let progress = Arc::new(Progress::new(0));
+        let progress = Arc::new(MemberStatus::new(0));
         progress.set_membership(Arc::new(StoredMembership::new(None, membership)));
         let peers = Peers::new(
             self.own.clone(),
             progress,
             self.election_timeout,
             self.snapshot_directory.clone(),
-            self.dialler.clone(),
+            self.connector.clone(),
         );
         let purged_index = held.purged.as_ref().map_or(0, |(index, _)| *index);
         let Fetched { file, last } = fetch(&peers, &ids, purged_index).await?;
@@ -186,7 +186,7 @@ impl StartRepair {
 
     /// The members as the first peer that answers knows them, and the ids of the others.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
-        let ask = |url| tokio::time::timeout(limits::PEER_ANSWER, join::ask(url, &self.dialler));
+        let ask = |url| tokio::time::timeout(limits::PEER_ANSWER, join::ask(url, &self.connector));
         let mut answers: FuturesUnordered<_> = self.urls.iter().map(ask).collect();
         let mut failure = "none answers".to_owned();
         while let Some(answer) = answers.next().await {

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use instar_config::limits;
-use instar_storage::{Mark, View, Views};
+use instar_storage::{AppliedState, View, Views};
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::oneshot;
 
 use super::membership::AppliedMembership;
-use super::status::Progress;
+use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
 use super::types::{Entry, LeaderId, LogId, StoredMembership, TypeConfig};
 
@@ -53,13 +53,13 @@ pub enum SnapshotData {
 pub struct StateMachine {
     apply: Arc<dyn Apply>,
     views: Views,
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
     /// What was handed over last, until it is known to be applied.
     under_way: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
 impl StateMachine {
-    pub fn new(apply: Arc<dyn Apply>, views: Views, progress: Arc<Progress>) -> Self {
+    pub fn new(apply: Arc<dyn Apply>, views: Views, progress: Arc<MemberStatus>) -> Self {
         Self { apply, views, progress, under_way: None }
     }
 
@@ -82,7 +82,7 @@ fn is_worth_waiting_for(entries: &[Entry]) -> bool {
 }
 
 /// The log id and the membership of a mark.
-pub fn applied_state(mark: &Mark) -> io::Result<(Option<LogId>, StoredMembership)> {
+pub fn applied_state(mark: &AppliedState) -> io::Result<(Option<LogId>, StoredMembership)> {
     let applied = mark.applied.map(|applied| LogId {
         leader_id: LeaderId { term: applied.term, node_id: applied.leader_id },
         index: applied.index,

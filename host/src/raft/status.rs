@@ -26,7 +26,7 @@ pub struct Leadership {
 
 /// Why a member is none any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expelled {
+pub enum EvictionReason {
     /// By an operator.
     Removed,
     /// Its data directory is not the one that the others know it by.
@@ -81,7 +81,7 @@ impl Impediments {
 
 /// Figures of this member. Indices and terms only grow.
 #[derive(Debug)]
-pub struct Progress {
+pub struct MemberStatus {
     pub disk: DiskHealth,
     pub quorum_clock: QuorumClock,
     started: Instant,
@@ -98,7 +98,7 @@ pub struct Progress {
     membership: ArcSwap<StoredMembership>,
     applied_membership: ArcSwap<AppliedMembership>,
     /// Why this member is none any more, once it has learned of it.
-    expelled: watch::Sender<Option<Expelled>>,
+    expelled: watch::Sender<Option<EvictionReason>>,
     applied_index: watch::Sender<u64>,
     /// Why this member cannot go on.
     failure: watch::Sender<Option<String>>,
@@ -115,7 +115,7 @@ struct Persists {
 }
 
 /// The state is on its way to the disk.
-pub struct Persisting(Arc<Progress>);
+pub struct Persisting(Arc<MemberStatus>);
 
 impl Drop for Persisting {
     fn drop(&mut self) {
@@ -124,7 +124,7 @@ impl Drop for Persisting {
     }
 }
 
-impl Progress {
+impl MemberStatus {
     pub fn new(applied_index: u64) -> Self {
         Self {
             disk: DiskHealth::default(),
@@ -251,11 +251,11 @@ impl Progress {
     }
 
     /// Waits until this member has learned that it is no member any more.
-    pub async fn wait_expelled(&self) -> Expelled {
+    pub async fn wait_expelled(&self) -> EvictionReason {
         let mut expelled = self.expelled.subscribe();
         // The sender lives as long as `self`.
         let told = expelled.wait_for(Option::is_some).await;
-        told.ok().and_then(|told| *told).unwrap_or(Expelled::Removed)
+        told.ok().and_then(|told| *told).unwrap_or(EvictionReason::Removed)
     }
 
     /// Waits until the entry with this index is applied here.
@@ -371,8 +371,8 @@ impl Progress {
             is_new
         });
         if is_new {
-            metrics().works.damage.detected.inc();
-            metrics().works.damage.is_damaged.set(1);
+            metrics().maintenance.damage.detected.inc();
+            metrics().maintenance.damage.is_damaged.set(1);
             self.tell_leadership();
         }
     }
@@ -381,8 +381,8 @@ impl Progress {
     pub(crate) fn set_repaired(&self) -> bool {
         let was_damaged = self.is_damaged();
         if was_damaged {
-            metrics().works.damage.repairs.inc();
-            metrics().works.damage.is_damaged.set(0);
+            metrics().maintenance.damage.repairs.inc();
+            metrics().maintenance.damage.is_damaged.set(0);
             self.impediments.send_modify(|current| current.damage = None);
             self.tell_leadership();
         }
@@ -404,7 +404,7 @@ impl Progress {
         self.applied_membership.store(Arc::new(membership));
     }
 
-    pub(crate) fn set_expelled(&self, why: Expelled) {
+    pub(crate) fn set_expelled(&self, why: EvictionReason) {
         self.expelled.send_replace(Some(why));
     }
 

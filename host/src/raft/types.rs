@@ -54,7 +54,7 @@ pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 
 /// Names the waiter of a command: a request of one incarnation of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Origin {
+pub struct ProposalId {
     pub member_id: u64,
     pub incarnation: u64,
     pub request_id: u64,
@@ -63,7 +63,7 @@ pub struct Origin {
 /// What a log entry carries for the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Command {
-    pub origin: Origin,
+    pub origin: ProposalId,
     /// Replicated time in milliseconds, stamped by the leader.
     pub time_ms: u64,
     pub request: Bytes,
@@ -191,7 +191,7 @@ pub fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, DecodeError> {
 }
 
 pub fn command_to_pb(command: &Command) -> pb::Command {
-    let Origin { member_id, incarnation, request_id } = command.origin;
+    let ProposalId { member_id, incarnation, request_id } = command.origin;
     pb::Command {
         origin: Some(pb::Origin { member_id, incarnation, request_id }),
         time_ms: command.time_ms,
@@ -204,7 +204,7 @@ pub fn command_to_pb(command: &Command) -> pb::Command {
 pub fn command_from_pb(command: pb::Command) -> Command {
     let origin = command.origin.unwrap_or_default();
     Command {
-        origin: Origin {
+        origin: ProposalId {
             member_id: origin.member_id,
             incarnation: origin.incarnation,
             request_id: origin.request_id,

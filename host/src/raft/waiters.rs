@@ -11,10 +11,10 @@ use std::time::Instant;
 use instar_config::limits;
 use tokio::sync::oneshot;
 
-use super::error::RequestError;
+use super::error::ProposeError;
 
 /// What became of a command.
-pub type Completion<R> = Result<R, RequestError>;
+pub type Completion<R> = Result<R, ProposeError>;
 
 /// The waiters of one client runtime.
 pub struct Waiters<R> {
@@ -87,7 +87,7 @@ impl<R> Waiters<R> {
         if slot.and_then(Option::as_ref).is_some_and(|waiter| !waiter.completion.is_closed()) {
             return false;
         }
-        ring.complete(number, Err(RequestError::NotProposed));
+        ring.complete(number, Err(ProposeError::NotProposed));
         ring.pop_answered();
         true
     }
@@ -103,7 +103,7 @@ impl<R> Waiters<R> {
                 return Some(waiter.deadline);
             }
             let number = ring.first;
-            ring.complete(number, Err(RequestError::TimedOut));
+            ring.complete(number, Err(ProposeError::TimedOut));
         }
     }
 }
@@ -160,7 +160,7 @@ mod tests {
         let (late_number, mut late) = waiters.register(now + Duration::from_secs(5), 0);
 
         waiters.expire(now);
-        assert!(matches!(early.try_recv().unwrap(), Err(RequestError::TimedOut)));
+        assert!(matches!(early.try_recv().unwrap(), Err(ProposeError::TimedOut)));
         assert!(late.try_recv().is_err());
 
         waiters.complete(vec![(late_number, outcome(3))]);

@@ -162,7 +162,7 @@ pub enum QueryError {
 
 /// Rebuilding, migrating or checking stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum UpkeepError {
+pub enum StepError {
     /// The machine's own words for the operator.
     #[error("the state machine refuses: {0}")]
     Refused(String),

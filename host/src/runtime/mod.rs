@@ -22,23 +22,23 @@ mod types;
 
 pub use engine::fuel::{Budget, Budgets};
 pub use error::{
-    ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, RuntimeError, UpkeepError,
+    ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, RuntimeError, StepError,
 };
-pub use machine::apply::Spent;
+pub use machine::apply::ReusableInstance;
 #[cfg(feature = "native-guest")]
-pub use machine::native::{Machine, Reader, Runtime};
+pub use machine::native::{Machine, Querier, Runtime};
 #[cfg(not(feature = "native-guest"))]
-pub use machine::query::Reader;
-pub use machine::steps::{Commit, Migrated, Rehearsal};
+pub use machine::query::Querier;
+pub use machine::steps::{Commit, DryRun, Migrated};
 #[cfg(not(feature = "native-guest"))]
 pub use machine::{Machine, Runtime};
 pub use module::{
-    Access, Export, Journal, KeyValue, Keys, Line, Module, ModuleDescription, Moment, Operation,
-    Page, Serves, TouchedKey, Work, Written,
+    Access, Export, Hooks, KeyValue, Keys, Line, Module, ModuleDescription, Moment, Operation,
+    Page, Telemetry, TouchedKey, Usage, Written,
 };
-pub use registry::{ActiveReader, Machines};
+pub use registry::{ActiveQuerier, ComponentRegistry};
 pub use types::{
-    Admission, Answer, Applied, Cost, Description, Entry, Outcome, Rejection, Route, RowRef,
+    Admission, Applied, Cost, Description, Entry, Outcome, QueryResponse, Rejection, Route, RowRef,
 };
 
 /// The KV machine, as built with this host.

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use super::engine::compiler::Compiler;
 use super::engine::validate::check_functions;
 use super::{
-    Admission, Answer, BUILT_IN, CallError, Journal, Machine, Module, QueryError, Reader, Runtime,
-    RuntimeError,
+    Admission, BUILT_IN, CallError, Machine, Module, Querier, QueryError, QueryResponse, Runtime,
+    RuntimeError, Telemetry,
 };
 use crate::metrics::{GuestClock, MachineFigure};
 
@@ -27,14 +27,14 @@ struct Active {
 }
 
 /// All machines of a process.
-pub struct Machines {
+pub struct ComponentRegistry {
     runtime: Arc<Runtime>,
     compiler: Compiler,
     compiled: Mutex<BTreeMap<[u8; 32], Machine>>,
     active: ArcSwap<Active>,
     failing: watch::Sender<Option<[u8; 32]>>,
     modules: Mutex<BTreeMap<[u8; 32], Module>>,
-    journal: Arc<Journal>,
+    journal: Arc<Telemetry>,
     /// The component with which the log begins, if that is known.
     first: Option<Bytes>,
     /// That one and the built-in one, by digest: hashing them takes milliseconds.
@@ -44,7 +44,7 @@ pub struct Machines {
     pub forbidden: Mutex<Option<[u8; 32]>>,
 }
 
-impl Machines {
+impl ComponentRegistry {
     /// `first` is the component with which the log begins, if it is known.
     pub fn new(runtime: Runtime, active: Machine, first: Option<Bytes>) -> Arc<Self> {
         let compiled = BTreeMap::from([(active.digest(), active.clone())]);
@@ -166,7 +166,7 @@ impl Machines {
     }
 
     /// What modules have done here.
-    pub fn journal(&self) -> Arc<Journal> {
+    pub fn journal(&self) -> Arc<Telemetry> {
         self.journal.clone()
     }
 
@@ -174,10 +174,10 @@ impl Machines {
         self.modules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn reader(self: &Arc<Self>) -> ActiveReader {
+    pub fn reader(self: &Arc<Self>) -> ActiveQuerier {
         let machine = self.active();
         let (digest, reader) = (machine.digest(), machine.reader());
-        ActiveReader { machines: self.clone(), digest, reader, clock: GuestClock::default() }
+        ActiveQuerier { machines: self.clone(), digest, reader, clock: GuestClock::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Machine>> {
@@ -185,16 +185,16 @@ impl Machines {
     }
 }
 
-/// A [`Reader`] of whichever machine is the right one.
-pub struct ActiveReader {
-    machines: Arc<Machines>,
+/// A [`Querier`] of whichever machine is the right one.
+pub struct ActiveQuerier {
+    machines: Arc<ComponentRegistry>,
     digest: [u8; 32],
-    reader: Reader,
+    reader: Querier,
     clock: GuestClock,
 }
 
-impl ActiveReader {
-    /// As [`Reader::admit`], of the active machine.
+impl ActiveQuerier {
+    /// As [`Querier::admit`], of the active machine.
     pub fn admit(&mut self, request: &[u8], max_txn_ops: u32) -> Result<Admission, QueryError> {
         let active = self.machines.active.load();
         if active.machine.digest() != self.digest {
@@ -205,18 +205,18 @@ impl ActiveReader {
         self.ask(|reader, _| Ok((reader.admit(request, max_txn_ops)?, 0)))
     }
 
-    /// As [`Reader::query`].
-    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<Answer, QueryError> {
+    /// As [`Querier::query`].
+    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
         let _timer = self.clock.start("query");
         self.follow(view).ask(|reader, fuel| reader.query_within(view, request, fuel))
     }
 
-    /// As [`Reader::next_task`].
+    /// As [`Querier::next_task`].
     pub fn next_task(&mut self, view: &Arc<View>) -> Result<Option<Bytes>, QueryError> {
         self.follow(view).ask(|reader, _| Ok((reader.next_task(view)?, 0)))
     }
 
-    /// As [`Reader::figures`].
+    /// As [`Querier::figures`].
     pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineFigure>, QueryError> {
         self.follow(view).ask(|reader, _| Ok((reader.figures(view)?, 0)))
     }
@@ -225,7 +225,7 @@ impl ActiveReader {
     /// how much was used.
     fn ask<T>(
         &mut self,
-        ask: impl Fn(&mut Reader, u64) -> Result<(T, u64), QueryError>,
+        ask: impl Fn(&mut Querier, u64) -> Result<(T, u64), QueryError>,
     ) -> Result<T, QueryError> {
         let Some(fallback) = self.machines.fallback(&self.digest) else {
             return ask(&mut self.reader, u64::MAX).map(|(answer, _)| answer);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use instar_storage::{Overlay, TableId, TableSpec};
 
-use super::{Fault, Spent};
+use super::{Fault, ReusableInstance};
 
 /// What a machine says of itself. Checked: see [`super::Runtime::load`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct Outcome {
     pub revision: u64,
     /// Durable rows that the entry wrote or removed, for watchers and timers, in order.
     pub events: Vec<RowRef>,
-    /// Whether [`super::Reader::next_task`] has something to propose.
+    /// Whether [`super::Querier::next_task`] has something to propose.
     pub task_pending: bool,
     /// XXH3-128 over the entry's writes, response, revision and events. Equal on all replicas.
     pub digest: u128,
@@ -66,7 +66,7 @@ pub struct Applied {
     /// One an entry, in order.
     pub outcomes: Vec<Outcome>,
     /// To be dropped when nobody waits for the outcomes any more.
-    pub spent: Spent,
+    pub spent: ReusableInstance,
     pub cost: Cost,
 }
 
@@ -97,7 +97,7 @@ pub struct Admission {
 
 /// The answer to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct QueryResponse {
     /// The state's revision, for the header.
     pub revision: u64,
     pub body: Bytes,

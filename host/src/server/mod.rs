@@ -22,8 +22,8 @@ use proto::instar::v1::Uploads;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot};
 
-use self::backend::{ClientCoordinator, Shared};
-pub use self::module_test::{TrialError, test_module};
+use self::backend::{NodeBackend, Shared};
+pub use self::module_test::{ModuleTestError, test_module};
 use crate::metrics::metrics;
 use crate::node::integrity::hash_checks::HashChecks;
 use crate::raft::RaftOptions;
@@ -39,15 +39,15 @@ use instar_storage::{
 
 use self::backend::query_pool::QueryPool;
 use self::signals::StopSignals;
-use crate::api::{self, BindError, Listeners, Purpose, ServeError, TokenError};
-use crate::apply::Replica;
-use crate::lease::{Keeper, KeeperLinks, Leases};
+use crate::api::{self, BindError, Listeners, Protocols, ServeError, TokenError};
+use crate::apply::RecoveredState;
+use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::{LocalQueries, Node, NodeOptions};
 use crate::panics;
-use crate::raft::error::{Ended, StartError};
-use crate::raft::{self, ChangePolicy, Dialler, JoinError, OwnIdentity, RepairError};
-use crate::runtime::{BUILT_IN, Machine, Machines, RuntimeError};
-use crate::watch::{Hub, Past};
+use crate::raft::error::{ExitReason, StartError};
+use crate::raft::{self, ChangePolicy, JoinError, LocalIdentity, PeerConnector, RepairError};
+use crate::runtime::{BUILT_IN, ComponentRegistry, Machine, RuntimeError};
+use crate::watch::{HistoryCache, Hub};
 use repair::Repair;
 
 /// How long a member that was removed goes on, so that whoever asked it for that is answered.
@@ -112,14 +112,15 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     api::check_tokens(&config.auth)?;
     let clients = listen(&config)?;
     let peers = Listeners::none(config.shares_ports);
-    let peers = peers.and(&config.listen_peer_urls, "listen-peer-urls", Purpose::Everything)?;
+    let peers = peers.and(&config.listen_peer_urls, "listen-peer-urls", Protocols::Everything)?;
     let clients = clients.secured(&config.security.clients, "client")?;
     let peers = peers.secured(&config.security.peers, "peer")?;
-    let dialler = Arc::new(Dialler::new(&config.security.peers, config.local_address)?);
+    let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
     let mut signals = StopSignals::default();
-    let opened = open_files(&mut config, &dialler, &mut signals)?;
+    let opened = open_files(&mut config, &connector, &mut signals)?;
     let Some((data, mut log)) = opened else { return Ok(()) };
-    let repair = Repair { config: &config, data: &data, dialler: &dialler, signals: &mut signals };
+    let repair =
+        Repair { config: &config, data: &data, connector: &connector, signals: &mut signals };
     let Some(replica) = open_state(repair, &mut log)? else { return Ok(()) };
     let identity = *data.identity();
     if config.locks_memory {
@@ -130,7 +131,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let (views, machines) = (replica.views(), replica.machines.clone());
 
     let shards = std::thread::available_parallelism().map_or(1, usize::from);
-    let options = node_options(&config, &data, shards, dialler);
+    let options = node_options(&config, &data, shards, connector);
     let request_timeout = options.raft.request_timeout;
     let keeper = Arc::new(lease_keeper(&config, &machines.active()));
     let start = RaftStart {
@@ -148,7 +149,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let lease_rounds = raft.node.lease_rounds();
     let leases = || {
         let (keeper, links) = leases.clone();
-        Leases::new(keeper, links, lease_rounds.clone(), request_timeout)
+        LeaseClient::new(keeper, links, lease_rounds.clone(), request_timeout)
     };
     let shared = Shared {
         node: raft.node.clone(),
@@ -178,7 +179,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
 fn open_state(
     mut repair: Repair<'_>,
     log: &mut (Log, LogState),
-) -> Result<Option<Replica>, ServerError> {
+) -> Result<Option<RecoveredState>, ServerError> {
     let Some(()) = repair.check(log)? else { return Ok(None) };
     let identity = repair.data.identity();
     // Not before: what is wrong with the files is one sentence, and stands alone.
@@ -220,13 +221,13 @@ fn api_settings(config: &Config, identity: &Identity) -> api::Settings {
 fn listen(config: &Config) -> Result<Listeners, BindError> {
     let http = &config.http;
     let purpose = match http.listen_http_urls.is_empty() {
-        true => Purpose::Everything,
-        false => Purpose::GrpcOnly,
+        true => Protocols::Everything,
+        false => Protocols::GrpcOnly,
     };
     Listeners::none(config.shares_ports)
         .and(&config.listen_client_urls, "listen-client-urls", purpose)?
-        .and(&http.listen_http_urls, "listen-client-http-urls", Purpose::HttpOnly)?
-        .and(&http.listen_metrics_urls, "listen-metrics-urls", Purpose::MetricsOnly)
+        .and(&http.listen_http_urls, "listen-client-http-urls", Protocols::HttpOnly)?
+        .and(&http.listen_metrics_urls, "listen-metrics-urls", Protocols::MetricsOnly)
 }
 
 /// Takes as many open files as the system allows, as Go's runtime does: each client is one.
@@ -252,13 +253,13 @@ fn lock_memory() -> std::io::Result<()> {
 /// The data directory and the log in it; `None` if the process was told to stop before the members had been found.
 fn open_files(
     config: &mut Config,
-    dialler: &Arc<Dialler>,
+    connector: &Arc<PeerConnector>,
     signals: &mut StopSignals,
 ) -> Result<Option<(DataDir, (Log, LogState))>, ServerError> {
     if discover(config, None, signals)?.is_break() {
         return Ok(None);
     }
-    let data = open_data(config, dialler)?;
+    let data = open_data(config, connector)?;
     let log = open_log(config, &data)?;
     check_cluster(config, &data, &log.1)?;
     if !data.is_new() && discover(config, Some(&log.1), signals)?.is_break() {
@@ -309,7 +310,7 @@ async fn find_members(
     }
 }
 
-fn open_data(config: &Config, dialler: &Arc<Dialler>) -> Result<DataDir, ServerError> {
+fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir, ServerError> {
     let fresh = Identity {
         cluster_id: config.initial_cluster.cluster_id,
         member_id: config.member_id,
@@ -321,7 +322,7 @@ fn open_data(config: &Config, dialler: &Arc<Dialler>) -> Result<DataDir, ServerE
     }
     let (cluster, name) = (&config.initial_cluster, &config.name);
     if joins {
-        let joined = raft::join(cluster, name, config.max_learners, dialler)?;
+        let joined = raft::join(cluster, name, config.max_learners, connector)?;
         let (cluster_id, member_id) = (joined.cluster_id, joined.member_id);
         let identity = Identity { cluster_id, member_id, ..fresh };
         let machine = match joined.first_machine.is_empty() {
@@ -330,7 +331,7 @@ fn open_data(config: &Config, dialler: &Arc<Dialler>) -> Result<DataDir, ServerE
         };
         return Ok(DataDir::begin(&config.data_dir, identity, machine)?);
     }
-    raft::was_started_before(cluster, name, dialler)?;
+    raft::was_started_before(cluster, name, connector)?;
     Ok(DataDir::begin(&config.data_dir, fresh, BUILT_IN)?)
 }
 
@@ -373,7 +374,7 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
     }
     let opener = if config.unsafe_no_fsync { unsynced_files() } else { files() };
     let (log, state) = Log::open(data.files(), &opener)?;
-    metrics().works.damage.log_bits_corrected.inc_by(log.corrected_bits() as u64);
+    metrics().maintenance.damage.log_bits_corrected.inc_by(log.corrected_bits() as u64);
     Ok((log, state))
 }
 
@@ -406,16 +407,16 @@ fn urls(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
-fn own_identity(data: &DataDir) -> OwnIdentity {
+fn own_identity(data: &DataDir) -> LocalIdentity {
     let Identity { cluster_id, member_id, incarnation } = *data.identity();
-    OwnIdentity { cluster_id, member_id, data_incarnation: incarnation }
+    LocalIdentity { cluster_id, member_id, data_incarnation: incarnation }
 }
 
 fn node_options(
     config: &Config,
     data: &DataDir,
     shards: usize,
-    dialler: Arc<Dialler>,
+    connector: Arc<PeerConnector>,
 ) -> NodeOptions {
     let identity = data.identity();
     let begins = begins_cluster(config, identity);
@@ -449,7 +450,7 @@ fn node_options(
             max_learners: config.max_learners,
         },
         force_new_cluster: config.force_new_cluster && !data.is_new(),
-        dialler,
+        connector,
     };
     NodeOptions { raft, slow_apply: config.upkeep.slow_apply }
 }
@@ -461,18 +462,18 @@ fn minimum_lease_ttl_s(config: &Config) -> i64 {
     minimum_ms.div_ceil(1_000) as i64
 }
 
-fn lease_keeper(config: &Config, machine: &Machine) -> Keeper {
+fn lease_keeper(config: &Config, machine: &Machine) -> Lessor {
     let extension = Duration::from_millis(u64::from(config.election_timeout_ms));
-    Keeper::new(&machine.description().tables, minimum_lease_ttl_s(config), extension)
+    Lessor::new(&machine.description().tables, minimum_lease_ttl_s(config), extension)
 }
 
 /// Starts the thread that keeps the time of leases; it ends with raft.
 fn keep_leases(
-    keeper: Arc<Keeper>,
+    keeper: Arc<Lessor>,
     node: &Arc<Node>,
     views: &Views,
-) -> Result<(Arc<Keeper>, KeeperLinks), ServerError> {
-    let links = KeeperLinks {
+) -> Result<(Arc<Lessor>, LessorLinks), ServerError> {
+    let links = LessorLinks {
         shard: node.own_shard(),
         progress: node.progress.clone(),
         views: views.clone(),
@@ -486,14 +487,14 @@ fn keep_leases(
 
 fn coordinators(
     shared: &Shared,
-    leases: impl Fn() -> Leases,
-) -> Result<Vec<Arc<ClientCoordinator>>, ServerError> {
+    leases: impl Fn() -> LeaseClient,
+) -> Result<Vec<Arc<NodeBackend>>, ServerError> {
     let shards = shared.node.shard_count();
     let query_pool = QueryPool::start(&shared.machines, shards)?;
     let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
-    let past = Arc::<Past>::default();
+    let past = Arc::<HistoryCache>::default();
     let coordinator = |(number, shard)| {
-        Arc::new(ClientCoordinator {
+        Arc::new(NodeBackend {
             watches: Hub::new(shared.node.feed.clone(), number, past.clone()),
             shared: shared.clone(),
             shard,
@@ -547,8 +548,8 @@ fn wait_for_end(
         let end = tokio::select! {
             () = told_to_stop => End::Asked,
             ended = node.raft.ended() => match ended {
-                Ended::Failed(reason) => End::Failed(reason),
-                Ended::Removed => End::Removed,
+                ExitReason::Failed(reason) => End::Failed(reason),
+                ExitReason::Removed => End::Removed,
             },
             () = ready => End::Asked,
         };
@@ -578,8 +579,8 @@ fn end_in_time() -> std::io::Result<()> {
 struct RaftStart {
     options: NodeOptions,
     log: (Log, LogState),
-    replica: Replica,
-    keeper: Arc<Keeper>,
+    replica: RecoveredState,
+    keeper: Arc<Lessor>,
     peers: Listeners,
     scrub: Scrub,
     auto_compaction: Option<AutoCompaction>,
@@ -665,7 +666,7 @@ impl RaftThread {
         self,
         config: HashChecksConfig,
         views: &Views,
-        machines: &Arc<Machines>,
+        machines: &Arc<ComponentRegistry>,
     ) -> Result<Self, ServerError> {
         let own = LocalQueries::new(views.clone(), machines.clone(), self.node.progress.clone());
         match self.runtime.block_on(HashChecks { node: self.node.clone(), own }.start(config)) {

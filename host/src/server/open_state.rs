@@ -9,12 +9,12 @@ use bytes::Bytes;
 use instar_storage::{DataDir, State, files};
 
 use super::ServerError;
-use crate::apply::Replica;
-use crate::runtime::{BUILT_IN, Machines, Runtime};
+use crate::apply::RecoveredState;
+use crate::runtime::{BUILT_IN, ComponentRegistry, Runtime};
 
 /// Opens the state. The log is to be open already: where that is damaged, nothing of the state changes. Compiled machines
 /// are kept with the data, unless there is a directory that members share.
-pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<Replica, ServerError> {
+pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredState, ServerError> {
     let runtime = match shared_cache {
         Some(directory) => Runtime::with_shared_cache(directory)?,
         None => Runtime::new(Some(data.machines()))?,
@@ -42,7 +42,7 @@ pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<Replica, Se
         None => None,
     };
     let views = state.views();
-    let replica = Replica::new(state, Machines::new(runtime, machine, first));
+    let replica = RecoveredState::new(state, ComponentRegistry::new(runtime, machine, first));
     // Whatever else was made of it on the way, such as a machine that cannot run.
     if let Some(damage) = views.latest().damage() {
         return Err(damage.clone().into());
@@ -56,7 +56,7 @@ mod tests {
 
     use super::*;
     use instar_storage::component_digest;
-    use instar_storage::{Identity, Mark};
+    use instar_storage::{AppliedState, Identity};
 
     const IDENTITY: Identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
 
@@ -73,7 +73,7 @@ mod tests {
         let mut replica = open(&data, None).expect("it starts");
         assert!(replica.stall.is_none());
         let machine = replica.running.machine.digest();
-        let mark = Mark { machine, ..Mark::default() };
+        let mark = AppliedState { machine, ..AppliedState::default() };
         let nothing = replica.state.overlay().into_writes();
         replica.state.commit(nothing, mark).expect("a commit");
         replica.state.persist().expect("a disk");
@@ -106,7 +106,8 @@ mod tests {
         let data = DataDir::open(directory.path(), identity).expect("a data directory");
         let tables = instar_storage::host_table::with_host_tables(&[]);
         let mut state = State::open(data.files(), &files(), &tables).expect("a state");
-        let mark = Mark { machine: component_digest(&earlier()), ..Mark::default() };
+        let mark =
+            AppliedState { machine: component_digest(&earlier()), ..AppliedState::default() };
         let nothing = state.overlay().into_writes();
         state.commit(nothing, mark).expect("a commit");
         state.persist().expect("a disk");

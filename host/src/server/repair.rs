@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::{Config, limits};
-use instar_storage::{DataDir, Log, LogState, Mark, State, StorageError, files};
+use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
 use super::signals::StopSignals;
 use super::{ServerError, open_state, own_identity};
-use crate::apply::Replica;
+use crate::apply::RecoveredState;
 use crate::metrics::metrics;
 use crate::node::Node;
-use crate::raft::{Dialler, RepairError, StartRepair};
+use crate::raft::{PeerConnector, RepairError, StartRepair};
 
 const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";
 const FAILED: &str = "the damaged state is not repaired yet; retrying";
@@ -61,7 +61,7 @@ pub async fn run(node: Arc<Node>) {
 pub struct Repair<'a> {
     pub config: &'a Config,
     pub data: &'a DataDir,
-    pub dialler: &'a Arc<Dialler>,
+    pub connector: &'a Arc<PeerConnector>,
     pub signals: &'a mut StopSignals,
 }
 
@@ -78,7 +78,7 @@ impl Repair<'_> {
     pub fn open_replica(
         &mut self,
         log: &mut (Log, LogState),
-    ) -> Result<Option<Replica>, ServerError> {
+    ) -> Result<Option<RecoveredState>, ServerError> {
         let damage = match self.load(&log.1) {
             Err(ServerError::Storage(damage)) if damage.is_damage() => damage,
             loaded => return loaded.map(Some),
@@ -93,7 +93,7 @@ impl Repair<'_> {
         self.replace(damage, log, mark.as_ref())?.map(|()| self.load(&log.1)).transpose()
     }
 
-    fn load(&self, log: &LogState) -> Result<Replica, ServerError> {
+    fn load(&self, log: &LogState) -> Result<RecoveredState, ServerError> {
         let replica = open_state::open(self.data, self.config.machine_cache_dir.clone())?;
         let applied = replica.state.view().mark().applied.map(|applied| applied.index);
         // One bit of redb's header says which of two commits counts, and no checksum covers it.
@@ -111,7 +111,7 @@ impl Repair<'_> {
         &mut self,
         damage: StorageError,
         log: &mut (Log, LogState),
-        mark: Option<&Mark>,
+        mark: Option<&AppliedState>,
     ) -> Result<Option<()>, ServerError> {
         let unrepaired = |failure| ServerError::Unrepaired { damage: damage.clone(), failure };
         let config = self.config;
@@ -125,11 +125,11 @@ impl Repair<'_> {
             (&log.0, mark, urls),
             Duration::from_millis(config.election_timeout_ms.into()),
             self.data.snapshots(),
-            self.dialler.clone(),
+            self.connector.clone(),
         );
         let repair = repair.map_err(unrepaired)?;
         tracing::error!(error = %damage, "{DETECTED}");
-        metrics().works.damage.detected.inc();
+        metrics().maintenance.damage.detected.inc();
         let attempts = async {
             let (began, mut backoff) = (Instant::now(), Backoff(Backoff::FIRST));
             loop {
@@ -155,7 +155,7 @@ impl Repair<'_> {
         // A name lookup may still be running.
         runtime.shutdown_background();
         Ok(repaired?.map(|index| {
-            metrics().works.damage.repairs.inc();
+            metrics().maintenance.damage.repairs.inc();
             tracing::info!(index, "repaired the damaged state from a peer");
         }))
     }

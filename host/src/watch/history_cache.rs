@@ -32,11 +32,11 @@ struct Slot {
 
 /// The pages that were read last.
 #[derive(Debug, Default)]
-pub struct Past {
+pub struct HistoryCache {
     slots: Mutex<VecDeque<Arc<Slot>>>,
 }
 
-impl Past {
+impl HistoryCache {
     /// The page that begins at this revision: as it is here, or as another hub reads it just now, or else as `read` gives it.
     pub async fn page<F: Future<Output = Result<Page, String>>>(
         &self,
@@ -77,7 +77,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_page_is_read_once_by_all_who_need_it() {
-        let past = Past::default();
+        let past = HistoryCache::default();
         let page =
             |from| Page { from, next: from + 10, compacted: 0, revision: 99, events: vec![] };
         let read = || async {

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use instar_config::limits;
 use tokio::sync::Notify;
 
-use super::history_cache::Past;
+use super::history_cache::HistoryCache;
 use super::outbox::{Outbox, Shortcut, WatchMessage};
 use super::stream::Stream;
 use super::watcher::{Standing, WatchRequest, Watcher, WatcherKey};
 use super::watcher_index::Interest;
-use crate::apply::{Attention, EventBatch, EventFeed, WatchEvent};
+use crate::apply::{EventBatch, EventFeed, PrefixFilter, WatchEvent};
 use crate::metrics::metrics;
 
 /// The id of a watcher that is none, and of all watchers of a stream.
@@ -46,12 +46,12 @@ pub struct Hub {
     state: Mutex<State>,
     /// Told when a watcher lags.
     pub(super) lagging: Notify,
-    pub(super) past: Arc<Past>,
+    pub(super) past: Arc<HistoryCache>,
 }
 
 impl Hub {
     /// `past` is that of all hubs of the feed.
-    pub fn new(feed: Arc<EventFeed>, number: usize, past: Arc<Past>) -> Hub {
+    pub fn new(feed: Arc<EventFeed>, number: usize, past: Arc<HistoryCache>) -> Hub {
         let (revision, attention) = (feed.revision(), feed.attention(number));
         let state = Mutex::new(State { revision, attention, ..State::default() });
         Hub { feed, number, state, lagging: Notify::new(), past }
@@ -269,7 +269,7 @@ pub(super) struct State {
     /// Those that are synced.
     synced: Interest,
     /// All of them, for the feed.
-    attention: Arc<Attention>,
+    attention: Arc<PrefixFilter>,
     /// Those that are to be caught up, by their `next`.
     pub(super) lagging: BTreeSet<(i64, WatcherKey)>,
     pub(super) streams: HashMap<u64, Stream>,

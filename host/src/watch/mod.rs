@@ -33,7 +33,7 @@ mod throttle;
 mod watcher;
 mod watcher_index;
 
-pub use history_cache::Past;
+pub use history_cache::HistoryCache;
 pub use hub::{History, HistoryError, Hub, WatchStream};
 pub use outbox::{Shortcut, WatchMessage};
 pub use watcher::WatchRequest;

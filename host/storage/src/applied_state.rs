@@ -13,7 +13,7 @@ pub struct AppliedId {
 
 /// Where the state stands. It is written in the transaction of the rows that it speaks of.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Mark {
+pub struct AppliedState {
     /// The last entry applied; none in a new state.
     pub applied: Option<AppliedId>,
     /// The membership as of that entry; opaque here, raft encodes it.
@@ -31,7 +31,7 @@ pub struct Mark {
 const VERSION: u8 = 1;
 const FIXED_BYTES: usize = 1 + 1 + 24 + 8 + 8 + 16 + 32;
 
-impl Mark {
+impl AppliedState {
     /// The index of the last entry applied; 0 in a new state.
     pub fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |applied| applied.index)
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn survives_encoding() {
-        let mark = Mark {
+        let mark = AppliedState {
             applied: Some(AppliedId { term: 3, leader_id: u64::MAX, index: 77 }),
             membership: Bytes::from_static(b"members"),
             time_ms: 5,
@@ -86,8 +86,11 @@ mod tests {
             digest: u128::MAX - 1,
             machine: [7; 32],
         };
-        assert_eq!(Mark::decode(&mark.encode()), Some(mark));
-        assert_eq!(Mark::decode(&Mark::default().encode()), Some(Mark::default()));
-        assert_eq!(Mark::decode(b"short"), None);
+        assert_eq!(AppliedState::decode(&mark.encode()), Some(mark));
+        assert_eq!(
+            AppliedState::decode(&AppliedState::default().encode()),
+            Some(AppliedState::default())
+        );
+        assert_eq!(AppliedState::decode(b"short"), None);
     }
 }

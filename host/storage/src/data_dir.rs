@@ -31,7 +31,7 @@ use crate::private::{create_private, create_private_directory, tighten, tighten_
 use crate::restore::builder::{self, RESTORED};
 use crate::state_file::{create_database, sync_directory};
 use crate::tables::TableSpec;
-use crate::{LogBatch, Mark, Restoration, State, StorageError, files};
+use crate::{AppliedState, LogBatch, RestoreBuilder, State, StorageError, files};
 
 /// Whose data it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,10 +197,10 @@ impl DataDir {
     pub fn create(
         path: &Path,
         identity: &Identity,
-        (mark, tables): (Mark, Vec<TableSpec>),
-        fill: impl FnOnce(Restoration) -> Result<(), DataDirError>,
+        (mark, tables): (AppliedState, Vec<TableSpec>),
+        fill: impl FnOnce(RestoreBuilder) -> Result<(), DataDirError>,
     ) -> Result<(), DataDirError> {
-        make_whole(path, identity, |member| fill(Restoration::create(member, mark, tables)?))
+        make_whole(path, identity, |member| fill(RestoreBuilder::create(member, mark, tables)?))
     }
 
     /// As `create`, with the rows of another directory, which nobody has opened yet.

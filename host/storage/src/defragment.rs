@@ -19,7 +19,7 @@ use crate::overlay::Writes;
 use crate::state_file::{failed, open_database, remove_if_there, table_name, write_mark};
 use crate::tables::{TableId, TableKind, TableSpec, Tables};
 use crate::view::{View, Views};
-use crate::{Backends, StorageError, catalog};
+use crate::{FileOpener, StorageError, catalog};
 
 const FILE: &str = "state.defragmented";
 /// What a noted key takes beside its bytes.
@@ -93,7 +93,7 @@ impl Drop for Defragmentation {
 impl Defragmentation {
     pub(super) fn new(
         state: &Path,
-        backends: &Backends,
+        backends: &FileOpener,
         specs: &[TableSpec],
         views: Views,
     ) -> Result<Self, StorageError> {

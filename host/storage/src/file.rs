@@ -14,10 +14,10 @@ use rustix::fs::{Advice, OFlags};
 use crate::private::FILE_MODE;
 
 /// Opens a file, new or there already, as what redb reads and writes. Tests put their own in its place.
-pub type Backends = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
+pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
 
 /// The real files.
-pub fn files() -> Backends {
+pub fn files() -> FileOpener {
     Arc::new(|path| {
         let backend = FileBackend::new(open(path)?).map_err(io::Error::other)?;
         Ok(Box::new(backend) as Box<dyn StorageBackend>)
@@ -50,13 +50,13 @@ pub(super) fn forget_cached(path: &Path) {
 /// The real files, but nothing is brought to disk: for a file that nobody needs before it is whole, and that whoever fills
 /// it syncs then: redb itself would wait for the disk each time that the file doubles. And for the log, where a test says
 /// `--unsafe-no-fsync`.
-pub fn unsynced_files() -> Backends {
+pub fn unsynced_files() -> FileOpener {
     let files = files();
     Arc::new(move |path| Ok(Box::new(Unsynced(files(path)?)) as Box<dyn StorageBackend>))
 }
 
 /// No files, but memory that is gone with the state: for one that is needed for one call. It is new each time it is opened.
-pub fn in_memory() -> Backends {
+pub fn in_memory() -> FileOpener {
     Arc::new(|_| Ok(Box::new(InMemoryBackend::new()) as Box<dyn StorageBackend>))
 }
 

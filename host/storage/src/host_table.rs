@@ -21,7 +21,7 @@ pub fn with_host_tables(machine: &[TableSpec]) -> Vec<TableSpec> {
 }
 
 /// `sha256:` and its digits, as operators name a machine.
-pub fn name_of(digest: &[u8]) -> String {
+pub fn digest_name(digest: &[u8]) -> String {
     let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("sha256:{hex}")
 }

@@ -1,9 +1,9 @@
 //! What a member keeps: the raft log, the machine's tables, and the directory that they are in.
 //!
-//! Only this module names redb and imbl. The log and the state are reached through [`Backends`], so that tests can cut the power.
+//! Only this module names redb and imbl. The log and the state are reached through [`FileOpener`], so that tests can cut the power.
 //!
 //! Invariants:
-//! - The rows of a batch and its [`Mark`] are one transaction.
+//! - The rows of a batch and its [`AppliedState`] are one transaction.
 //! - A [`View`] never changes, and shows derived and durable tables of the same moment.
 //! - What is read from the state or the log has been verified against a checksum (`pages`, `log`).
 //! - After the first error of a file nothing more is written to it.
@@ -41,19 +41,19 @@ mod view;
 mod write_behind;
 mod write_buffer;
 
-pub use applied_state::{AppliedId, Mark};
+pub use applied_state::{AppliedId, AppliedState};
 pub use component_digest::component_digest;
 pub use data_dir::{DataDir, DataDirError, Identity, REPLACE_MEMBER, free_bytes};
 pub use defragment::Defragmentation;
 pub use error::StorageError;
-pub use file::{Backends, files, in_memory, unsynced_files};
+pub use file::{FileOpener, files, in_memory, unsynced_files};
 pub use log::{Log, LogBatch, LogReader, LogState};
 pub use offline::{OfflineError, OfflineState};
 pub use overlay::{Overlay, Writes};
 pub use pages::{Scrub, Scrubbed};
 pub use private::{create_private, create_private_directory};
-pub use rebuild::Derivation;
-pub use restore::builder::Restoration;
+pub use rebuild::Rebuild;
+pub use restore::builder::RestoreBuilder;
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, restore};
 pub use state::State;

@@ -64,7 +64,7 @@ impl OfflineState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Mark, Tables};
+    use crate::{AppliedState, Tables};
 
     /// Which machines and modules there are is part of the state, too.
     #[test]
@@ -76,7 +76,7 @@ mod tests {
         let mut state = State::open(data.files(), &files(), &tables).expect("a state");
         let mut overlay = state.overlay();
         overlay.put(tables[0].id, b"slots", b"a machine").expect("a row");
-        state.commit(overlay.into_writes(), Mark::default()).expect("a commit");
+        state.commit(overlay.into_writes(), AppliedState::default()).expect("a commit");
         state.persist().expect("a disk");
         drop((state, data));
         let offline = OfflineState::open(directory.path(), &[]).expect("a state");

@@ -18,7 +18,7 @@ use crate::view::{TableView, View};
 
 /// A view of its own, whose derived tables can be written. One thread has it, and the lock is never waited for: it lets a
 /// reader put rows in their places.
-pub struct Derivation(RwLock<Growing>);
+pub struct Rebuild(RwLock<Growing>);
 
 struct Growing {
     view: View,
@@ -26,7 +26,7 @@ struct Growing {
     waiting: Vec<(TableId, Vec<Row>)>,
 }
 
-impl Derivation {
+impl Rebuild {
     pub(super) fn new(view: View) -> Self {
         let waiting = view.derived().into_iter().map(|(id, _)| (id, Vec::new())).collect();
         Self(RwLock::new(Growing { view, waiting }))
@@ -119,7 +119,7 @@ impl Growing {
     }
 }
 
-impl Tables for Derivation {
+impl Tables for Rebuild {
     fn get(
         &self,
         table: TableId,

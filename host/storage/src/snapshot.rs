@@ -17,7 +17,7 @@ use crate::private::create_private;
 use crate::state_file::sync_directory;
 use crate::tables::{TableId, TableSpec, Tables};
 use crate::view::View;
-use crate::{Mark, StorageError};
+use crate::{AppliedState, StorageError};
 
 const MAGIC: &[u8; 8] = b"INSTARSN";
 const VERSION: u32 = 2;
@@ -50,7 +50,7 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
 }
 
 /// What stands before the rows. Marks of the same membership take the same room in it.
-pub(super) fn head(mark: &Mark, tables: &[TableSpec]) -> Vec<u8> {
+pub(super) fn head(mark: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
     let mark = mark.encode();
     let mut head = Vec::with_capacity(64 + mark.len());
     head.extend_from_slice(MAGIC);
@@ -121,7 +121,7 @@ impl<T: Write> Write for Summing<T> {
 }
 
 /// Reads a whole snapshot, checks everything, and gives its mark.
-pub fn verify(path: &Path) -> Result<Mark, StorageError> {
+pub fn verify(path: &Path) -> Result<AppliedState, StorageError> {
     let mut reader = SnapshotReader::open(path)?;
     let mut portion = Portion::default();
     while reader.next_rows(&mut portion, limits::SNAPSHOT_PORTION_BYTES)? {}
@@ -138,7 +138,7 @@ pub struct SnapshotReader {
     offset: u64,
     size: u64,
     rows: u64,
-    mark: Mark,
+    mark: AppliedState,
     tables: Vec<(TableId, String)>,
     /// The table and key of the last row: rows only ascend.
     last: Option<(TableId, Vec<u8>)>,
@@ -159,7 +159,7 @@ impl SnapshotReader {
             offset: 0,
             size,
             rows: 0,
-            mark: Mark::default(),
+            mark: AppliedState::default(),
             tables: Vec::new(),
             last: None,
             ended: false,
@@ -178,8 +178,8 @@ impl SnapshotReader {
         }
         let length = self.number()?;
         let mark = self.bytes(length, limits::SNAPSHOT_MARK_BYTES)?;
-        self.mark =
-            Mark::decode(&mark).ok_or_else(|| self.bad("its mark is of no known version"))?;
+        self.mark = AppliedState::decode(&mark)
+            .ok_or_else(|| self.bad("its mark is of no known version"))?;
         let count = self.number()?;
         if count as usize > limits::STATE_TABLES {
             return Err(self.bad(&format!("{count} tables are more than a machine may have")));
@@ -198,7 +198,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    pub fn mark(&self) -> &Mark {
+    pub fn mark(&self) -> &AppliedState {
         &self.mark
     }
 

@@ -29,7 +29,7 @@ use crate::catch_panic::{Guarded, guarded};
 use crate::defragment::{Defragmentation, Written};
 use crate::overlay::Writes;
 use crate::pages::DamageListener;
-use crate::rebuild::Derivation;
+use crate::rebuild::Rebuild;
 use crate::restore::builder::replace_from;
 use crate::row_set::RowSet;
 use crate::snapshot::SnapshotReader;
@@ -40,12 +40,12 @@ use crate::state_file::{
 use crate::tables::{TableId, TableKind, TableSpec};
 use crate::view::{Stored, View, Views};
 use crate::write_buffer::Recent;
-use crate::{AppliedId, Backends, Mark, Overlay, StorageError, catalog};
+use crate::{AppliedId, AppliedState, FileOpener, Overlay, StorageError, catalog};
 
 /// The single writer of the state.
 pub struct State {
     path: PathBuf,
-    backends: Backends,
+    backends: FileOpener,
     database: Guarded,
     usage: Usage,
     /// What is written during a defragmentation.
@@ -88,14 +88,14 @@ impl Usage {
 impl State {
     /// Finds out whether the state in a directory can be opened, and changes nothing. To be asked before the log is
     /// opened, so that a member with a damaged state leaves its log as it is.
-    pub fn check(directory: &Path, backends: &Backends) -> Result<(), StorageError> {
+    pub fn check(directory: &Path, backends: &FileOpener) -> Result<(), StorageError> {
         check_database(&directory.join(FILE), backends)
     }
 
     /// Opens the state in a directory, or makes a new one. Derived tables are empty until `rebuild`.
     pub fn open(
         directory: &Path,
-        backends: &Backends,
+        backends: &FileOpener,
         specs: &[TableSpec],
     ) -> Result<Self, StorageError> {
         let path = directory.join(FILE);
@@ -107,7 +107,7 @@ impl State {
 
     fn with_database(
         path: PathBuf,
-        backends: Backends,
+        backends: FileOpener,
         database: Guarded,
         specs: Arc<[TableSpec]>,
     ) -> Result<Self, StorageError> {
@@ -182,7 +182,11 @@ impl State {
     /// Makes a batch part of the state, and publishes the view that shows it. Not durable before `persist`.
     ///
     /// The batch's overlay must have been made over the latest view.
-    pub fn commit(&mut self, writes: Writes, mark: Mark) -> Result<Arc<View>, StorageError> {
+    pub fn commit(
+        &mut self,
+        writes: Writes,
+        mark: AppliedState,
+    ) -> Result<Arc<View>, StorageError> {
         self.unless_failed(|state| {
             state.write_durable(&writes, &mark)?;
             state.write_derived(&writes);
@@ -199,13 +203,13 @@ impl State {
     /// it fails, nothing has changed.
     pub fn rebuild<E: From<StorageError>>(
         &mut self,
-        fill: impl FnOnce(Derivation) -> Result<Derivation, E>,
+        fill: impl FnOnce(Rebuild) -> Result<Rebuild, E>,
     ) -> Result<(), E> {
         let empty = self.unless_failed(|state| {
             let derived = state.derived.iter().map(|(id, _)| (*id, RowSet::default()));
             Ok(state.view_with(&derived.collect::<Vec<_>>(), state.latest.mark.clone()))
         })?;
-        let view = fill(Derivation::new(empty))?.into_view();
+        let view = fill(Rebuild::new(empty))?.into_view();
         self.derived = view.derived();
         self.latest = Arc::new(view);
         self.views.0.store(self.latest.clone());
@@ -412,7 +416,7 @@ impl State {
     }
 
     /// Has what a batch wrote wait until there is more, or writes all of it to the file.
-    fn write_durable(&mut self, writes: &Writes, mark: &Mark) -> Result<(), StorageError> {
+    fn write_durable(&mut self, writes: &Writes, mark: &AppliedState) -> Result<(), StorageError> {
         let (mut rows, mut bytes, mut removed) = (0, 0, 0);
         for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
             if !self.specs.iter().any(|spec| spec.id == table) {
@@ -444,7 +448,7 @@ impl State {
     fn write_file(
         &mut self,
         writes: &Writes,
-        mark: &Mark,
+        mark: &AppliedState,
         durability: Durability,
     ) -> Result<(), StorageError> {
         let mut transaction = self.database.begin_write().map_err(failed)?;
@@ -485,12 +489,12 @@ impl State {
         }
     }
 
-    fn refresh(&mut self, mark: Mark) {
+    fn refresh(&mut self, mark: AppliedState) {
         self.latest = Arc::new(self.view_with(&self.derived, mark));
     }
 
     /// A view of what is committed, with these derived tables.
-    fn view_with(&self, derived: &[(TableId, RowSet)], mark: Mark) -> View {
+    fn view_with(&self, derived: &[(TableId, RowSet)], mark: AppliedState) -> View {
         // A row that is written over counts twice until it is in the file.
         let totals = Totals {
             rows: self.totals.rows + self.recent.rows() as u64,

@@ -20,7 +20,7 @@ use crate::snapshot::SnapshotReader;
 use crate::tables::{TableId, TableKind, TableSpec};
 use crate::view::Stored;
 use crate::write_behind::OrderedFile;
-use crate::{Backends, Mark, StorageError, catalog};
+use crate::{AppliedState, FileOpener, StorageError, catalog};
 
 pub(super) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
@@ -38,7 +38,7 @@ pub(super) fn table_name(id: TableId) -> String {
 
 /// Whether the state in a directory can be opened. Nothing of the file changes, whatever the answer: so that the log is
 /// not touched beside a state that is damaged.
-pub(super) fn check_database(path: &Path, backends: &Backends) -> Result<(), StorageError> {
+pub(super) fn check_database(path: &Path, backends: &FileOpener) -> Result<(), StorageError> {
     let io = |error| StorageError::path(path, error);
     let backend = OrderedFile::holding_back(backends(path).map_err(io)?).map_err(io)?;
     open_shielded(path, backend, 0).map(drop)
@@ -47,7 +47,7 @@ pub(super) fn check_database(path: &Path, backends: &Backends) -> Result<(), Sto
 /// Opens a redb file, or makes one. A file that is not redb's, or that is cut short, is refused.
 pub(super) fn open_database(
     path: &Path,
-    backends: &Backends,
+    backends: &FileOpener,
     cache_bytes: usize,
 ) -> Result<Guarded, StorageError> {
     let io = |error| StorageError::path(path, error);
@@ -58,7 +58,7 @@ pub(super) fn open_database(
 }
 
 /// Opens the state's own file. Whoever writes to it does not wait for the disk.
-pub(super) fn open_state(path: &Path, backends: &Backends) -> Result<Guarded, StorageError> {
+pub(super) fn open_state(path: &Path, backends: &FileOpener) -> Result<Guarded, StorageError> {
     let database = open_database(path, backends, limits::STATE_CACHE_BYTES)?;
     database.file().write_behind().map_err(|error| StorageError::path(path, error))?;
     Ok(database)
@@ -92,7 +92,7 @@ fn open_shielded(
 }
 
 /// Makes a whole, empty redb file, so that a crash later cannot leave half of one.
-pub(super) fn create_database(path: &Path, backends: &Backends) -> Result<(), StorageError> {
+pub(super) fn create_database(path: &Path, backends: &FileOpener) -> Result<(), StorageError> {
     let database = open_database(path, backends, 0)?;
     let mut transaction = database.begin_write().map_err(failed)?;
     transaction.set_durability(Durability::Immediate).map_err(failed)?;
@@ -109,7 +109,7 @@ pub(super) struct Totals {
 
 /// What a state begins with.
 pub(super) struct Prepared {
-    pub(super) mark: Mark,
+    pub(super) mark: AppliedState,
     pub(super) totals: Totals,
     /// The tables that were asked for, and those that the file tells of.
     pub(super) specs: Arc<[TableSpec]>,
@@ -137,9 +137,9 @@ fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, 
     transaction.commit().map_err(failed)?;
     let (Some(mark), Some(rows_bytes)) = (mark, rows_bytes) else {
         let totals = Totals { rows, bytes: 0 };
-        return Ok(Prepared { mark: Mark::default(), totals, specs, are_recorded });
+        return Ok(Prepared { mark: AppliedState::default(), totals, specs, are_recorded });
     };
-    let mark = Mark::decode(&mark)
+    let mark = AppliedState::decode(&mark)
         .ok_or_else(|| StorageError::corrupt(FILE, "its mark is of no known version"))?;
     let rows_bytes = rows_bytes
         .try_into()
@@ -150,7 +150,7 @@ fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, 
 
 pub(super) fn write_mark(
     transaction: &redb::WriteTransaction,
-    mark: &Mark,
+    mark: &AppliedState,
     rows_bytes: u64,
 ) -> Result<(), StorageError> {
     let mut meta = transaction.open_table(META).map_err(failed)?;

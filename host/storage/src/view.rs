@@ -14,7 +14,7 @@ use crate::row_set::{RowSet, bounds};
 use crate::state_file::{FILE, Size, table_name};
 use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
 use crate::write_buffer::{Recent, RecentRows};
-use crate::{Mark, StorageError, layers};
+use crate::{AppliedState, StorageError, layers};
 
 /// Bytes to bytes: every table of a machine.
 pub type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
@@ -65,7 +65,7 @@ enum Open<'a> {
 /// All tables and the mark, as of one applied batch. Cheap to share; not to be held longer than a query takes, because
 /// the disk space of what has been overwritten since is not reused meanwhile.
 pub struct View {
-    pub(super) mark: Mark,
+    pub(super) mark: AppliedState,
     pub(super) specs: Arc<[TableSpec]>,
     pub(super) stored: Arc<Stored>,
     pub(super) tables: Vec<(TableId, TableView)>,
@@ -80,7 +80,7 @@ impl std::fmt::Debug for View {
 
 impl View {
     pub(super) fn new(
-        mark: Mark,
+        mark: AppliedState,
         specs: &Arc<[TableSpec]>,
         stored: &Arc<Stored>,
         recent: &Recent,
@@ -95,7 +95,7 @@ impl View {
         Self { mark, specs: specs.clone(), stored: stored.clone(), tables, size }
     }
 
-    pub fn mark(&self) -> &Mark {
+    pub fn mark(&self) -> &AppliedState {
         &self.mark
     }
 

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Case, Scene, Schedule, Verdict, logs, print_line};
+use super::{Case, Schedule, TestContext, Verdict, logs, print_line};
 use crate::cluster::Program;
 
 /// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
@@ -178,14 +178,14 @@ fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
 /// Runs a case on its own thread and runtime, which contain its panics and its tasks.
 fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
     let scratch = scratch()?;
-    let scene = Scene {
+    let ctx = TestContext {
         case: case.name,
         subject: Program::under_test()?,
         directory: scratch.path().to_owned(),
-        campaign: number("INSTAR_CAMPAIGN")?.unwrap_or(1).max(1),
+        scale: number("INSTAR_CAMPAIGN")?.unwrap_or(1).max(1),
         seed,
     };
-    let time_limit = CASE_TIMEOUT * u32::try_from(scene.campaign)?;
+    let time_limit = CASE_TIMEOUT * u32::try_from(ctx.scale)?;
     let run = case.run;
     let thread = thread::spawn(move || -> Result<Verdict> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -193,8 +193,7 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
             .enable_all()
             .build()
             .context("start a runtime")?;
-        let verdict =
-            runtime.block_on(async { tokio::time::timeout(time_limit, run(scene)).await });
+        let verdict = runtime.block_on(async { tokio::time::timeout(time_limit, run(ctx)).await });
         runtime.shutdown_timeout(Duration::from_secs(1));
         verdict.map_err(|_| anyhow!("timed out after {} s", time_limit.as_secs()))?
     });

@@ -11,14 +11,14 @@ pub const EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// A lease request that received a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct LeaseObservation {
     pub sent: Duration,
     pub answered: Duration,
-    pub what: What,
+    pub what: LeaseState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum LeaseState {
     /// The lease was granted or renewed.
     Renewed,
     /// The lease's keys exist.
@@ -32,7 +32,7 @@ pub enum What {
 pub struct LeaseHistory {
     pub id: i64,
     pub ttl: Duration,
-    pub seen: Vec<Seen>,
+    pub seen: Vec<LeaseObservation>,
     /// When a client sent a revoke request, if any, regardless of the response.
     pub revoked: Option<Duration>,
     /// The number of attached keys after each revision that changed one of them.
@@ -47,14 +47,14 @@ pub struct Health {
 }
 
 /// Checks one lease's history and returns the first violation.
-pub fn judge(lease: &LeaseHistory, health: Health) -> Result<(), String> {
+pub fn check_lease(lease: &LeaseHistory, health: Health) -> Result<(), String> {
     let fail = |what: String| Err(format!("lease {:x} {what}", lease.id));
-    for gone in lease.seen.iter().filter(|seen| seen.what == What::Gone) {
-        let alive = lease.seen.iter().filter(|seen| seen.what != What::Gone);
+    for gone in lease.seen.iter().filter(|seen| seen.what == LeaseState::Gone) {
+        let alive = lease.seen.iter().filter(|seen| seen.what != LeaseState::Gone);
         if let Some(after) = alive.into_iter().find(|seen| seen.sent > gone.answered) {
             return fail(format!("was gone ({gone:?}) and came back ({after:?})"));
         }
-        let renewed = lease.seen.iter().filter(|seen| seen.what == What::Renewed);
+        let renewed = lease.seen.iter().filter(|seen| seen.what == LeaseState::Renewed);
         let early = renewed.into_iter().find(|seen| gone.answered < seen.sent + lease.ttl);
         if let Some(renewed) = early
             && lease.revoked.is_none_or(|revoked| revoked > gone.answered)
@@ -67,13 +67,13 @@ pub fn judge(lease: &LeaseHistory, health: Health) -> Result<(), String> {
 }
 
 fn late(lease: &LeaseHistory, health: Health) -> Result<(), String> {
-    let renewed = lease.seen.iter().filter(|seen| seen.what == What::Renewed);
+    let renewed = lease.seen.iter().filter(|seen| seen.what == LeaseState::Renewed);
     let Some(last) = renewed.map(|seen| seen.answered).max() else { return Ok(()) };
     let expiry = match health.since {
         Duration::ZERO => last + lease.ttl,
         since => (last + lease.ttl).max(since + lease.ttl + health.extension),
     };
-    let present = lease.seen.iter().filter(|seen| seen.what == What::Present);
+    let present = lease.seen.iter().filter(|seen| seen.what == LeaseState::Present);
     match present.into_iter().find(|seen| seen.sent > expiry + EXPIRY_TOLERANCE) {
         Some(late) => Err(format!("should have expired at {expiry:?}: {late:?}")),
         None => Ok(()),
@@ -99,9 +99,9 @@ fn check_atomic_deletion(keys: &[(i64, usize)]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn at(sent_ms: u64, answered_ms: u64, what: What) -> Seen {
+    fn at(sent_ms: u64, answered_ms: u64, what: LeaseState) -> LeaseObservation {
         let ms = Duration::from_millis;
-        Seen { sent: ms(sent_ms), answered: ms(answered_ms), what }
+        LeaseObservation { sent: ms(sent_ms), answered: ms(answered_ms), what }
     }
 
     /// Granted with a TTL of 5 s, renewed at 3 s, and expired at 8 s.
@@ -110,10 +110,10 @@ mod tests {
             id: 1,
             ttl: Duration::from_secs(5),
             seen: vec![
-                at(0, 10, What::Renewed),
-                at(3_000, 3_010, What::Renewed),
-                at(7_900, 7_990, What::Present),
-                at(8_090, 8_100, What::Gone),
+                at(0, 10, LeaseState::Renewed),
+                at(3_000, 3_010, LeaseState::Renewed),
+                at(7_900, 7_990, LeaseState::Present),
+                at(8_090, 8_100, LeaseState::Gone),
             ],
             revoked: None,
             keys: vec![(2, 1), (3, 2), (4, 3), (9, 0)],
@@ -123,7 +123,7 @@ mod tests {
     fn verdict(change: impl FnOnce(&mut LeaseHistory)) -> Result<(), String> {
         let mut history = good();
         change(&mut history);
-        judge(&history, Health::default())
+        check_lease(&history, Health::default())
     }
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
         // A lease that a client revoked may disappear at any time.
         let revoked = verdict(|lease| {
             lease.revoked = Some(Duration::from_millis(4_000));
-            lease.seen[2] = at(4_100, 4_200, What::Gone);
+            lease.seen[2] = at(4_100, 4_200, LeaseState::Gone);
         });
         revoked.expect("a revoked lease may disappear at once");
     }
@@ -141,15 +141,17 @@ mod tests {
     #[test]
     fn every_violation_is_detected() {
         let broken: [(&str, fn(&mut LeaseHistory)); 6] = [
-            ("early", |lease| lease.seen[2] = at(7_800, 7_990, What::Gone)),
+            ("early", |lease| lease.seen[2] = at(7_800, 7_990, LeaseState::Gone)),
             ("early", |lease| {
                 // The revoke request was sent only after the lease had disappeared.
-                lease.seen[2] = at(7_000, 7_100, What::Gone);
+                lease.seen[2] = at(7_000, 7_100, LeaseState::Gone);
                 lease.revoked = Some(Duration::from_millis(7_200));
             }),
-            ("came back", |lease| lease.seen.push(at(8_200, 8_300, What::Renewed))),
-            ("came back", |lease| lease.seen.push(at(8_200, 8_300, What::Present))),
-            ("should have expired", |lease| lease.seen[2] = at(10_020, 10_030, What::Present)),
+            ("came back", |lease| lease.seen.push(at(8_200, 8_300, LeaseState::Renewed))),
+            ("came back", |lease| lease.seen.push(at(8_200, 8_300, LeaseState::Present))),
+            ("should have expired", |lease| {
+                lease.seen[2] = at(10_020, 10_030, LeaseState::Present)
+            }),
             ("lost some of its keys", |lease| lease.keys = vec![(2, 3), (9, 1), (10, 0)]),
         ];
         for (word, change) in broken {
@@ -157,7 +159,7 @@ mod tests {
                 change(lease);
                 // The late observation must still precede the `Gone` one.
                 if word == "should have expired" {
-                    lease.seen[3] = at(10_100, 10_200, What::Gone);
+                    lease.seen[3] = at(10_100, 10_200, LeaseState::Gone);
                 }
             });
             let found = verdict.expect_err(word);
@@ -170,11 +172,11 @@ mod tests {
     #[test]
     fn new_leader_may_extend_a_lease() {
         let mut lease = good();
-        lease.seen[2] = at(12_000, 12_010, What::Present);
-        lease.seen[3] = at(13_000, 13_010, What::Gone);
-        judge(&lease, Health::default()).expect_err("late expiry in a healthy cluster");
+        lease.seen[2] = at(12_000, 12_010, LeaseState::Present);
+        lease.seen[3] = at(13_000, 13_010, LeaseState::Gone);
+        check_lease(&lease, Health::default()).expect_err("late expiry in a healthy cluster");
         let health =
             Health { since: Duration::from_secs(6), extension: Duration::from_millis(1_000) };
-        judge(&lease, health).expect("a new leader extended the lease");
+        check_lease(&lease, health).expect("a new leader extended the lease");
     }
 }

@@ -11,7 +11,7 @@ use proto::mvccpb::Event;
 
 /// Every change made to the watched keys.
 #[derive(Clone, Debug, Default)]
-pub struct Truth {
+pub struct GroundTruth {
     pub events: Vec<Event>,
     /// The last compacted revision. Events up to it may lack `prev_kv`.
     pub compacted: i64,
@@ -19,7 +19,7 @@ pub struct Truth {
 
 /// One watch response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum Observation {
     /// Events. They are shared, because many watchers receive the same ones.
     Changes(Vec<Arc<Event>>),
     /// A progress notification: all events up to this revision have been delivered.
@@ -32,18 +32,22 @@ pub enum Sight {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     pub start: i64,
-    pub sights: Vec<Sight>,
+    pub observations: Vec<Observation>,
 }
 
 impl Session {
     /// Reclassifies a missing event as an ordering violation if the session delivers it later.
     fn reclassify_if_delivered(&self, violation: WatchViolation) -> WatchViolation {
         let WatchViolation::Reliable(missed) = violation else { return violation };
-        let delivers = |observation: &Sight| match observation {
-            Sight::Changes(events) => events.iter().any(|event| revision(event) == missed),
-            Sight::Progress(_) | Sight::Compacted(_) => false,
+        let delivers = |observation: &Observation| match observation {
+            Observation::Changes(events) => events.iter().any(|event| revision(event) == missed),
+            Observation::Progress(_) | Observation::Compacted(_) => false,
         };
-        if self.sights.iter().any(delivers) { WatchViolation::Ordered(missed) } else { violation }
+        if self.observations.iter().any(delivers) {
+            WatchViolation::Ordered(missed)
+        } else {
+            violation
+        }
     }
 }
 
@@ -82,7 +86,7 @@ fn key(event: &Event) -> &[u8] {
 /// Checks all sessions of one watcher. Each must resume where the previous one stopped. If `end` is
 /// given, all events up to that revision must have been delivered.
 pub fn check_watch(
-    truth: &Truth,
+    truth: &GroundTruth,
     sessions: &[Session],
     end: Option<i64>,
 ) -> Result<(), WatchViolation> {
@@ -96,21 +100,21 @@ pub fn check_watch(
         }
         next = next.max(session.start);
         let mut bookmark = session.start - 1;
-        for observation in &session.sights {
+        for observation in &session.observations {
             match observation {
-                Sight::Changes(events) => {
+                Observation::Changes(events) => {
                     let checked = index.check(events, (session.start, bookmark, next));
                     next =
                         checked.map_err(|violation| session.reclassify_if_delivered(violation))?;
                 }
-                Sight::Progress(revision) => {
+                Observation::Progress(revision) => {
                     if let Some(missed) = index.first_within(next, *revision) {
                         return Err(WatchViolation::Bookmarkable(missed));
                     }
                     bookmark = bookmark.max(*revision);
                     next = next.max(revision + 1);
                 }
-                Sight::Compacted(revision) => {
+                Observation::Compacted(revision) => {
                     if *revision > truth.compacted {
                         return Err(WatchViolation::Invented(*revision));
                     }
@@ -135,7 +139,7 @@ struct EventIndex<'t> {
 }
 
 impl<'t> EventIndex<'t> {
-    fn new(truth: &'t Truth) -> Self {
+    fn new(truth: &'t GroundTruth) -> Self {
         let mut revisions = BTreeMap::<i64, BTreeMap<&[u8], &Event>>::new();
         for event in &truth.events {
             revisions.entry(revision(event)).or_default().insert(key(event), event);
@@ -210,18 +214,20 @@ mod tests {
         Event { kv: Some(kv), ..Default::default() }
     }
 
-    fn truth() -> Truth {
+    fn truth() -> GroundTruth {
         let changes = [(2, "a"), (3, "a"), (3, "b"), (5, "a"), (7, "b")];
-        Truth { events: changes.map(|(at, key)| change(at, key)).into(), compacted: 0 }
+        GroundTruth { events: changes.map(|(at, key)| change(at, key)).into(), compacted: 0 }
     }
 
-    fn delivered(changes: &[(i64, &str)]) -> Sight {
-        Sight::Changes(changes.iter().map(|(at, key)| Arc::new(change(*at, key))).collect())
+    fn delivered(changes: &[(i64, &str)]) -> Observation {
+        Observation::Changes(changes.iter().map(|(at, key)| Arc::new(change(*at, key))).collect())
     }
 
-    fn run_check(sessions: &[(i64, &[Sight])]) -> Result<(), WatchViolation> {
-        let session =
-            |(start, sights): &(i64, &[Sight])| Session { start: *start, sights: sights.to_vec() };
+    fn run_check(sessions: &[(i64, &[Observation])]) -> Result<(), WatchViolation> {
+        let session = |(start, observations): &(i64, &[Observation])| Session {
+            start: *start,
+            observations: observations.to_vec(),
+        };
         let sessions: Vec<Session> = sessions.iter().map(session).collect();
         check_watch(&truth(), &sessions, Some(7))
     }
@@ -231,19 +237,24 @@ mod tests {
         let both = delivered(&[(2, "a"), (3, "b"), (3, "a")]);
         let rest = delivered(&[(5, "a")]);
         let last = delivered(&[(7, "b")]);
-        let whole =
-            [both.clone(), Sight::Progress(4), rest.clone(), Sight::Progress(6), last.clone()];
+        let whole = [
+            both.clone(),
+            Observation::Progress(4),
+            rest.clone(),
+            Observation::Progress(6),
+            last.clone(),
+        ];
         assert_eq!(run_check(&[(1, &whole)]), Ok(()));
         // The stream is interrupted, and resumes after the last event or progress notification.
-        let parts: [(i64, &[Sight]); 3] =
+        let parts: [(i64, &[Observation]); 3] =
             [(1, from_ref(&both)), (4, from_ref(&rest)), (6, from_ref(&last))];
         assert_eq!(run_check(&parts), Ok(()));
         assert_eq!(
-            run_check(&[(1, &[both.clone(), Sight::Progress(4)]), (5, &[rest, last])]),
+            run_check(&[(1, &[both.clone(), Observation::Progress(4)]), (5, &[rest, last])]),
             Ok(())
         );
         assert_eq!(
-            run_check(&[(4, &[delivered(&[(5, "a"), (7, "b")]), Sight::Progress(4)])]),
+            run_check(&[(4, &[delivered(&[(5, "a"), (7, "b")]), Observation::Progress(4)])]),
             Ok(())
         );
     }
@@ -252,7 +263,7 @@ mod tests {
     fn every_violation_is_detected() {
         let (first, third) = (delivered(&[(2, "a")]), delivered(&[(3, "a"), (3, "b")]));
         let (fifth, last) = (delivered(&[(5, "a")]), delivered(&[(7, "b")]));
-        let cases: [(&[(i64, &[Sight])], WatchViolation); 14] = [
+        let cases: [(&[(i64, &[Observation])], WatchViolation); 14] = [
             (&[(1, &[delivered(&[(3, "a"), (3, "b"), (2, "a")])])], WatchViolation::Ordered(2)),
             (&[(3, &[fifth.clone(), third.clone()])], WatchViolation::Ordered(3)),
             (&[(1, &[first.clone(), first.clone()])], WatchViolation::Unique(2)),
@@ -277,20 +288,20 @@ mod tests {
             ),
             (&[(4, from_ref(&third))], WatchViolation::Resumable(3)),
             (
-                &[(1, &[first.clone(), Sight::Progress(3), third.clone()])],
+                &[(1, &[first.clone(), Observation::Progress(3), third.clone()])],
                 WatchViolation::Bookmarkable(3),
             ),
-            (&[(6, &[Sight::Progress(7)])], WatchViolation::Bookmarkable(7)),
+            (&[(6, &[Observation::Progress(7)])], WatchViolation::Bookmarkable(7)),
             (&[(1, &[first.clone(), delivered(&[(4, "a")])])], WatchViolation::Invented(4)),
         ];
         for (sessions, violation) in cases {
             assert_eq!(run_check(sessions), Err(violation), "{sessions:?}");
         }
         let swapped = delivered(&[(7, "b"), (5, "a")]);
-        let sessions = [Session { start: 5, sights: vec![fifth.clone(), last, swapped] }];
+        let sessions = [Session { start: 5, observations: vec![fifth.clone(), last, swapped] }];
         assert_eq!(check_watch(&truth(), &sessions, None), Err(WatchViolation::Unique(7)));
         let backwards =
-            [Session { start: 5, sights: vec![delivered(&[(5, "a"), (7, "b")]), fifth] }];
+            [Session { start: 5, observations: vec![delivered(&[(5, "a"), (7, "b")]), fifth] }];
         assert_eq!(check_watch(&truth(), &backwards, None), Err(WatchViolation::Unique(5)));
     }
 
@@ -301,9 +312,9 @@ mod tests {
         let now = KeyValue { value: "new".into(), mod_revision: 3, version: 2, ..before.clone() };
         let event = Event { kv: Some(now.clone()), prev_kv: Some(before), r#type: 0 };
         let run_check = |delivered: &Event, compacted| {
-            let truth = Truth { events: vec![event.clone()], compacted };
-            let sights = vec![Sight::Changes(vec![Arc::new(delivered.clone())])];
-            check_watch(&truth, &[Session { start: 3, sights }], Some(3))
+            let truth = GroundTruth { events: vec![event.clone()], compacted };
+            let observations = vec![Observation::Changes(vec![Arc::new(delivered.clone())])];
+            check_watch(&truth, &[Session { start: 3, observations }], Some(3))
         };
         assert_eq!(run_check(&event, 0), Ok(()));
         let altered = [
@@ -324,14 +335,15 @@ mod tests {
 
     #[test]
     fn compacted_events_may_be_skipped() {
-        let truth = Truth { compacted: 6, ..truth() };
-        let run_check = |first_responses: &[Sight], start, later_responses: &[Sight]| {
-            let first = Session { start: 1, sights: first_responses.to_vec() };
-            let then = Session { start, sights: later_responses.to_vec() };
-            check_watch(&truth, &[first, then], Some(7))
-        };
+        let truth = GroundTruth { compacted: 6, ..truth() };
+        let run_check =
+            |first_responses: &[Observation], start, later_responses: &[Observation]| {
+                let first = Session { start: 1, observations: first_responses.to_vec() };
+                let then = Session { start, observations: later_responses.to_vec() };
+                check_watch(&truth, &[first, then], Some(7))
+            };
         let (first, last) = (delivered(&[(2, "a")]), delivered(&[(7, "b")]));
-        let compacted = [first.clone(), Sight::Compacted(6)];
+        let compacted = [first.clone(), Observation::Compacted(6)];
         assert_eq!(run_check(&compacted, 6, from_ref(&last)), Ok(()));
         assert_eq!(run_check(&compacted, 8, &[]), Err(WatchViolation::Reliable(7)));
         // The same gap, without a compaction notice.
@@ -340,12 +352,12 @@ mod tests {
             Err(WatchViolation::Reliable(3))
         );
         assert_eq!(
-            run_check(&[first, Sight::Compacted(7)], 7, &[]),
+            run_check(&[first, Observation::Compacted(7)], 7, &[]),
             Err(WatchViolation::Invented(7))
         );
         let all = delivered(&[(2, "a"), (3, "a"), (3, "b"), (5, "a")]);
         assert_eq!(
-            run_check(&[all, Sight::Compacted(6)], 6, &[last]),
+            run_check(&[all, Observation::Compacted(6)], 6, &[last]),
             Err(WatchViolation::Resumable(6))
         );
     }

@@ -7,35 +7,35 @@ use super::Cluster;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL. Recovery restarts the member.
-    Dies,
+    Kill,
     /// SIGSTOP. Recovery resumes the member.
-    Sleeps,
+    Pause,
     /// Blocks peer traffic in both directions. This and the following faults require
     /// `ClusterSpec::with_links`.
-    IsCutOff,
+    Isolate,
     /// Blocks traffic from the peers to the member.
-    IsDeaf,
+    BlockInbound,
     /// Blocks traffic from the member to its peers.
-    IsMute,
+    BlockOutbound,
 }
 
 impl Fault {
     /// All network faults.
-    pub const PARTITIONS: [Self; 3] = [Self::IsCutOff, Self::IsDeaf, Self::IsMute];
+    pub const PARTITIONS: [Self; 3] = [Self::Isolate, Self::BlockInbound, Self::BlockOutbound];
 }
 
 impl Cluster {
     /// Injects a fault into the member at index `at`.
-    pub fn strike(&mut self, at: usize, fault: Fault) -> Result<()> {
+    pub fn inject_fault(&mut self, at: usize, fault: Fault) -> Result<()> {
         match fault {
-            Fault::Dies => {
+            Fault::Kill => {
                 self.members[at].kill();
                 Ok(())
             }
-            Fault::Sleeps => self.members[at].pause(),
-            Fault::IsCutOff => self.isolate(at),
-            Fault::IsDeaf => self.block_inbound(at),
-            Fault::IsMute => self.block_outbound(at),
+            Fault::Pause => self.members[at].pause(),
+            Fault::Isolate => self.isolate(at),
+            Fault::BlockInbound => self.block_inbound(at),
+            Fault::BlockOutbound => self.block_outbound(at),
         }
     }
 
@@ -43,9 +43,9 @@ impl Cluster {
     /// heals all links in the cluster.
     pub async fn recover(&mut self, at: usize, fault: Fault) -> Result<()> {
         match fault {
-            Fault::Dies => self.members[at].start().await,
-            Fault::Sleeps => self.members[at].resume(),
-            Fault::IsCutOff | Fault::IsDeaf | Fault::IsMute => self.heal(),
+            Fault::Kill => self.members[at].start().await,
+            Fault::Pause => self.members[at].resume(),
+            Fault::Isolate | Fault::BlockInbound | Fault::BlockOutbound => self.heal(),
         }
     }
 }

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::links::PeerPort;
-use super::{POLL_EVERY, READY_WITHIN, diallers, free_port};
+use super::{POLL_INTERVAL, READY_TIMEOUT, diallers, free_port};
 use crate::client::{Client, within};
 
 /// The line that a member logs when it is ready. The text is etcd's.
@@ -99,7 +99,7 @@ impl Member {
     }
 
     /// Sets the `--initial-cluster` flags for joining an existing cluster of `members`.
-    pub fn joins(&mut self, members: &[proto::etcdserverpb::Member]) {
+    pub fn set_initial_cluster(&mut self, members: &[proto::etcdserverpb::Member]) {
         let own = self.peer_url();
         let pairs = members.iter().flat_map(|member| {
             let is_own = member.peer_ur_ls.contains(&own);
@@ -163,8 +163,8 @@ impl Member {
                 bail!("{} exited before it was ready: {status}", self.name);
             }
             let waited = started.elapsed();
-            ensure!(waited < READY_WITHIN, "{} is not ready after {waited:?}", self.name);
-            tokio::time::sleep(POLL_EVERY).await;
+            ensure!(waited < READY_TIMEOUT, "{} is not ready after {waited:?}", self.name);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -189,7 +189,7 @@ impl Member {
     /// Sends SIGTERM and waits for the process to exit.
     pub async fn terminate(&mut self) -> Result<Exit> {
         self.signal(Signal::SIGTERM)?;
-        self.wait_exit(READY_WITHIN).await
+        self.wait_exit(READY_TIMEOUT).await
     }
 
     /// Waits up to `timeout` for the process to exit on its own.
@@ -256,7 +256,7 @@ impl Member {
     }
 
     /// Retries a request until it succeeds, for up to `READY_TIMEOUT`.
-    pub async fn wait_answer<T>(
+    pub async fn retry_until_ok<T>(
         &self,
         mut request: impl AsyncFnMut() -> Result<T, tonic::Status>,
     ) -> Result<T> {
@@ -264,10 +264,10 @@ impl Member {
         loop {
             match within(ATTEMPT_TIMEOUT, request()).await {
                 Ok(response) => return Ok(response),
-                Err(status) if started.elapsed() > READY_WITHIN => {
+                Err(status) if started.elapsed() > READY_TIMEOUT => {
                     bail!("request to {} kept failing: {status}", self.name)
                 }
-                Err(_) => tokio::time::sleep(POLL_EVERY).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Cluster, POLL_EVERY, READY_WITHIN};
+use super::{Cluster, POLL_INTERVAL, READY_TIMEOUT};
 use crate::client::within;
 
 /// The timeout of one attempt to change the membership.
@@ -29,7 +29,7 @@ impl Cluster {
             match within(CHANGE_TIMEOUT, client.member_add(&url, is_learner)).await {
                 Ok(added) => break added.members,
                 Err(status) => {
-                    ensure!(started.elapsed() < READY_WITHIN, "cannot add a member: {status}");
+                    ensure!(started.elapsed() < READY_TIMEOUT, "cannot add a member: {status}");
                 }
             }
             // The request may have succeeded despite the error.
@@ -38,9 +38,9 @@ impl Cluster {
             {
                 break members;
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
-        new_member.joins(&members);
+        new_member.set_initial_cluster(&members);
         self.members.push(new_member);
         Ok(self.members.len() - 1)
     }
@@ -83,17 +83,17 @@ impl Cluster {
             {
                 return Ok(());
             }
-            if started.elapsed() > READY_WITHIN {
+            if started.elapsed() > READY_TIMEOUT {
                 bail!("cannot remove {id:x}: {status}");
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Looks up the ID of the member at index `at` by its peer URL, via the member at `through`.
     pub async fn id(&self, through: usize, at: usize) -> Result<u64> {
         let (client, url) = (self.client(through), self.members[at].peer_url());
-        let members = self.members[through].wait_answer(async || client.members().await).await?;
+        let members = self.members[through].retry_until_ok(async || client.members().await).await?;
         let found = members.iter().find(|member| member.peer_ur_ls.contains(&url));
         found.map(|member| member.id).with_context(|| format!("no member at {url}: {members:?}"))
     }

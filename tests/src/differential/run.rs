@@ -15,7 +15,7 @@ use super::{Call, Reply};
 use tonic::Code;
 
 use crate::client::Client;
-use crate::cluster::{Cluster, Plan, Program};
+use crate::cluster::{Cluster, ClusterSpec, Program};
 
 /// How many differing lines of two responses to print.
 const LINES_SHOWN: usize = 12;
@@ -36,7 +36,7 @@ const BCRYPT_COST: u32 = 4;
 /// A request crashed etcd, so there is no reference response.
 #[derive(Debug, thiserror::Error)]
 #[error("etcd exited at request {at}: {call}")]
-pub struct EtcdEnded {
+pub struct EtcdExited {
     at: usize,
     call: String,
 }
@@ -49,7 +49,7 @@ pub type InjectedBug = fn(&Call, &mut Reply);
 pub struct Pair {
     pub subject: Program,
     pub directory: PathBuf,
-    pub planted: Option<InjectedBug>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 /// The first request whose responses differed.
@@ -75,7 +75,7 @@ struct Side {
 pub struct Running {
     etcd: Side,
     subject: Side,
-    planted: Option<InjectedBug>,
+    injected_bug: Option<InjectedBug>,
     revision_state: RevisionState,
     sent: usize,
     // Dropped last: the processes write to it.
@@ -97,7 +97,7 @@ impl Pair {
         Ok(Running {
             etcd: side(etcd),
             subject: side(subject),
-            planted: self.planted,
+            injected_bug: self.injected_bug,
             revision_state: RevisionState { latest: 1, ..Default::default() },
             sent: 0,
             _directory: directory,
@@ -116,9 +116,9 @@ impl Pair {
     }
 }
 
-fn plan(program: Program, directory: &Path) -> Plan {
+fn plan(program: Program, directory: &Path) -> ClusterSpec {
     // A single member needs no votes, so short timeouts are safe. Shrinking starts many servers.
-    let plan = Plan::new(program, 1, directory)
+    let plan = ClusterSpec::new(program, 1, directory)
         .flag("heartbeat-interval", 10)
         .flag("election-timeout", 50)
         .flag("max-request-bytes", MAX_REQUEST_BYTES)
@@ -155,14 +155,14 @@ impl Running {
     pub async fn send(&mut self, call: &Call) -> Result<Option<Difference>> {
         let call = self.revision_state.resolve(call);
         let (etcd, mut subject) = tokio::join!(self.etcd.send(&call), self.subject.send(&call));
-        if let Some(planted) = self.planted {
-            planted(&call, &mut subject);
+        if let Some(injected_bug) = self.injected_bug {
+            injected_bug(&call, &mut subject);
         }
         if etcd.error.as_ref().is_some_and(|(code, _)| DISCONNECT_CODES.contains(code)) {
             let is_disconnected =
                 etcd.error.as_ref().is_some_and(|(_, message)| message == TRANSPORT_ERROR);
             if self.etcd_has_exited(is_disconnected).await? {
-                return Err(EtcdEnded { at: self.sent, call: format!("{call:?}") }.into());
+                return Err(EtcdExited { at: self.sent, call: format!("{call:?}") }.into());
             }
         }
         self.revision_state.update(&call, etcd.revision());
@@ -190,7 +190,7 @@ impl Running {
     }
 
     /// The tail of the subject's log.
-    pub fn subject_log_end(&self) -> String {
+    pub fn subject_log_tail(&self) -> String {
         let log = self.subject.cluster.members[0].log();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")

@@ -54,7 +54,7 @@ impl Ledger {
 
     /// Stops the writers and compares their responses with a member's data. Every acknowledged put
     /// must exist at its revision, no key may be written twice, and no unexpected key may exist.
-    pub async fn settle(mut self, client: &Client) -> Result<Tally> {
+    pub async fn stop_and_audit(mut self, client: &Client) -> Result<Tally> {
         self.control.stop.store(true, std::sync::atomic::Ordering::Relaxed);
         let mut account = Account::new();
         while let Some(part) = self.writers.join_next().await {

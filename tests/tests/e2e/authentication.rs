@@ -3,24 +3,24 @@
 
 mod backups;
 mod commands;
+mod jwt;
 mod secrets;
-mod web_tokens;
 
 use anyhow::{Context, Result, bail, ensure};
 use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, POLL_EVERY, Plan, READY_WITHIN};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, READY_TIMEOUT};
 use tests::differential::AuthCall;
 use tonic::{Code, Status};
 
-use crate::membership::{got_snapshot, until_left_behind};
+use crate::membership::{got_snapshot, wait_until_purged};
 
-pub use backups::{a_migration_keeps_users, backups_keep_users};
-pub use commands::what_users_do_prints_the_same;
-pub use secrets::secrets_are_in_no_file;
-pub use web_tokens::web_tokens_are_taken_by_both;
+pub use backups::{backups_keep_users, migration_keeps_users};
+pub use commands::cli_output_with_auth_matches_etcd;
+pub use jwt::jwts_interoperate_with_etcd;
+pub use secrets::secrets_are_never_written_to_disk;
 
 /// The minimum cost: these tests do not measure password hashing.
 const BCRYPT_COST: u32 = 4;
@@ -35,8 +35,8 @@ const SNAPSHOT_COUNT: u64 = 100;
 const MISSED_WRITERS: u64 = 32;
 const MISSED_PUTS: u64 = 200;
 
-fn plan(scene: &Scene, members: usize) -> Plan {
-    Plan::new(scene.subject, members, &scene.directory).flag("bcrypt-cost", BCRYPT_COST)
+fn plan(ctx: &TestContext, members: usize) -> ClusterSpec {
+    ClusterSpec::new(ctx.subject, members, &ctx.directory).flag("bcrypt-cost", BCRYPT_COST)
 }
 
 fn user_add((name, password): (&str, &str)) -> AuthCall {
@@ -83,7 +83,7 @@ async fn enable_auth(client: &Client) -> Result<()> {
 }
 
 /// Starts a cluster with authentication on. Its clients act as root.
-async fn start_with_auth(plan: Plan) -> Result<Cluster> {
+async fn start_with_auth(plan: ClusterSpec) -> Result<Cluster> {
     let mut cluster = plan.start().await?;
     enable_auth(&cluster.client(0)).await?;
     act_as_root(&mut cluster, 0).await?;
@@ -101,7 +101,7 @@ async fn act_as_root(cluster: &mut Cluster, at: usize) -> Result<()> {
 async fn sign_in(cluster: &Cluster, at: usize, (user, password): (&str, &str)) -> Result<String> {
     // Authenticate accepts a request that carries an expired token, as real clients send one.
     let client = cluster.client(at);
-    cluster.members[at].wait_answer(async || client.authenticate(user, password).await).await
+    cluster.members[at].retry_until_ok(async || client.authenticate(user, password).await).await
 }
 
 /// Checks the permissions of the users above. `token` is Alice's.
@@ -136,11 +136,11 @@ async fn wait_rejected(cluster: &Cluster, token: &str) -> Result<()> {
                 match client.get("alice/a").await {
                     Ok(_) => bail!("{} still accepts the token", member.name),
                     Err(status) if is_rejected(&status) => return Ok(()),
-                    Err(_) => tokio::time::sleep(POLL_EVERY).await,
+                    Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
-        let rejected = tokio::time::timeout(READY_WITHIN, rejected).await;
+        let rejected = tokio::time::timeout(READY_TIMEOUT, rejected).await;
         rejected.with_context(|| format!("{} never reported an invalid token", member.name))??;
     }
     Ok(())
@@ -149,11 +149,11 @@ async fn wait_rejected(cluster: &Cluster, token: &str) -> Result<()> {
 /// A token from one member is valid on all members at once, after a leader change, and after a full
 /// restart. It is invalidated by a password change, by deleting the user, and by disabling
 /// authentication.
-pub async fn tokens_are_the_clusters(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("an etcd member loses its tokens on restart".into()));
     }
-    let mut cluster = start_with_auth(plan(&scene, 3)).await?;
+    let mut cluster = start_with_auth(plan(&ctx, 3)).await?;
     for at in 0..3 {
         let token = cluster.client(at).authenticate(ALICE.0, ALICE.1).await?;
         for other in 0..3 {
@@ -177,7 +177,7 @@ pub async fn tokens_are_the_clusters(scene: Scene) -> Result<Verdict> {
 async fn check_permissions_on_all(cluster: &Cluster, token: &str) -> Result<()> {
     for member in &cluster.members {
         let alice = member.client().with_token(token);
-        member.wait_answer(async || alice.put("alice/a", "hers").await).await?;
+        member.retry_until_ok(async || alice.put("alice/a", "hers").await).await?;
         check_permissions(&member.client(), token).await.with_context(|| member.name.clone())?;
     }
     Ok(())
@@ -208,9 +208,9 @@ async fn check_token_invalidation(cluster: &Cluster, first: String) -> Result<()
 
 /// Users survive `kill -9` of all members, and reach a lagging member and a new member through a
 /// snapshot.
-pub async fn members_know_users(scene: Scene) -> Result<Verdict> {
-    let mut plan = plan(&scene, 3).flag("snapshot-count", SNAPSHOT_COUNT);
-    if !scene.is_instar() {
+pub async fn users_survive_restarts_and_snapshots(ctx: TestContext) -> Result<Verdict> {
+    let mut plan = plan(&ctx, 3).flag("snapshot-count", SNAPSHOT_COUNT);
+    if !ctx.is_instar() {
         plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
     }
     let mut cluster = plan.start().await?;
@@ -233,7 +233,7 @@ pub async fn members_know_users(scene: Scene) -> Result<Verdict> {
     for writer in writers.collect::<Vec<_>>() {
         writer.await??;
     }
-    until_left_behind(&cluster, lagging, last_index).await?;
+    wait_until_purged(&cluster, lagging, last_index).await?;
     cluster.members[lagging].start().await?;
     let alice = sign_in(&cluster, lagging, ALICE).await?;
     check_permissions(&cluster.client(lagging), &alice).await.context("after a snapshot")?;
@@ -252,6 +252,6 @@ pub async fn members_know_users(scene: Scene) -> Result<Verdict> {
     // A new etcd member does not know the tokens that were issued before it joined.
     act_as_root(&mut cluster, new_member).await?;
     let revision = cluster.wait_equal().await?;
-    scene.note(format!("equal at revision {revision}"));
+    ctx.note(format!("equal at revision {revision}"));
     Ok(Verdict::Passed)
 }

@@ -6,7 +6,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tokio::process::Command;
 
 const WORKLOADS: [&str; 7] = [
@@ -22,9 +22,9 @@ const WORKLOADS: [&str; 7] = [
 /// Workloads that etcd cannot run.
 const INSTAR_ONLY: [&str; 3] = ["machine-switch", "machine-prepare", "modules-5"];
 
-pub async fn streams_and_phases(scene: Scene) -> Result<Verdict> {
+pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     let (program, own) =
-        if scene.is_instar() { ("instar", &INSTAR_ONLY[..]) } else { ("etcd", &[][..]) };
+        if ctx.is_instar() { ("instar", &INSTAR_ONLY[..]) } else { ("etcd", &[][..]) };
     let workloads = [&WORKLOADS[..], own].concat();
     let output = Command::new(env!("CARGO_BIN_EXE_bench"))
         .args(["--quick", "--json", "--members", "3", "--program", program])

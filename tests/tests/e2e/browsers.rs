@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Plan, Program, free_port};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, Program, free_port};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::raw;
@@ -14,16 +14,17 @@ const MODULE: &str = "/instar/v1/modules/queue/push";
 /// A put of the key "a".
 const PUT: &str = r#"{"key":"YQ=="}"#;
 
-pub async fn unlisted_origins_and_hosts_are_rejected(scene: Scene) -> Result<Verdict> {
+pub async fn unlisted_origins_and_hosts_are_rejected(ctx: TestContext) -> Result<Verdict> {
     for has_gateway in [true, false] {
         let metrics = format!("127.0.0.1:{}", free_port());
-        let cluster = Plan::new(Program::Instar, 1, &scene.directory.join(has_gateway.to_string()))
-            .flag("cors", LISTED)
-            .flag("host-whitelist", "127.0.0.1")
-            .flag("enable-grpc-gateway", has_gateway)
-            .flag("listen-metrics-urls", format!("http://{metrics}"))
-            .start()
-            .await?;
+        let cluster =
+            ClusterSpec::new(Program::Instar, 1, &ctx.directory.join(has_gateway.to_string()))
+                .flag("cors", LISTED)
+                .flag("host-whitelist", "127.0.0.1")
+                .flag("enable-grpc-gateway", has_gateway)
+                .flag("listen-metrics-urls", format!("http://{metrics}"))
+                .start()
+                .await?;
         let address = &cluster.members[0].address;
         let post = async |path: &str, header: (&str, &str)| {
             let headers = [header, ("Content-Type", "text/plain")];

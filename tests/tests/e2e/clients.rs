@@ -4,12 +4,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use tests::cargo::cargo;
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 
 /// `tests/etcd-client` uses the `etcd-client` crate for keys, watches, leases, locks, elections,
 /// members and maintenance.
-pub async fn of_rust(scene: Scene) -> Result<Verdict> {
+pub async fn rust_etcd_client_works(ctx: TestContext) -> Result<Verdict> {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd-client");
     // Build inside the target directory of this test binary.
     let this = std::env::current_exe().context("find the test binary")?;
@@ -19,7 +19,7 @@ pub async fn of_rust(scene: Scene) -> Result<Verdict> {
     build.env("PROTOC", protoc_bin_vendored::protoc_bin_path()?);
     ensure!(build.status().context("run cargo")?.success(), "failed to build the client");
 
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let mut client = tokio::process::Command::new(target.join("debug/etcd-client-use"));
     client.args(cluster.members.iter().map(|member| &member.address)).kill_on_drop(true);
     let output = client.output().await.context("run the client")?;

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::resource::{Resource, getrlimit};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{POLL_EVERY, READY_WITHIN};
+use tests::cluster::{POLL_INTERVAL, READY_TIMEOUT};
 
-use super::tutorial::{Members, play};
+use super::tutorial::{Members, run_tutorial};
 
 pub const IMAGE: &str = "INSTAR_IMAGE";
 const ENGINE: &str = "INSTAR_ENGINE";
@@ -134,7 +134,7 @@ impl Containers {
     /// Waits until all members agree on a leader, then transfers leadership to `LEADER`.
     async fn set_leader(&self) -> Result<()> {
         let started = Instant::now();
-        while started.elapsed() < READY_WITHIN {
+        while started.elapsed() < READY_TIMEOUT {
             let mut statuses = Vec::new();
             for at in 0..NAMES.len() {
                 statuses.extend(Self::member(at).status().await);
@@ -154,10 +154,10 @@ impl Containers {
                     }
                     return Ok(());
                 }
-                _ => tokio::time::sleep(POLL_EVERY).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
-        bail!("no leader within {} s", READY_WITHIN.as_secs())
+        bail!("no leader within {} s", READY_TIMEOUT.as_secs())
     }
 }
 
@@ -182,11 +182,11 @@ impl Members for Containers {
         &self.engine.directory
     }
 
-    fn named_here(&self, line: &str) -> String {
+    fn localize(&self, line: &str) -> String {
         line.to_owned()
     }
 
-    fn named_as_there(&self, text: &str) -> String {
+    fn to_page_names(&self, text: &str) -> String {
         text.to_owned()
     }
 
@@ -200,8 +200,8 @@ impl Members for Containers {
         for other in (0..NAMES.len()).filter(|other| *other != at) {
             let client = Self::member(other);
             while client.status().await.is_ok_and(|status| status.leader == stopped) {
-                ensure!(started.elapsed() < READY_WITHIN, "{} still follows {name}", NAMES[other]);
-                tokio::time::sleep(POLL_EVERY).await;
+                ensure!(started.elapsed() < READY_TIMEOUT, "{} still follows {name}", NAMES[other]);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -218,21 +218,21 @@ impl Members for Containers {
 
 /// Starts the Compose cluster, runs the tutorial, kills and restarts a container, and tears
 /// everything down.
-pub async fn an_image_is_a_cluster(scene: Scene) -> Result<Verdict> {
-    let (image, engine) = (variable(IMAGE)?, Engine::new(&scene.directory)?);
+pub async fn compose_cluster_runs_the_tutorial(ctx: TestContext) -> Result<Verdict> {
+    let (image, engine) = (variable(IMAGE)?, Engine::new(&ctx.directory)?);
     if let Err(error) = engine.compose(&["version"]) {
         return Ok(Verdict::Skipped(format!("Compose is not available: {error:#}")));
     }
-    scene.note(format!("{image} with {}", engine.run(&["--version"])?));
+    ctx.note(format!("{image} with {}", engine.run(&["--version"])?));
     let user = engine.run(&["image", "inspect", "--format", "{{.Config.User}}", &image])?;
     ensure!(!matches!(user.as_str(), "" | "0" | "root"), "the image runs as {user:?}");
     let started = Instant::now();
     let mut containers = Containers::up(engine.clone())?;
     containers.set_leader().await?;
-    scene.note(format!("three containers serve after {:.1} s", started.elapsed().as_secs_f64()));
-    if let Err(error) = exercise(&scene, &mut containers).await {
+    ctx.note(format!("three containers serve after {:.1} s", started.elapsed().as_secs_f64()));
+    if let Err(error) = exercise(&ctx, &mut containers).await {
         for name in NAMES {
-            scene.note(format!("{name}\n{}", engine.log(name)));
+            ctx.note(format!("{name}\n{}", engine.log(name)));
         }
         return Err(error);
     }
@@ -242,10 +242,10 @@ pub async fn an_image_is_a_cluster(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-async fn exercise(scene: &Scene, containers: &mut Containers) -> Result<()> {
+async fn exercise(ctx: &TestContext, containers: &mut Containers) -> Result<()> {
     check_health(&containers.engine)?;
-    let commands = play(containers).await?;
-    scene.note(format!("ran {commands} tutorial commands"));
+    let commands = run_tutorial(containers).await?;
+    ctx.note(format!("ran {commands} tutorial commands"));
     survive_a_kill(&containers.engine).await
 }
 
@@ -266,7 +266,7 @@ async fn survive_a_kill(engine: &Engine) -> Result<()> {
     let put = |at: usize| async move { Containers::member(at).put("killed", "missed").await };
     let started = Instant::now();
     while put(1).await.is_err() {
-        ensure!(started.elapsed() < READY_WITHIN, "no write succeeded after the kill");
+        ensure!(started.elapsed() < READY_TIMEOUT, "no write succeeded after the kill");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     engine.run(&["start", NAMES[0]])?;
@@ -275,8 +275,8 @@ async fn survive_a_kill(engine: &Engine) -> Result<()> {
         if found.is_ok_and(|found| found.kvs.first().is_some_and(|pair| pair.value == "missed")) {
             return Ok(());
         }
-        ensure!(started.elapsed() < READY_WITHIN, "the restarted member did not catch up");
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "the restarted member did not catch up");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -306,8 +306,8 @@ impl Drop for Standalone {
 /// etcd's image has no entrypoint, so its users name the binary in the command. This image must
 /// accept those commands, and a new volume at etcd's usual mount points must be writable by the
 /// non-root user.
-pub async fn etcds_commands_start_it(scene: Scene) -> Result<Verdict> {
-    let engine = Engine::new(&scene.directory)?;
+pub async fn image_accepts_etcd_commands(ctx: TestContext) -> Result<Verdict> {
+    let engine = Engine::new(&ctx.directory)?;
     for (volume, command) in ETCD_COMMANDS {
         let _standalone = Standalone::start(engine.clone(), volume, command)?;
         let started = Instant::now();
@@ -315,8 +315,8 @@ pub async fn etcds_commands_start_it(scene: Scene) -> Result<Verdict> {
             engine.run(&["exec", STANDALONE, "etcdctl", "put", "greeting", "hello"])
         {
             let log = engine.log(STANDALONE);
-            ensure!(started.elapsed() < READY_WITHIN, "{command:?}: {error:#}\n{log}");
-            tokio::time::sleep(POLL_EVERY).await;
+            ensure!(started.elapsed() < READY_TIMEOUT, "{command:?}: {error:#}\n{log}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let files = engine.run(&["exec", STANDALONE, "ls", volume])?;
         ensure!(!files.is_empty(), "{command:?} wrote no data to {volume}");

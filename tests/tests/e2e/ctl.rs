@@ -6,20 +6,22 @@ mod doctor;
 mod installed;
 mod reconnecting;
 pub mod runner;
-pub mod scenes;
+pub mod scenarios;
 mod script;
-mod secure;
+mod tls;
 
-pub use checks::checks_in_a_terminal;
-pub use doctor::the_doctor_looks;
-pub use installed::completions_and_pages;
+pub use checks::check_commands_work_in_a_terminal;
+pub use doctor::doctor_diagnoses_common_problems;
+pub use installed::completions_and_man_pages_are_generated;
 pub use reconnecting::{
-    a_change_of_users_is_survived, a_learner_is_passed_by, a_lock_ends_with_its_lease,
-    a_mirror_goes_on, a_server_that_is_missing_is_told_of, a_watch_misses_nothing,
+    learner_endpoint_is_skipped, lock_exits_when_its_lease_expires,
+    mirror_survives_restarts_and_token_loss, old_auth_revision_is_retried,
+    unreachable_server_is_reported, watch_resumes_without_missing_events,
 };
-pub use scenes::{
-    a_mirror_follows, endpoints_are_read_the_same, files_are_read_the_same, locks_and_elections,
-    passwords_come_through_a_pipe, watches_print_the_same, words_of_any_bytes,
+pub use scenarios::{
+    arguments_may_be_non_utf8, endpoint_parsing_matches_etcdctl, locks_and_elections_interoperate,
+    mirror_copies_keys_and_changes, passwords_are_read_from_a_pipe,
+    snapshot_commands_match_etcdutl, watch_output_matches_etcdctl,
 };
-pub use script::{command_lines_print_the_same, users_print_the_same};
-pub use secure::{Files, tls_and_the_environment};
+pub use script::{auth_output_matches_etcdctl, output_matches_etcdctl};
+pub use tls::{Files, tls_flags_and_variables_match_etcdctl};

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::everything;
 use tests::cluster::{Program, etcd_programs};
-use tests::differential::{Call, EtcdEnded, Generator, Message, Pair, Reply, Users, shrink};
+use tests::differential::{Call, EtcdExited, Generator, Message, Pair, Reply, Users, shrink};
 
 /// The number of requests in CI.
 const REQUESTS: u64 = 24_000;
@@ -33,97 +33,97 @@ const PLANTED_SHRINK_BUDGET: Duration = Duration::from_secs(20);
 const PLANTED_CALLS_MAX: usize = 4;
 
 /// Both servers return the same responses to random requests and end up with the same keys.
-pub async fn same_answers(scene: Scene) -> Result<Verdict> {
+pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let directory = scene.directory.clone();
-    let pair = Pair { subject: scene.subject, directory, planted: None };
-    let requests = REQUESTS * scene.campaign;
+    let directory = ctx.directory.clone();
+    let pair = Pair { subject: ctx.subject, directory, injected_bug: None };
+    let requests = REQUESTS * ctx.scale;
     let started = Instant::now();
     let (mut part, mut crashes) = (0, 0);
     while part < requests.div_ceil(REQUESTS_PER_PAIR) {
         let mut generator =
-            Generator::new(scene.seed.wrapping_add(part + crashes * RETRY_SEED_OFFSET));
+            Generator::new(ctx.seed.wrapping_add(part + crashes * RETRY_SEED_OFFSET));
         let next = || generator.call();
-        match compare(&scene, &pair, next, REQUESTS_PER_PAIR, &[]).await {
+        match compare(&ctx, &pair, next, REQUESTS_PER_PAIR, &[]).await {
             Ok(()) => part += 1,
             // Some requests crash etcd 3.7.1, which leaves nothing to compare with.
-            Err(error) if crashes < MAX_ETCD_CRASHES && error.is::<EtcdEnded>() => {
-                scene.note(format!("retrying with another seed: {error}"));
+            Err(error) if crashes < MAX_ETCD_CRASHES && error.is::<EtcdExited>() => {
+                ctx.note(format!("retrying with another seed: {error}"));
                 crashes += 1;
             }
             Err(error) => return Err(error),
         }
     }
     let rate = requests as f64 / started.elapsed().as_secs_f64();
-    scene.note(format!("{requests} requests, seed {}, {rate:.0} per second", scene.seed));
+    ctx.note(format!("{requests} requests, seed {}, {rate:.0} per second", ctx.seed));
     Ok(Verdict::Passed)
 }
 
 /// Both servers grant, attach, renew, query and revoke leases in the same way.
-pub async fn same_leases(scene: Scene) -> Result<Verdict> {
+pub async fn leases_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let directory = scene.directory.clone();
-    let pair = Pair { subject: scene.subject, directory, planted: None };
-    let requests = LEASE_REQUESTS * scene.campaign;
+    let directory = ctx.directory.clone();
+    let pair = Pair { subject: ctx.subject, directory, injected_bug: None };
+    let requests = LEASE_REQUESTS * ctx.scale;
     for part in 0..requests.div_ceil(REQUESTS_PER_PAIR) {
-        let mut generator = Generator::with_leases(scene.seed.wrapping_add(part));
+        let mut generator = Generator::with_leases(ctx.seed.wrapping_add(part));
         let next = || generator.call();
-        compare(&scene, &pair, next, REQUESTS_PER_PAIR.min(requests), &[]).await?;
+        compare(&ctx, &pair, next, REQUESTS_PER_PAIR.min(requests), &[]).await?;
     }
-    scene.note(format!("{requests} requests, seed {}", scene.seed));
+    ctx.note(format!("{requests} requests, seed {}", ctx.seed));
     Ok(Verdict::Passed)
 }
 
 /// Both servers change users, roles and permissions in the same way, and then accept or reject the
 /// same reads, writes, watches and maintenance requests.
-pub async fn same_permissions(scene: Scene) -> Result<Verdict> {
+pub async fn permissions_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let directory = scene.directory.clone();
-    let pair = Pair { subject: scene.subject, directory, planted: None };
-    let pairs = AUTH_PAIRS * scene.campaign;
+    let directory = ctx.directory.clone();
+    let pair = Pair { subject: ctx.subject, directory, injected_bug: None };
+    let pairs = AUTH_PAIRS * ctx.scale;
     for part in 0..pairs {
-        let mut users = Users::new(scene.seed.wrapping_add(part));
+        let mut users = Users::new(ctx.seed.wrapping_add(part));
         let next = || users.call();
-        compare(&scene, &pair, next, AUTH_REQUESTS, &Users::end()).await?;
+        compare(&ctx, &pair, next, AUTH_REQUESTS, &Users::end()).await?;
     }
-    scene.note(format!("{} requests, seed {}", pairs * AUTH_REQUESTS, scene.seed));
+    ctx.note(format!("{} requests, seed {}", pairs * AUTH_REQUESTS, ctx.seed));
     Ok(Verdict::Passed)
 }
 
 /// Sends `requests` generated calls and then `last` to both servers, and compares their final
 /// state.
 async fn compare(
-    scene: &Scene,
+    ctx: &TestContext,
     pair: &Pair,
     next: impl FnMut() -> Call,
     requests: u64,
     last: &[Call],
 ) -> Result<()> {
-    let seed = scene.seed;
+    let seed = ctx.seed;
     let mut running = pair.start().await?;
     let mut sent = Vec::new();
     let generated = std::iter::repeat_with(next).take(requests as usize);
     for call in generated.chain(last.iter().cloned()) {
         sent.push(call.clone());
         if let Some(difference) = running.send(&call).await? {
-            scene.note(format!("seed {seed}: {difference}end of the subject's log:"));
-            scene.note(running.subject_log_end());
+            ctx.note(format!("seed {seed}: {difference}end of the subject's log:"));
+            ctx.note(running.subject_log_tail());
             drop(running);
             match shrink(pair, &sent, SHRINK_BUDGET).await? {
-                None => scene.note("not reproducible on fresh servers"),
+                None => ctx.note("not reproducible on fresh servers"),
                 Some(shrunk) => {
-                    scene.note(
+                    ctx.note(
                         "shrunk; revisions from 2^40 on are relative to the latest, from 2^41 on",
                     );
-                    scene.note("to the compacted one:");
-                    shrunk.calls.iter().for_each(|call| scene.note(format!("  {call:?}")));
-                    scene.note(shrunk.difference.to_string());
+                    ctx.note("to the compacted one:");
+                    shrunk.calls.iter().for_each(|call| ctx.note(format!("  {call:?}")));
+                    ctx.note(shrunk.difference.to_string());
                 }
             }
             bail!("responses differ (seed {seed})");
@@ -143,23 +143,23 @@ async fn compare(
 
 /// Self-test: compares etcd with an etcd whose responses have an injected bug. The harness must
 /// find and shrink the difference.
-pub async fn a_planted_difference_is_found(scene: Scene) -> Result<Verdict> {
+pub async fn injected_difference_is_found(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let pair = Pair {
         subject: Program::Etcd,
-        directory: scene.directory.clone(),
-        planted: Some(drop_prev_kv),
+        directory: ctx.directory.clone(),
+        injected_bug: Some(drop_prev_kv),
     };
-    let mut generator = Generator::new(scene.seed);
+    let mut generator = Generator::new(ctx.seed);
     let calls: Vec<Call> = (0..3000).map(|_| generator.call()).collect();
     let Some(difference) = pair.first_difference(&calls).await? else {
         bail!("the injected bug was not found in 3,000 requests")
     };
     let shrunk = shrink(&pair, &calls[..=difference.at], PLANTED_SHRINK_BUDGET).await?;
     let Some(shrunk) = shrunk else { bail!("not reproducible on fresh servers") };
-    scene.note(format!("found at request {}, shrunk to {}", difference.at, shrunk.calls.len()));
+    ctx.note(format!("found at request {}, shrunk to {}", difference.at, shrunk.calls.len()));
     ensure!(
         shrunk.calls.len() <= PLANTED_CALLS_MAX,
         "too many calls after shrinking: {:#?}",

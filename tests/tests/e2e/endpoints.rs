@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Plan, Program, etcd_programs, free_port};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, Program, etcd_programs, free_port};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
@@ -14,11 +14,11 @@ use crate::raw;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member configured only by a file serves gRPC, HTTP and metrics on the URLs in that file.
-pub async fn a_file_and_its_listeners(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
+pub async fn config_file_sets_listeners(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let member = &mut cluster.members[0];
     let (http, metrics, peer) = (free_port(), free_port(), free_port());
-    let file = scene.directory.join("etcd.yaml");
+    let file = ctx.directory.join("etcd.yaml");
     let text = format!(
         "name: m0\n\
          data-dir: {}\n\
@@ -63,22 +63,22 @@ pub async fn a_file_and_its_listeners(scene: Scene) -> Result<Verdict> {
     // The client port now serves only gRPC, and the other ports serve no gRPC.
     ensure!(status(&member.address, "/health").await.is_err(), "the gRPC port served HTTP");
     let empty = raw::framed(&[]);
-    let actual = raw::grpc_answer(&http, "/etcdserverpb.KV/Range", empty).await?;
+    let actual = raw::grpc_status(&http, "/etcdserverpb.KV/Range", empty).await?;
     ensure!(actual.starts_with("broken off"), "the HTTP port served gRPC: {actual}");
     Ok(Verdict::Passed)
 }
 
 /// A member starts from a file with every key of etcd's sample configuration, including obsolete
 /// ones. Only paths and URLs are changed.
-pub async fn etcds_sample_file(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
+pub async fn etcd_sample_config_is_accepted(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let member = &mut cluster.members[0];
     let peer = format!("http://127.0.0.1:{}", free_port());
     let text = include_str!("sample.yaml")
         .replace("{data-dir}", &member.data_directory.display().to_string())
         .replace("{client}", &format!("http://{}", member.address))
         .replace("{peer}", &peer);
-    let file = scene.directory.join("sample.yaml");
+    let file = ctx.directory.join("sample.yaml");
     std::fs::write(&file, text)?;
     member.flags = vec![format!("--config-file={}", file.display())];
     member.start().await?;
@@ -89,10 +89,10 @@ pub async fn etcds_sample_file(scene: Scene) -> Result<Verdict> {
 }
 
 /// A Unix socket serves gRPC and HTTP, and its file is removed at shutdown.
-pub async fn a_unix_socket(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
+pub async fn unix_socket_serves_grpc_and_http(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let member = &mut cluster.members[0];
-    let path = scene.directory.join("socket");
+    let path = ctx.directory.join("socket");
     let tcp = format!("http://{}", member.address);
     member.flags.push(format!("--listen-client-urls={tcp},unix://{}", path.display()));
     member.start().await?;
@@ -110,7 +110,7 @@ pub async fn a_unix_socket(scene: Scene) -> Result<Verdict> {
     ensure!(response.await?.status() == 200, "gRPC failed on the Unix socket");
     member.terminate().await?;
     // etcd leaves the file behind.
-    ensure!(!scene.is_instar() || !path.exists(), "the socket file was not removed");
+    ensure!(!ctx.is_instar() || !path.exists(), "the socket file was not removed");
     Ok(Verdict::Passed)
 }
 
@@ -125,12 +125,12 @@ async fn after_pings(address: &str, pings: usize) -> Result<Vec<u8>> {
 }
 
 /// A client that pings too often gets a GOAWAY, at the same threshold as in etcd.
-pub async fn too_many_pings(scene: Scene) -> Result<Verdict> {
+pub async fn too_many_pings_cause_goaway(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
-        let cluster = Plan::new(program, 1, &scene.directory.join(name)).start().await?;
+    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
+        let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
         let address = &cluster.members[0].address;
         let has_goaway =
             |response: &[u8]| response.windows(14).any(|part| part == b"too_many_pings");

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
 use crate::ctl::runner::prepared;
-use crate::ctl::scenes::{interrupt, next_lines, printed};
+use crate::ctl::scenarios::{interrupt, next_lines, printed};
 
 /// Command lines and their stdin.
 const COMMANDS: [(&str, &str); 60] = [
@@ -96,13 +96,13 @@ struct Printed {
 }
 
 /// Every command prints the same against both servers, apart from IDs and addresses.
-pub async fn prints_the_same(scene: Scene) -> Result<Verdict> {
+pub async fn output_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
-    let subject = Plan::new(scene.subject, 1, &scene.directory.join("subject")).start().await?;
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
+    let subject = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("subject")).start().await?;
     for (command, input) in COMMANDS {
         let expected = run(&etcdctl, &etcd, command, input).await?;
         let printed = run(&etcdctl, &subject, command, input).await?;
@@ -165,12 +165,12 @@ async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> R
 
 /// Runs etcdctl's lease, lock and election commands, and etcd's `benchmark` tool, against three
 /// members.
-pub async fn leases_and_locks(scene: Scene) -> Result<Verdict> {
+pub async fn leases_locks_and_elections_work(ctx: TestContext) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let etcdctl = async |command: &str| {
         let printed = run(&programs.etcdctl, &cluster, command, "").await?;
         ensure!(printed.code == Some(0), "etcdctl {command}: {printed:?}");

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{raw, shapes};
+use crate::{api_compat, raw};
 
 const MESSAGES_TIMEOUT: Duration = Duration::from_secs(20);
 const SNAPSHOT: &str = "/v3/maintenance/snapshot";
@@ -242,7 +242,7 @@ struct Normalized {
 }
 
 impl Normalized {
-    fn new(response: &raw::Headed) -> Normalized {
+    fn new(response: &raw::HttpResponse) -> Normalized {
         let values: Result<Vec<Value>, _> =
             response.body.lines().map(serde_json::from_str).collect();
         let mut values = values.unwrap_or_default();
@@ -309,10 +309,10 @@ fn is_json_error(message: &str) -> bool {
     message.starts_with("proto:") || message.starts_with("invalid character")
 }
 
-async fn start_both(scene: &Scene) -> Result<[Cluster; 2]> {
-    let start = |program, name| Plan::new(program, 1, &scene.directory.join(name)).start();
+async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
+    let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
     let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
@@ -343,20 +343,20 @@ async fn compare(clusters: &[Cluster; 2], requests: &[HttpRequest]) -> Result<()
 }
 
 /// Every request gets the same response as from etcd.
-pub async fn answers_as_etcds(scene: Scene) -> Result<Verdict> {
+pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    compare(&start_both(&scene).await?, REQUESTS).await?;
+    compare(&start_both(&ctx).await?, REQUESTS).await?;
     Ok(Verdict::Passed)
 }
 
 /// Creates users and sends requests as them, each with its token in the `Authorization` header.
-pub async fn users_are_etcds(scene: Scene) -> Result<Verdict> {
+pub async fn auth_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     let mut tokens: [BTreeMap<String, String>; 2] = Default::default();
     for UserRequest { user, path, body } in USER_REQUESTS {
         let mut results = Vec::new();
@@ -384,7 +384,7 @@ pub async fn users_are_etcds(scene: Scene) -> Result<Verdict> {
 
 /// These tests cover every path in the proto files, and every path also exists under etcd 3.3's
 /// `/v3beta` prefix.
-pub async fn every_path_is_etcds(scene: Scene) -> Result<Verdict> {
+pub async fn every_path_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     let posted = |line: &'static str| line.trim().strip_prefix("post: \"")?.strip_suffix('"');
     let paths: Vec<&str> = PROTOS.into_iter().flat_map(str::lines).filter_map(posted).collect();
     let mut covered: Vec<&str> =
@@ -399,9 +399,9 @@ pub async fn every_path_is_etcds(scene: Scene) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     // etcd responds differently to downgrade requests until it has a cluster version.
-    shapes::wait_cluster_version(&clusters).await?;
+    api_compat::wait_cluster_version(&clusters).await?;
     compare(&clusters, MORE_REQUESTS).await?;
     for path in paths {
         let path = path.replace("/v3/", "/v3beta/");
@@ -438,11 +438,11 @@ const BEFORE_STREAMS: [(&str, &str); 6] = [
 
 /// Streamed lines match etcd: past and live events, rejections, watch cancellation, and election
 /// observation.
-pub async fn streams_are_etcds(scene: Scene) -> Result<Verdict> {
+pub async fn streams_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     let addresses = [0, 1].map(|at| clusters[at].members[0].address.clone());
     for address in &addresses {
         for (path, body) in BEFORE_STREAMS {
@@ -524,11 +524,11 @@ async fn by_websocket(
 }
 
 /// A watch over a WebSocket, as a browser would open it, gets the same messages as from etcd.
-pub async fn a_websocket_watches(scene: Scene) -> Result<Verdict> {
+pub async fn websocket_watch_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     let watch = r#"{"create_request":{"key":"Zm9v","start_revision":"2"}}"#;
     let results = clusters.each_ref().map(|cluster| async move {
         cluster.client(0).put("foo", "bar").await?;
@@ -543,8 +543,8 @@ pub async fn a_websocket_watches(scene: Scene) -> Result<Verdict> {
 }
 
 /// The gateway works with an ordinary HTTP/1.1 client: curl, with its default behaviour.
-pub async fn curl_is_served(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn curl_is_served(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = cluster.members[0].address.clone();
     let curl = async |arguments: Vec<String>| -> Result<String> {
         let output =
@@ -562,7 +562,7 @@ pub async fn curl_is_served(scene: Scene) -> Result<Verdict> {
     let get = r#"{"key":"Zm9v"}"#.to_owned();
     // curl sends `Expect: 100-continue` before a large body.
     let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(300_000));
-    let file = scene.directory.join("large.json");
+    let file = ctx.directory.join("large.json");
     std::fs::write(&file, large)?;
     let results = curl(vec![
         url("/v3/kv/put"),
@@ -583,16 +583,16 @@ pub async fn curl_is_served(scene: Scene) -> Result<Verdict> {
 }
 
 /// Unlisted hosts and origins get the same responses as from etcd.
-pub async fn hosts_and_origins_are_checked(scene: Scene) -> Result<Verdict> {
+pub async fn hosts_and_origins_are_checked(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let start = |program, name| {
-        let plan = Plan::new(program, 1, &scene.directory.join(name));
+        let plan = ClusterSpec::new(program, 1, &ctx.directory.join(name));
         plan.flag("cors", "http://a:1").flag("host-whitelist", "localhost,a").start()
     };
     let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     for (host, origin) in
         [("localhost:1", "http://a:1"), ("a", "http://b:1"), ("b:1", "http://a:1"), ("[::1]:1", "")]
     {

@@ -7,10 +7,10 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::grpc::health::v1::HealthCheckRequest;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 
-use crate::{raw, shapes};
+use crate::{api_compat, raw};
 
 /// The methods that return when they are sent an empty message.
 const METHODS: [&str; 30] = [
@@ -71,10 +71,10 @@ const MALFORMED: [&[u8]; 8] = [
     b"\x0b",
 ];
 
-async fn start_both(scene: &Scene) -> Result<[Cluster; 2]> {
-    let start = |program, name| Plan::new(program, 1, &scene.directory.join(name)).start();
+async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
+    let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
     let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
@@ -85,8 +85,8 @@ struct Comparison {
 }
 
 impl Comparison {
-    async fn start(scene: &Scene) -> Result<Comparison> {
-        Ok(Comparison { clusters: start_both(scene).await?, differences: Vec::new() })
+    async fn start(ctx: &TestContext) -> Result<Comparison> {
+        Ok(Comparison { clusters: start_both(ctx).await?, differences: Vec::new() })
     }
 
     /// `body` is the raw request body: length-prefixed messages, or nothing.
@@ -132,11 +132,11 @@ async fn call_status(
 }
 
 /// Every method responds like etcd to a malformed, empty or missing message.
-pub async fn malformed_messages_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn malformed_messages_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let mut comparison = Comparison::start(&scene).await?;
+    let mut comparison = Comparison::start(&ctx).await?;
     for method in METHODS.into_iter().chain(BLOCKING).chain([WATCH]) {
         for message in MALFORMED {
             comparison.send(method, None, raw::framed(message)).await;
@@ -303,13 +303,13 @@ const LEASE_REQUESTS: [(&str, &[u8]); 11] = [
 ];
 
 /// Well-formed but invalid requests get etcd's status codes and messages.
-pub async fn invalid_arguments_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn invalid_arguments_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let mut comparison = Comparison::start(&scene).await?;
+    let mut comparison = Comparison::start(&ctx).await?;
     // etcd responds differently to downgrades until it has a cluster version.
-    shapes::wait_cluster_version(&comparison.clusters).await?;
+    api_compat::wait_cluster_version(&comparison.clusters).await?;
     for cluster in &comparison.clusters {
         cluster.client(0).put("a", "1").await?;
         cluster.client(0).grant(7, 1_000).await?;
@@ -325,11 +325,11 @@ pub async fn invalid_arguments_match_etcd(scene: Scene) -> Result<Verdict> {
 }
 
 /// Invalid request headers are handled as in etcd, by every service.
-pub async fn invalid_headers_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn invalid_headers_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let mut comparison = Comparison::start(&scene).await?;
+    let mut comparison = Comparison::start(&ctx).await?;
     for method in [
         "etcdserverpb.KV/Range",
         "etcdserverpb.KV/RangeStream",

@@ -12,11 +12,11 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::instar::v1 as machine_pb;
 use rcgen::KeyPair;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, free_port};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, free_port};
 use tokio::process::{Child, Command};
 
-use crate::machines::{machines_of, put};
+use crate::machines::{machine_service, put};
 
 pub const PROGRAMS: &str = "INSTAR_KUBERNETES";
 /// The timeout for every wait on Kubernetes.
@@ -159,7 +159,7 @@ impl ControlPlane {
 }
 
 async fn replace_machine(cluster: &Cluster) -> Result<()> {
-    let mut client = machines_of(cluster, 0).await?;
+    let mut client = machine_service(cluster, 0).await?;
     let digest = put(&mut client, &Bytes::from_static(machines::KV_1_1)).await?.digest;
     client.prepare(machine_pb::PrepareRequest { digest: digest.clone() }).await?;
     client.activate(machine_pb::ActivateRequest { digest, ..Default::default() }).await?;
@@ -167,11 +167,11 @@ async fn replace_machine(cluster: &Cluster) -> Result<()> {
 }
 
 /// The control plane keeps working while the leader is killed and the state machine is replaced.
-pub async fn its_control_plane_works(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn control_plane_survives_failover_and_upgrade(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let started = Instant::now();
-    let plane = ControlPlane::start(&scene.directory, &cluster).await?;
-    scene.note(format!("ready after {:.1} s", started.elapsed().as_secs_f64()));
+    let plane = ControlPlane::start(&ctx.directory, &cluster).await?;
+    ctx.note(format!("ready after {:.1} s", started.elapsed().as_secs_f64()));
     plane.add_nodes().await?;
     plane.kubectl("create deployment web --image=none --replicas=0").await?;
     plane.scale(20).await?;
@@ -180,7 +180,7 @@ pub async fn its_control_plane_works(scene: Scene) -> Result<Verdict> {
     cluster.members[leader].kill();
     plane.scale(40).await?;
     cluster.members[leader].start().await?;
-    if scene.is_instar() {
+    if ctx.is_instar() {
         replace_machine(&cluster).await?;
     }
     plane.scale(60).await?;

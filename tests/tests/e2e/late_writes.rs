@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{prefix, within};
-use tests::cluster::{Cluster, Fault, Plan};
+use tests::cluster::{Cluster, ClusterSpec, Fault};
 use tokio::task::JoinSet;
 
 /// Twice the server's request timeout, which is 6 s here.
@@ -49,16 +49,16 @@ async fn puts(cluster: &Cluster, duration: Duration) -> JoinSet<Put> {
     puts
 }
 
-async fn run_with_leader_fault(scene: &Scene, fault: Fault) -> Result<()> {
-    let directory = scene.directory.join(format!("{fault:?}"));
-    let mut cluster = Plan::new(scene.subject, 3, &directory).with_links().start().await?;
+async fn run_with_leader_fault(ctx: &TestContext, fault: Fault) -> Result<()> {
+    let directory = ctx.directory.join(format!("{fault:?}"));
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &directory).with_links().start().await?;
     for at in 0..3 {
         // Make the followers connect to the leader.
         cluster.client(at).put("any", "v").await?;
     }
     let leader = cluster.leader().await?;
-    cluster.strike(leader, fault)?;
-    let mut puts = puts(&cluster, OUTAGE * u32::try_from(scene.campaign)?).await;
+    cluster.inject_fault(leader, fault)?;
+    let mut puts = puts(&cluster, OUTAGE * u32::try_from(ctx.scale)?).await;
     let other = cluster.client((leader + 1) % 3);
     let revision = other.get("any").await.context("read from the majority")?;
     let revision = revision.header.unwrap_or_default().revision;
@@ -68,7 +68,7 @@ async fn run_with_leader_fault(scene: &Scene, fault: Fault) -> Result<()> {
     cluster.leader().await?;
     let client = cluster.client(leader);
     for _ in 0..LAST_PUTS {
-        cluster.members[leader].wait_answer(async || client.put("any", "v").await).await?;
+        cluster.members[leader].retry_until_ok(async || client.put("any", "v").await).await?;
         tokio::time::sleep(PUT_INTERVAL).await;
     }
     let mut ended = Vec::new();
@@ -90,7 +90,7 @@ async fn run_with_leader_fault(scene: &Scene, fault: Fault) -> Result<()> {
         }
     }
     let failed = ended.len() - acknowledged;
-    scene.note(format!("{fault:?}: {acknowledged} acknowledged, {failed} failed"));
+    ctx.note(format!("{fault:?}: {acknowledged} acknowledged, {failed} failed"));
     ensure!(acknowledged > 0 && failed > 0, "expected both acknowledged and failed puts");
     let count = late.len();
     ensure!(late.is_empty(), "{count} puts were applied after they failed: {late:?}");
@@ -104,10 +104,10 @@ async fn run_with_leader_fault(scene: &Scene, fault: Fault) -> Result<()> {
 /// - Proposals forwarded by followers waited in its sockets. Still acting as leader, it accepted
 ///   them and passed them to the new leader, more than 10 s after their clients had received an
 ///   error (see `raft/transport/message_age.rs`).
-pub async fn none_while_the_leader_was_away(scene: Scene) -> Result<Verdict> {
+pub async fn returning_leader_drops_failed_writes(ctx: TestContext) -> Result<Verdict> {
     tokio::try_join!(
-        run_with_leader_fault(&scene, Fault::IsCutOff),
-        run_with_leader_fault(&scene, Fault::Sleeps)
+        run_with_leader_fault(&ctx, Fault::Isolate),
+        run_with_leader_fault(&ctx, Fault::Pause)
     )?;
     Ok(Verdict::Passed)
 }

@@ -12,11 +12,11 @@ use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::Event;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
-use tests::check::leases::{Health, LeaseHistory, Seen, What, judge};
+use tests::case::{TestContext, Verdict};
+use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
-use tests::cluster::{Cluster, Fault, Plan, Program, etcd_programs};
-use tests::watching::{Told, Watching, channel};
+use tests::cluster::{Cluster, ClusterSpec, Fault, Program, etcd_programs};
+use tests::watching::{WatchStream, WatchUpdate, channel};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -36,7 +36,7 @@ struct Holder {
     members: Vec<Client>,
     random: StdRng,
     epoch: Instant,
-    seen: Vec<Seen>,
+    seen: Vec<LeaseObservation>,
 }
 
 impl Holder {
@@ -48,28 +48,32 @@ impl Holder {
     /// Sends a request and records what it observed, if it got a response.
     async fn observe(
         &mut self,
-        request: impl Future<Output = Result<Option<What>, Status>>,
-    ) -> Option<What> {
+        request: impl Future<Output = Result<Option<LeaseState>, Status>>,
+    ) -> Option<LeaseState> {
         let sent = self.epoch.elapsed();
         let what = within(REQUEST_TIMEOUT, request).await.ok().flatten()?;
-        self.seen.push(Seen { sent, answered: self.epoch.elapsed(), what });
+        self.seen.push(LeaseObservation { sent, answered: self.epoch.elapsed(), what });
         Some(what)
     }
 
-    async fn keep_alive(&mut self) -> Option<What> {
+    async fn keep_alive(&mut self) -> Option<LeaseState> {
         let (client, id) = (self.member(), self.id);
         let request = async move {
             let response = client.keep_alive(id).await?;
-            Ok(Some(if response.ttl > 0 { What::Renewed } else { What::Gone }))
+            Ok(Some(if response.ttl > 0 { LeaseState::Renewed } else { LeaseState::Gone }))
         };
         self.observe(request).await
     }
 
-    async fn read_keys(&mut self) -> Option<What> {
+    async fn read_keys(&mut self) -> Option<LeaseState> {
         let (client, id) = (self.member(), self.id);
         let request = async move {
             let found = client.range(prefix(&directory(id))).await?;
-            Ok(Some(if found.count == KEYS_PER_LEASE as i64 { What::Present } else { What::Gone }))
+            Ok(Some(if found.count == KEYS_PER_LEASE as i64 {
+                LeaseState::Present
+            } else {
+                LeaseState::Gone
+            }))
         };
         self.observe(request).await
     }
@@ -78,16 +82,20 @@ impl Holder {
         let client = self.member();
         let sent = self.epoch.elapsed();
         client.grant(self.id, self.ttl_s as i64).await.context("grant")?;
-        self.seen.push(Seen { sent, answered: self.epoch.elapsed(), what: What::Renewed });
+        self.seen.push(LeaseObservation {
+            sent,
+            answered: self.epoch.elapsed(),
+            what: LeaseState::Renewed,
+        });
         for key in 0..KEYS_PER_LEASE {
             let key = format!("{}{key}", directory(self.id));
             client.put_leased(&key, self.id).await.context("put")?;
         }
         let until = self.epoch.elapsed() + self.renew_for;
-        while self.epoch.elapsed() < until && self.keep_alive().await != Some(What::Gone) {
+        while self.epoch.elapsed() < until && self.keep_alive().await != Some(LeaseState::Gone) {
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
-        while self.read_keys().await != Some(What::Gone) {
+        while self.read_keys().await != Some(LeaseState::Gone) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         // The lease must stay expired on all members.
@@ -105,14 +113,14 @@ fn directory(id: i64) -> String {
 }
 
 fn holders(
-    scene: &Scene,
+    ctx: &TestContext,
     cluster: &Cluster,
     epoch: Instant,
     max_renew_s: u64,
 ) -> JoinSet<Result<LeaseHistory>> {
     let mut holders = JoinSet::new();
     for id in 1..=LEASES {
-        let mut random = StdRng::seed_from_u64(scene.seed.wrapping_add(id as u64));
+        let mut random = StdRng::seed_from_u64(ctx.seed.wrapping_add(id as u64));
         let renew_for = Duration::from_millis(random.random_range(0..max_renew_s * 1_000));
         let ttl_s = random.random_range(2..5);
         let members = (0..cluster.members.len()).map(|at| cluster.client(at)).collect();
@@ -138,7 +146,7 @@ async fn keys_by_revision(client: &Client, id: i64, latest: i64) -> Result<Vec<(
 }
 
 async fn check_histories(
-    scene: &Scene,
+    ctx: &TestContext,
     cluster: &Cluster,
     mut holders: JoinSet<Result<LeaseHistory>>,
     health: Health,
@@ -151,28 +159,28 @@ async fn check_histories(
     let client = cluster.client(0);
     for history in &mut histories {
         history.keys = keys_by_revision(&client, history.id, latest).await?;
-        judge(history, health).map_err(anyhow::Error::msg)?;
+        check_lease(history, health).map_err(anyhow::Error::msg)?;
     }
     for at in 0..cluster.members.len() {
         ensure!(cluster.client(at).leases().await?.is_empty(), "member {at} still has leases");
     }
     let seen: usize = histories.iter().map(|history| history.seen.len()).sum();
-    scene.note(format!("seed {}, {} leases, {seen} responses", scene.seed, histories.len()));
+    ctx.note(format!("seed {}, {} leases, {seen} responses", ctx.seed, histories.len()));
     Ok(())
 }
 
-fn plan(scene: &Scene, members: usize) -> Plan {
-    Plan::new(scene.subject, members, &scene.directory)
+fn plan(ctx: &TestContext, members: usize) -> ClusterSpec {
+    ClusterSpec::new(ctx.subject, members, &ctx.directory)
         .flag("heartbeat-interval", 100)
         .flag("election-timeout", ELECTION_TIMEOUT.as_millis())
 }
 
 /// Without faults, every lease expires on time.
-pub async fn over_in_time(scene: Scene) -> Result<Verdict> {
-    let cluster = plan(&scene, 3).start().await?;
+pub async fn expire_on_time(ctx: TestContext) -> Result<Verdict> {
+    let cluster = plan(&ctx, 3).start().await?;
     cluster.leader().await?;
-    let holders = holders(&scene, &cluster, Instant::now(), 4);
-    check_histories(&scene, &cluster, holders, Health::default()).await?;
+    let holders = holders(&ctx, &cluster, Instant::now(), 4);
+    check_histories(&ctx, &cluster, holders, Health::default()).await?;
     Ok(Verdict::Passed)
 }
 
@@ -194,13 +202,13 @@ struct Expiry {
 
 /// Watchers and clients observe lease expiry as in etcd: all keys of a lease are deleted in one
 /// revision, in key order.
-pub async fn ends_are_told_as_by_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn expiry_events_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let (etcd, subject) = (scene.directory.join("etcd"), scene.directory.join("subject"));
+    let (etcd, subject) = (ctx.directory.join("etcd"), ctx.directory.join("subject"));
     let (etcd, ours) =
-        tokio::try_join!(expiries(Program::Etcd, &etcd), expiries(scene.subject, &subject))?;
+        tokio::try_join!(expiries(Program::Etcd, &etcd), expiries(ctx.subject, &subject))?;
     for (etcd, ours) in etcd.iter().zip(&ours) {
         ensure!(etcd == ours, "\n  etcd: {etcd:#?}\n  here: {ours:#?}");
     }
@@ -209,7 +217,7 @@ pub async fn ends_are_told_as_by_etcd(scene: Scene) -> Result<Verdict> {
 
 /// Lets leases expire and returns what clients observe about each.
 async fn expiries(program: Program, scratch: &Path) -> Result<Vec<Expiry>> {
-    let cluster = Plan::new(program, 1, scratch).start().await?;
+    let cluster = ClusterSpec::new(program, 1, scratch).start().await?;
     let client = cluster.client(0);
     let range = prefix("lease/");
     let watch = pb::WatchCreateRequest {
@@ -219,13 +227,13 @@ async fn expiries(program: Program, scratch: &Path) -> Result<Vec<Expiry>> {
         prev_kv: true,
         ..Default::default()
     };
-    let watching = Watching::open(channel(&cluster.members[0].address), watch).await?;
+    let watching = WatchStream::open(channel(&cluster.members[0].address), watch).await?;
     for id in 1..=EXPIRING_LEASES {
         grant_with_keys(&client, id).await?;
     }
     let events_count = 2 * EXPIRING_KEYS.len() * EXPIRING_LEASES as usize;
     watching.wait("the expiry of all leases", |log| log.events(0) >= events_count).await?;
-    let told = watching.log(|log| log.told.remove(&0)).unwrap_or_default();
+    let told = watching.log(|log| log.updates.remove(&0)).unwrap_or_default();
     let mut expiries = Vec::new();
     for id in 1..=EXPIRING_LEASES {
         let time_to_live = client.time_to_live(id).await?;
@@ -261,9 +269,9 @@ async fn grant_with_keys(client: &Client, id: i64) -> Result<(), Status> {
 
 /// Returns the events of a lease's keys. Leases that expire together are revoked in any order, so
 /// each revision is replaced by its rank among this lease's revisions.
-fn events_of(id: i64, told: &[Told]) -> Vec<Event> {
+fn events_of(id: i64, told: &[WatchUpdate]) -> Vec<Event> {
     let own = told.iter().filter_map(|told| match told {
-        Told::Event { event, .. } => Some(event.clone()),
+        WatchUpdate::Event { event, .. } => Some(event.clone()),
         _ => None,
     });
     let is_own = |event: &Event| {
@@ -283,36 +291,36 @@ fn events_of(id: i64, told: &[Told]) -> Vec<Event> {
 }
 
 /// These faults hit the leader, except the last (inbound partition), which hits a random member.
-const FAULTS: [Fault; 4] = [Fault::Sleeps, Fault::IsCutOff, Fault::Dies, Fault::IsDeaf];
+const FAULTS: [Fault; 4] = [Fault::Pause, Fault::Isolate, Fault::Kill, Fault::BlockInbound];
 
 /// Members, mostly the leader, are killed, paused and partitioned. A deposed leader must not revoke
 /// leases (etcd-io/etcd#15247), and a new leader must neither shorten nor forget their TTLs.
-pub async fn under_faults(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene, 3).with_links().start().await?;
+pub async fn expire_on_time_under_faults(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx, 3).with_links().start().await?;
     cluster.leader().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let epoch = Instant::now();
-    let holders = holders(&scene, &cluster, epoch, 20);
+    let holders = holders(&ctx, &cluster, epoch, 20);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    for round in 0..FAULTS.len() * usize::try_from(scene.campaign)? {
+    for round in 0..FAULTS.len() * usize::try_from(ctx.scale)? {
         let fault = FAULTS[round % FAULTS.len()];
         let leader = cluster.leader().await?;
-        let at = if fault == Fault::IsDeaf { random.random_range(0..3) } else { leader };
-        cluster.strike(at, fault)?;
+        let at = if fault == Fault::BlockInbound { random.random_range(0..3) } else { leader };
+        cluster.inject_fault(at, fault)?;
         tokio::time::sleep(Duration::from_millis(random.random_range(1_500..4_000))).await;
         cluster.recover(at, fault).await?;
     }
     cluster.leader().await?;
     cluster.client(0).get("any").await.context("read after recovery")?;
     let health = Health { since: epoch.elapsed(), extension: ELECTION_TIMEOUT };
-    check_histories(&scene, &cluster, holders, health).await?;
+    check_histories(&ctx, &cluster, holders, health).await?;
     Ok(Verdict::Passed)
 }
 
 /// A lease and its keys survive a restart of all members, and reach a member through a snapshot. In
 /// etcd-io/etcd#6098, keys were attached to stale leases and outlived their own.
-pub async fn survive_restarts_and_snapshots(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene, 3).flag("snapshot-count", 100).start().await?;
+pub async fn survive_restarts_and_snapshots(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx, 3).flag("snapshot-count", 100).start().await?;
     let lagging = (cluster.leader().await? + 1) % 3;
     cluster.members[lagging].kill();
     let client = cluster.client((lagging + 1) % 3);
@@ -329,7 +337,7 @@ pub async fn survive_restarts_and_snapshots(scene: Scene) -> Result<Verdict> {
     }
     cluster.members[lagging].start().await?;
     let late = cluster.client(lagging);
-    let one = cluster.members[lagging].wait_answer(async || late.time_to_live(1).await).await?;
+    let one = cluster.members[lagging].retry_until_ok(async || late.time_to_live(1).await).await?;
     ensure!(one.granted_ttl == 1_000 && one.keys == ["one"], "from a snapshot: {one:?}");
     ensure!((900..=1_001).contains(&one.ttl), "wrong TTL from a follower: {one:?}");
 
@@ -340,7 +348,7 @@ pub async fn survive_restarts_and_snapshots(scene: Scene) -> Result<Verdict> {
         cluster.members[at].spawn()?;
     }
     cluster.wait_ready().await?;
-    let one = cluster.members[lagging].wait_answer(async || late.time_to_live(1).await).await?;
+    let one = cluster.members[lagging].retry_until_ok(async || late.time_to_live(1).await).await?;
     ensure!(one.keys == ["one"], "after a restart: {one:?}");
     let gone = Instant::now();
     while !late.get("two").await?.kvs.is_empty() {
@@ -369,8 +377,8 @@ const MAX_PUT_LATENCY: Duration = Duration::from_millis(1_000);
 
 /// Puts keep being served while 100,000 leases expire at once. The restart makes the new leader
 /// give them all the same deadline.
-pub async fn a_hundred_thousand_at_once(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene, 1).start().await?;
+pub async fn mass_expiry_does_not_stall_puts(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx, 1).start().await?;
     let granting = Instant::now();
     let mut granters = JoinSet::new();
     for granter in 0..GRANTERS {
@@ -405,7 +413,7 @@ pub async fn a_hundred_thousand_at_once(scene: Scene) -> Result<Verdict> {
     let (last, first) = (started.elapsed(), first.unwrap_or_default());
     stop.store(true, Ordering::Relaxed);
     let (count, longest) = puts.await??;
-    scene.note(format!(
+    ctx.note(format!(
         "granted in {granted_in:.1?}; expired from {first:.1?} to {last:.1?} after the restart; \
          {count} puts meanwhile, the longest took {longest:?}"
     ));

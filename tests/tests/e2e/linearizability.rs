@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::check::{History, Outcome, check};
-use tests::cluster::{Cluster, Fault, Plan};
+use tests::cluster::{Cluster, ClusterSpec, Fault};
 use tests::load::Recorder;
 
 const CLIENTS: usize = 10;
@@ -26,13 +26,13 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Kills or pauses one of three members at a time, and sometimes kills all three.
-pub async fn under_kills_and_pauses(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 100);
+pub async fn under_kills_and_pauses(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 100);
     let mut cluster = plan.start().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
     let started = Instant::now();
-    let duration = KILLS_DURATION * u32::try_from(scene.campaign)?;
+    let duration = KILLS_DURATION * u32::try_from(ctx.scale)?;
     let mut faults = 0;
     while started.elapsed() < duration {
         recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
@@ -62,7 +62,7 @@ pub async fn under_kills_and_pauses(scene: Scene) -> Result<Verdict> {
     let history = recorder.finish(&cluster.client(0)).await?;
     // Stop the clients first, because the members are compared one after another.
     cluster.wait_equal().await?;
-    check_history(&scene, &history, faults)
+    check_history(&ctx, &history, faults)
 }
 
 /// The leader is paused until the others elect a new one. When it resumes, it briefly acts as if it
@@ -71,15 +71,15 @@ pub async fn under_kills_and_pauses(scene: Scene) -> Result<Verdict> {
 /// Regression test for a stale read that the test above found with seed 10377112633558014431: an
 /// acknowledgement from before the pause confirmed a read from after it
 /// (see `raft/transport/append_acks.rs`).
-pub async fn under_leaders_that_wake_up(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory)
+pub async fn under_leader_pauses(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .flag("heartbeat-interval", 50)
         .flag("election-timeout", 300);
     let mut cluster = plan.start().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
     let started = Instant::now();
-    let duration = PAUSES_DURATION * u32::try_from(scene.campaign)?;
+    let duration = PAUSES_DURATION * u32::try_from(ctx.scale)?;
     let mut faults = 0;
     while started.elapsed() < duration {
         recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
@@ -92,25 +92,25 @@ pub async fn under_leaders_that_wake_up(scene: Scene) -> Result<Verdict> {
     recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
-    check_history(&scene, &history, faults)
+    check_history(&ctx, &history, faults)
 }
 
 /// One member, usually the leader, is partitioned in one or both directions. The others must make
 /// progress, and the isolated member must not serve stale data.
-pub async fn under_partitions(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 100);
+pub async fn under_partitions(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 100);
     let mut cluster = plan.with_links().start().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
     let started = Instant::now();
-    let duration = PARTITIONS_DURATION * u32::try_from(scene.campaign)?;
+    let duration = PARTITIONS_DURATION * u32::try_from(ctx.scale)?;
     let mut faults = 0;
     while started.elapsed() < duration {
         recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
         let leader = cluster.leader().await?;
         let at = if random.random_bool(0.7) { leader } else { random.random_range(0..3) };
         let fault = *Fault::PARTITIONS.choose(&mut random).context("a partition")?;
-        cluster.strike(at, fault)?;
+        cluster.inject_fault(at, fault)?;
         tokio::time::sleep(Duration::from_millis(random.random_range(0..1500))).await;
         let progress = recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await;
         progress.with_context(|| format!("no progress with {fault:?} on member {at}"))?;
@@ -120,16 +120,16 @@ pub async fn under_partitions(scene: Scene) -> Result<Verdict> {
     recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
-    check_history(&scene, &history, faults)
+    check_history(&ctx, &history, faults)
 }
 
 /// Kills and restarts a single member repeatedly.
-pub async fn of_one_member(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 1, &scene.directory).flag("snapshot-count", 100);
+pub async fn under_single_member_restarts(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", 100);
     let mut cluster = plan.start().await?;
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, scene.seed).await?;
+    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
     let started = Instant::now();
-    let duration = SINGLE_MEMBER_DURATION * u32::try_from(scene.campaign)?;
+    let duration = SINGLE_MEMBER_DURATION * u32::try_from(ctx.scale)?;
     let mut faults = 0;
     while started.elapsed() < duration {
         recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
@@ -139,24 +139,24 @@ pub async fn of_one_member(scene: Scene) -> Result<Verdict> {
     }
     recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
     let history = recorder.finish(&cluster.client(0)).await?;
-    check_history(&scene, &history, faults)
+    check_history(&ctx, &history, faults)
 }
 
-fn check_history(scene: &Scene, history: &History, faults: usize) -> Result<Verdict> {
+fn check_history(ctx: &TestContext, history: &History, faults: usize) -> Result<Verdict> {
     let count = |wanted: fn(&Outcome) -> bool| {
         history.operations.iter().filter(|operation| wanted(&operation.outcome)).count()
     };
     let wrote = count(|outcome| matches!(outcome, Outcome::Wrote { .. }));
     let saw = count(|outcome| matches!(outcome, Outcome::Saw { .. }));
     let unknown = count(|outcome| matches!(outcome, Outcome::Unknown));
-    scene.note(format!(
+    ctx.note(format!(
         "seed {}, {faults} faults, {wrote} writes, {saw} reads, {unknown} unknown, {} revisions",
-        scene.seed,
+        ctx.seed,
         history.timeline.states.len()
     ));
     ensure!(wrote + saw >= MIN_RESPONSES, "too few responses for a meaningful check");
     if let Err(violation) = check(history) {
-        let path = scene.directory.join("history.log");
+        let path = ctx.directory.join("history.log");
         let lines: Vec<String> =
             history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}")).collect();
         std::fs::write(&path, lines.join("\n")).context("write the history")?;

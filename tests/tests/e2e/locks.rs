@@ -12,9 +12,9 @@ use proto::v3electionpb as election;
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb as lock;
 use proto::v3lockpb::lock_client::LockClient;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, etcd_programs};
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -224,13 +224,13 @@ async fn wait_count(client: &Client, below: &str, count: i64) -> Result<()> {
 
 /// Both servers return the same responses for the same steps, including header revisions and
 /// errors.
-pub async fn answers_are_etcds(scene: Scene) -> Result<Verdict> {
+pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let mut transcripts = Vec::new();
-    for (program, directory) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
-        let cluster = Plan::new(program, 1, &scene.directory.join(directory)).start().await?;
+    for (program, directory) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
+        let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(directory)).start().await?;
         let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
         let mut log = Transcript::default();
         locks(&mut log, &client, &services).await?;
@@ -240,7 +240,7 @@ pub async fn answers_are_etcds(scene: Scene) -> Result<Verdict> {
     for (etcd, subject) in transcripts[0].iter().zip(&transcripts[1]) {
         ensure!(etcd == subject, "responses differ:\n  etcd: {etcd}\n  here: {subject}");
     }
-    scene.note(format!("{} steps", transcripts[0].len()));
+    ctx.note(format!("{} steps", transcripts[0].len()));
     Ok(Verdict::Passed)
 }
 
@@ -249,8 +249,8 @@ const TURNS: u64 = 15;
 
 /// Many clients on all members contend for one lock. It never has two owners, and no client
 /// starves.
-pub async fn one_owner_at_a_time(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn one_owner_at_a_time(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let inside = Arc::new(AtomicU64::new(0));
     let mut owners = JoinSet::new();
     for owner in 1..=OWNERS {
@@ -276,7 +276,7 @@ pub async fn one_owner_at_a_time(scene: Scene) -> Result<Verdict> {
         owner??;
     }
     ensure!(cluster.client(0).range(prefix("one/")).await?.count == 0, "lock keys remain");
-    scene.note(format!("{} turns", OWNERS as u64 * TURNS));
+    ctx.note(format!("{} turns", OWNERS as u64 * TURNS));
     Ok(Verdict::Passed)
 }
 
@@ -288,8 +288,8 @@ const BATCH_SIZE: usize = 500;
 /// - With 4,096 streams open, the Unlock call was never sent.
 /// - After the unlock, all waiters checked for ownership at once. Those above the queue limit were
 ///   rejected, and one rejection deleted the key that all of them shared.
-pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn unlock_works_with_thousands_of_waiters(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
     for id in [1, 2] {
         client.grant(id, 1_000).await?;
@@ -307,7 +307,7 @@ pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
         let all_wait = async {
             let watchers = "etcd_debugging_mvcc_watcher_total";
             while metric(&cluster.members[0].address, watchers).await? < waiting.len() as f64 {
-                tokio::time::sleep(POLL_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             anyhow::Ok(())
         };
@@ -315,7 +315,7 @@ pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
         waited.with_context(|| format!("not all of {} calls started waiting", waiting.len()))??;
     }
     let each = cluster.members[0].resident_bytes()?.saturating_sub(before) / WAITERS as u64;
-    scene.note(format!("{WAITERS} calls wait, {each} bytes each"));
+    ctx.note(format!("{WAITERS} calls wait, {each} bytes each"));
     tokio::time::timeout(TIMEOUT, services.unlock(&owned.key))
         .await
         .context("Unlock timed out")??;
@@ -327,8 +327,8 @@ pub async fn an_owner_among_many_who_wait(scene: Scene) -> Result<Verdict> {
 
 /// A client that cancels its wait leaves no key behind. The key of a dead owner is deleted when its
 /// lease expires.
-pub async fn who_goes_away_is_forgotten(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn disconnected_clients_leave_no_keys(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
     for (id, ttl) in [(1, 3), (2, 1_000), (3, 1_000)] {
         client.grant(id, ttl).await?;

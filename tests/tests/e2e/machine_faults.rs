@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use host::runtime::BUILT_IN;
 use proto::instar::v1 as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec};
 
-use super::machines::{machines_of, put};
+use super::machines::{machine_service, put};
 
 const MIB: usize = 1 << 20;
 
@@ -76,12 +76,12 @@ const RUNTIME_FAULTS: [&str; 10] = [
     "utf-8",
 ];
 
-pub async fn refused(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn invalid_machines_are_rejected(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
-    let mut client = machines_of(&cluster, 0).await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
+    let mut client = machine_service(&cluster, 0).await?;
     let before = client.list(pb::ListRequest {}).await?.into_inner();
     for (what, component, fragment) in rejected_at_upload() {
         let status = put(&mut client, &component.into()).await.err();
@@ -107,11 +107,11 @@ pub async fn refused(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-pub async fn rolled_back(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let mut longest = Duration::ZERO;
     for (number, mode) in RUNTIME_FAULTS.iter().enumerate() {
         let (_, before) = activate(&cluster, number % 3, mode).await?;
@@ -127,22 +127,22 @@ pub async fn rolled_back(scene: Scene) -> Result<Verdict> {
             let value = cluster.client(at).get("faults/provoke").await?;
             let value = value.kvs.into_iter().next().map(|kv| kv.value);
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {at} has {value:?}");
-            let listed = machines_of(&cluster, at).await?.list(pb::ListRequest {}).await?;
+            let listed = machine_service(&cluster, at).await?.list(pb::ListRequest {}).await?;
             let listed = listed.into_inner();
             ensure!(listed.active == before, "{mode}: still active on member {at}");
             ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
         }
     }
     let revision = cluster.wait_equal().await?;
-    scene.note(format!("{} machines rolled back, equal at {revision}", RUNTIME_FAULTS.len()));
-    scene.note(format!("longest latency of a put that triggered a rollback: {longest:?}"));
+    ctx.note(format!("{} machines rolled back, equal at {revision}", RUNTIME_FAULTS.len()));
+    ctx.note(format!("longest latency of a put that triggered a rollback: {longest:?}"));
     Ok(Verdict::Passed)
 }
 
 /// Uploads and activates a state machine with this fault mode. Returns its digest and the previous
 /// digest.
 async fn activate(cluster: &Cluster, at: usize, mode: &str) -> Result<(Bytes, Bytes)> {
-    let mut client = machines_of(cluster, at).await?;
+    let mut client = machine_service(cluster, at).await?;
     let response = put(&mut client, &Bytes::from(hostile::kv(mode))).await?;
     let (digest, before) = (response.digest, response.machines.context("machines")?.active);
     client.prepare(pb::PrepareRequest { digest: digest.clone() }).await?;
@@ -154,11 +154,11 @@ async fn activate(cluster: &Cluster, at: usize, mode: &str) -> Result<(Bytes, By
 
 /// If a state machine fails on a query, the read still succeeds and all members soon roll the state
 /// machine back.
-pub async fn rolled_back_for_a_query(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn query_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     for (at, mode) in ["query", "query-loop"].into_iter().enumerate() {
         cluster.client(0).put("faults/provoke", mode).await?;
         let (_, before) = activate(&cluster, at, mode).await?;
@@ -169,7 +169,8 @@ pub async fn rolled_back_for_a_query(scene: Scene) -> Result<Verdict> {
             let value = cluster.client(at + 1).get("faults/provoke").await.context("a read")?;
             let value = value.kvs.into_iter().next().map(|kv| kv.value);
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {value:?}");
-            listed = machines_of(&cluster, 2).await?.list(pb::ListRequest {}).await?.into_inner();
+            listed =
+                machine_service(&cluster, 2).await?.list(pb::ListRequest {}).await?.into_inner();
         }
         ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
     }

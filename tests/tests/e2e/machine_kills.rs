@@ -12,13 +12,13 @@ use proto::instar::v1 as pb;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
-use tests::cluster::{Cluster, Fault, Plan};
+use tests::cluster::{Cluster, ClusterSpec, Fault};
 use tonic::Status;
 
-use super::machines::{machines_of, put, twin};
-use super::membership::{got_snapshot, until_left_behind};
+use super::machines::{machine_service, put, twin};
+use super::membership::{got_snapshot, wait_until_purged};
 
 /// Rounds of all steps, multiplied by `INSTAR_CAMPAIGN`.
 const ROUNDS: u64 = 2;
@@ -33,7 +33,7 @@ const MISSED_WRITERS: usize = 32;
 const MISSED_PUTS: usize = 200;
 
 /// Half of the faults are kills.
-const FAULTS: [Fault; 4] = [Fault::Dies, Fault::Dies, Fault::Sleeps, Fault::IsCutOff];
+const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Kill, Fault::Pause, Fault::Isolate];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -167,7 +167,7 @@ async fn run_step_with_fault(
     });
     tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_FAULT_DELAY_MS))).await;
     let fault = *FAULTS.choose(random).context("no faults")?;
-    cluster.strike(victim, fault)?;
+    cluster.inject_fault(victim, fault)?;
     let outage = Duration::from_millis(random.random_range(0..600));
     tokio::time::sleep(outage).await;
     cluster.recover(victim, fault).await?;
@@ -176,18 +176,18 @@ async fn run_step_with_fault(
     complete_step(cluster, step, component, digest).await
 }
 
-pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn upgrade_survives_faults_at_every_step(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    scene.note(format!("INSTAR_SEED={}", scene.seed));
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    let plan = Plan::new(scene.subject, 3, &scene.directory);
+    ctx.note(format!("INSTAR_SEED={}", ctx.seed));
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
     let plan = plan.flag("snapshot-count", SNAPSHOT_ENTRIES).with_links();
     let mut cluster = plan.start().await?;
     let load = Load::start(&cluster);
     let components = [twin(), Bytes::from(hostile::kv("trap"))];
-    for round in 0..ROUNDS * scene.campaign {
+    for round in 0..ROUNDS * ctx.scale {
         let component = &components[(round % 2) as usize];
         let digest = Bytes::copy_from_slice(&hostile::digest(component));
         for step in STEPS {
@@ -203,7 +203,8 @@ pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
     let revision = cluster.wait_equal().await?;
     let mut active = Vec::new();
     for at in 0..3 {
-        let listed = machines_of(&cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
+        let listed =
+            machine_service(&cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
         active.push((listed.active, listed.previous, listed.on_probation));
         for key in acknowledged.iter().step_by(7) {
             let found = cluster.client(at).get_serializable(key).await?;
@@ -212,7 +213,7 @@ pub async fn at_every_step(scene: Scene) -> Result<Verdict> {
     }
     ensure!(active.iter().all(|it| *it == active[0]), "members run different machines");
     ensure!(acknowledged.len() > 100, "only {} writes", acknowledged.len());
-    scene.note(format!("{} writes acknowledged, equal at {revision}", acknowledged.len()));
+    ctx.note(format!("{} writes acknowledged, equal at {revision}", acknowledged.len()));
     Ok(Verdict::Passed)
 }
 
@@ -226,7 +227,7 @@ async fn concurrent_activations(cluster: &Cluster, components: &[Bytes; 2]) -> R
         complete_step(cluster, Step::Prepare, component, &digest).await?;
         digests.push(digest);
     }
-    let mut clients = (machines_of(cluster, 0).await?, machines_of(cluster, 1).await?);
+    let mut clients = (machine_service(cluster, 0).await?, machine_service(cluster, 1).await?);
     let expected_active = clients.0.list(pb::ListRequest {}).await?.into_inner().active;
     let request = |digest: &Bytes| pb::ActivateRequest {
         digest: digest.clone(),
@@ -268,12 +269,13 @@ async fn catch_up_across_switch(cluster: &mut Cluster, random: &mut StdRng) -> R
     for writer in writers.collect::<Vec<_>>() {
         writer.await?.context("write with one member down")?;
     }
-    until_left_behind(cluster, lagging, last_index).await?;
+    wait_until_purged(cluster, lagging, last_index).await?;
     cluster.members[lagging].start().await?;
     let member = &cluster.members[lagging];
-    member.wait_answer(async || member.client().get("kills/far/0").await).await?;
+    member.retry_until_ok(async || member.client().get("kills/far/0").await).await?;
     ensure!(got_snapshot(&member.log()), "no snapshot was needed");
-    let listed = machines_of(cluster, lagging).await?.list(pb::ListRequest {}).await?.into_inner();
+    let listed =
+        machine_service(cluster, lagging).await?.list(pb::ListRequest {}).await?.into_inner();
     ensure!(listed.active == digest, "the member runs a different machine than the cluster");
     Ok(())
 }

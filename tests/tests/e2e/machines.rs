@@ -14,15 +14,15 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::instar::v1 as machine_pb;
 use proto::instar::v1::machine_client::MachineClient;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Plan};
+use tests::cluster::{Cluster, ClusterSpec};
 use tonic::codegen::tokio_stream;
 use tonic::transport::{Channel, Endpoint};
 
-pub use commands::by_command_line;
-pub use schemas::a_schema_is_raised;
-pub use versions::{a_lost_machine, another_built_in};
+pub use commands::upgrade_with_instarctl;
+pub use schemas::schema_migrates_under_load;
+pub use versions::{missing_machine_stalls_the_member, new_binary_keeps_the_active_machine};
 
 use crate::raw;
 
@@ -42,7 +42,10 @@ pub(super) fn twin() -> Bytes {
     component.into()
 }
 
-pub(super) async fn machines_of(cluster: &Cluster, at: usize) -> Result<MachineClient<Channel>> {
+pub(super) async fn machine_service(
+    cluster: &Cluster,
+    at: usize,
+) -> Result<MachineClient<Channel>> {
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.members[at].address))?;
     Ok(MachineClient::new(endpoint.connect().await?))
 }
@@ -58,14 +61,14 @@ pub(super) async fn put(
 }
 
 /// The start and end time of every client request.
-pub(super) type Answers = Arc<Mutex<Vec<(Instant, Instant)>>>;
+pub(super) type Timings = Arc<Mutex<Vec<(Instant, Instant)>>>;
 
 /// Sends puts and transactions until `stop` is set. Any failure fails the test.
 pub(super) async fn write(
     client: Client,
     writer: usize,
     stop: Arc<AtomicBool>,
-    timings: Answers,
+    timings: Timings,
 ) -> Result<u64> {
     let mut writes = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -120,7 +123,7 @@ async fn watch(address: String, wanted: tokio::sync::oneshot::Receiver<u64>) -> 
 }
 
 /// Returns the highest latency, in milliseconds, of the requests in flight between `from` and `to`.
-fn pause_ms(timings: &Answers, from: Instant, to: Instant) -> f64 {
+fn pause_ms(timings: &Timings, from: Instant, to: Instant) -> f64 {
     let timings = timings.lock().expect("no writer panics");
     let in_flight = timings.iter().filter(|(start, end)| *start <= to && *end >= from);
     in_flight.map(|(start, end)| (*end - *start).as_secs_f64() * 1e3).fold(0.0, f64::max)
@@ -147,13 +150,13 @@ fn check_dry_runs_match(prepared: &machine_pb::Machines, digest: &Bytes) -> Resu
 
 /// Alternates activations and rollbacks under load. No request fails, no event is missed, and all
 /// members stay consistent.
-pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn switch_under_load_fails_no_request(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let stop = Arc::new(AtomicBool::new(false));
-    let timings = Answers::default();
+    let timings = Timings::default();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let client = cluster.client(writer % 3);
@@ -163,18 +166,18 @@ pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
     let (total, wanted) = tokio::sync::oneshot::channel();
     let watcher = tokio::spawn(watch(cluster.members[1].address.clone(), wanted));
 
-    let mut client = machines_of(&cluster, 0).await?;
+    let mut client = machine_service(&cluster, 0).await?;
     let twin = put(&mut client, &twin()).await?.digest;
     let request = machine_pb::PrepareRequest { digest: twin.clone() };
     let before = client.prepare(request).await?.into_inner();
     check_dry_runs_match(&before, &twin)?;
     let (mut quiet, mut pauses) = (Vec::new(), Vec::new());
-    for switch in 0..SWITCHES * scene.campaign {
+    for switch in 0..SWITCHES * ctx.scale {
         let started = Instant::now();
         tokio::time::sleep(SWITCH_INTERVAL / 2).await;
         quiet.push(pause_ms(&timings, started, Instant::now()));
         let started = Instant::now();
-        let mut client = machines_of(&cluster, switch as usize % 3).await?;
+        let mut client = machine_service(&cluster, switch as usize % 3).await?;
         let after = if switch % 2 == 0 {
             let request = machine_pb::ActivateRequest {
                 digest: twin.clone(),
@@ -201,12 +204,12 @@ pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
         .context("the watch missed events")???;
     ensure!(sent.is_ok(), "the watch ended before the writes did");
     let revision = cluster.wait_equal().await?;
-    scene.note(format!("{writes} writes, {} switches, equal at {revision}", pauses.len()));
-    scene.note(format!(
+    ctx.note(format!("{writes} writes, {} switches, equal at {revision}", pauses.len()));
+    ctx.note(format!(
         "longest wait in {SWITCH_INTERVAL:?} with a switch: {}",
         format_percentiles(pauses)
     ));
-    scene.note(format!(
+    ctx.note(format!(
         "longest wait in {:?} without: {}",
         SWITCH_INTERVAL / 2,
         format_percentiles(quiet)
@@ -218,7 +221,7 @@ pub async fn switched_under_load(scene: Scene) -> Result<Verdict> {
 /// After a restart, members run the state machine that the replicated state names.
 async fn check_restart(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
     let request = machine_pb::ActivateRequest { digest: twin.clone(), ..Default::default() };
-    machines_of(cluster, 0).await?.activate(request).await?;
+    machine_service(cluster, 0).await?.activate(request).await?;
     for member in &mut cluster.members {
         member.kill();
     }
@@ -228,7 +231,7 @@ async fn check_restart(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
     cluster.wait_ready().await?;
     cluster.client(2).put("machines/after", "restart").await?;
     for at in 0..3 {
-        let listed = machines_of(cluster, at).await?.list(machine_pb::ListRequest {}).await?;
+        let listed = machine_service(cluster, at).await?.list(machine_pb::ListRequest {}).await?;
         ensure!(listed.into_inner().active == *twin, "member {at} runs the wrong machine");
     }
     cluster.wait_equal().await?;
@@ -237,13 +240,13 @@ async fn check_restart(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
 
 /// A state machine built for the previous WIT version replaces a current one, serves requests, and
 /// is rolled back.
-pub async fn of_the_contract_before(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn previous_wit_version_still_runs(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     cluster.client(0).put("contracts/2", "before").await?;
-    let mut client = machines_of(&cluster, 0).await?;
+    let mut client = machine_service(&cluster, 0).await?;
     let old = Bytes::from_static(machines::OF_CONTRACT_1);
     let response = put(&mut client, &old).await?;
     let (digest, before) = (response.digest, response.machines.context("machines")?.active);

@@ -1,7 +1,9 @@
 //! End-to-end tests. Each case starts real server processes and checks them from the outside.
 
+mod api_compat;
 mod authentication;
 mod backups;
+mod bad_clients;
 mod bench;
 mod browsers;
 mod certificates;
@@ -10,38 +12,36 @@ mod containers;
 mod ctl;
 mod damage;
 mod differential;
-mod discovering;
+mod discovery;
 mod endpoints;
 mod etcdctl;
-mod far_clients;
+mod fault_tolerance;
 mod faults;
 mod gateway;
-mod hostile;
 mod invalid_requests;
 mod kubernetes;
 mod late_writes;
 mod leases;
 mod linearizability;
 mod locks;
+mod machine_catch_up;
 mod machine_faults;
 mod machine_kills;
-mod machine_latecomers;
 mod machines;
 mod maintenance;
 mod membership;
 mod membership_differential;
 mod metrics;
-mod migrating;
+mod migration;
 mod modules;
 mod otel_tracing;
 mod raw;
-mod restoring;
+mod restore;
 mod safeguards;
 mod shadow_runs;
-mod shapes;
 mod slow;
+mod slow_clients;
 mod startup;
-mod surviving;
 mod terminal;
 mod tls;
 mod track_record;
@@ -54,56 +54,56 @@ use std::process::ExitCode;
 use tests::case::Case;
 
 const CASES: &[Case] = &tests::cases![
-    differential::same_answers,
-    differential::same_leases,
-    differential::same_permissions,
-    differential::a_planted_difference_is_found,
-    ctl::command_lines_print_the_same,
-    ctl::users_print_the_same,
-    ctl::files_are_read_the_same,
-    ctl::watches_print_the_same,
-    ctl::words_of_any_bytes,
-    ctl::passwords_come_through_a_pipe,
-    ctl::endpoints_are_read_the_same,
-    ctl::locks_and_elections,
-    ctl::a_mirror_follows,
-    ctl::a_watch_misses_nothing,
-    ctl::a_lock_ends_with_its_lease,
-    ctl::a_change_of_users_is_survived,
-    ctl::a_learner_is_passed_by,
-    ctl::a_mirror_goes_on,
-    ctl::a_server_that_is_missing_is_told_of,
-    ctl::tls_and_the_environment,
-    ctl::the_doctor_looks,
-    ctl::checks_in_a_terminal,
-    ctl::completions_and_pages,
-    authentication::what_users_do_prints_the_same,
-    authentication::tokens_are_the_clusters,
-    authentication::members_know_users,
-    authentication::secrets_are_in_no_file,
-    authentication::web_tokens_are_taken_by_both,
+    differential::responses_match_etcd,
+    differential::leases_match_etcd,
+    differential::permissions_match_etcd,
+    differential::injected_difference_is_found,
+    ctl::output_matches_etcdctl,
+    ctl::auth_output_matches_etcdctl,
+    ctl::snapshot_commands_match_etcdutl,
+    ctl::watch_output_matches_etcdctl,
+    ctl::arguments_may_be_non_utf8,
+    ctl::passwords_are_read_from_a_pipe,
+    ctl::endpoint_parsing_matches_etcdctl,
+    ctl::locks_and_elections_interoperate,
+    ctl::mirror_copies_keys_and_changes,
+    ctl::watch_resumes_without_missing_events,
+    ctl::lock_exits_when_its_lease_expires,
+    ctl::old_auth_revision_is_retried,
+    ctl::learner_endpoint_is_skipped,
+    ctl::mirror_survives_restarts_and_token_loss,
+    ctl::unreachable_server_is_reported,
+    ctl::tls_flags_and_variables_match_etcdctl,
+    ctl::doctor_diagnoses_common_problems,
+    ctl::check_commands_work_in_a_terminal,
+    ctl::completions_and_man_pages_are_generated,
+    authentication::cli_output_with_auth_matches_etcd,
+    authentication::tokens_are_valid_cluster_wide,
+    authentication::users_survive_restarts_and_snapshots,
+    authentication::secrets_are_never_written_to_disk,
+    authentication::jwts_interoperate_with_etcd,
     authentication::backups_keep_users,
-    authentication::a_migration_keeps_users,
-    shapes::limits_match_etcd,
-    shapes::status_and_members_match_etcd,
+    authentication::migration_keeps_users,
+    api_compat::limits_match_etcd,
+    api_compat::status_and_members_match_etcd,
     invalid_requests::malformed_messages_match_etcd,
     invalid_requests::invalid_arguments_match_etcd,
     invalid_requests::invalid_headers_match_etcd,
-    shapes::http_endpoints_match_etcd,
-    shapes::health_checks_match_etcd,
-    gateway::answers_as_etcds,
-    gateway::every_path_is_etcds,
-    gateway::users_are_etcds,
-    gateway::streams_are_etcds,
-    gateway::a_websocket_watches,
+    api_compat::http_endpoints_match_etcd,
+    api_compat::health_checks_match_etcd,
+    gateway::responses_match_etcd,
+    gateway::every_path_matches_etcd,
+    gateway::auth_matches_etcd,
+    gateway::streams_match_etcd,
+    gateway::websocket_watch_matches_etcd,
     gateway::curl_is_served,
     gateway::hosts_and_origins_are_checked,
     browsers::unlisted_origins_and_hosts_are_rejected,
-    far_clients::a_deadline_within_a_message_resets_the_stream,
-    endpoints::a_file_and_its_listeners,
-    endpoints::etcds_sample_file,
-    endpoints::a_unix_socket,
-    endpoints::too_many_pings,
+    slow_clients::deadline_mid_message_resets_the_stream,
+    endpoints::config_file_sets_listeners,
+    endpoints::etcd_sample_config_is_accepted,
+    endpoints::unix_socket_serves_grpc_and_http,
+    endpoints::too_many_pings_cause_goaway,
     tls::mutual_tls_with_certificate_rotation,
     tls::invalid_client_certificates_are_rejected,
     tls::auto_tls_cluster_works,
@@ -111,18 +111,18 @@ const CASES: &[Case] = &tests::cases![
     metrics::names_match_etcd,
     metrics::values_reflect_requests,
     otel_tracing::requests_are_exported_as_spans: alone,
-    etcdctl::prints_the_same,
-    clients::of_rust: early,
-    etcdctl::leases_and_locks,
-    restoring::etcd_backup_restores_into_cluster,
-    restoring::older_etcd_backups_restore,
-    restoring::bump_revision_matches_etcd,
-    restoring::damaged_backup_is_rejected,
-    restoring::migration_replays_later_writes,
-    migrating::round_trip_preserves_content,
-    migrating::live_cluster_is_migrated,
-    migrating::unresponsive_source_is_reported,
-    migrating::drop_auth_omits_users,
+    etcdctl::output_matches_etcd,
+    clients::rust_etcd_client_works: early,
+    etcdctl::leases_locks_and_elections_work,
+    restore::etcd_backup_restores_into_cluster,
+    restore::older_etcd_backups_restore,
+    restore::bump_revision_matches_etcd,
+    restore::damaged_backup_is_rejected,
+    restore::migration_replays_later_writes,
+    migration::round_trip_preserves_content,
+    migration::live_cluster_is_migrated,
+    migration::unresponsive_source_is_reported,
+    migration::drop_auth_omits_users,
     startup::version_matches_etcd,
     startup::invalid_flags_give_one_line_error,
     startup::port_in_use_is_reported,
@@ -139,47 +139,47 @@ const CASES: &[Case] = &tests::cases![
     startup::unused_signals_are_ignored,
     startup::sigterm_transfers_leadership: alone,
     startup::warm_start_is_fast: alone,
-    discovering::through_a_registry,
-    discovering::over_tls_and_as_a_user,
-    tutorial::every_command_prints_what_it_says,
-    tutorial::users_are_as_the_page_says,
-    surviving::kills_under_load_lose_no_writes,
-    surviving::single_member_survives_kills,
-    surviving::five_members_tolerate_two_failures,
-    surviving::minority_rejects_writes,
-    surviving::paused_members_serve_no_stale_reads,
-    surviving::lagging_member_receives_snapshot,
-    surviving::member_recovers_from_full_disk,
-    surviving::txn_that_crashes_etcd_is_handled,
-    late_writes::none_while_the_leader_was_away,
+    discovery::members_form_a_cluster,
+    discovery::works_with_tls_and_auth,
+    tutorial::tutorial_output_matches_page,
+    tutorial::authentication_output_matches_page,
+    fault_tolerance::kills_under_load_lose_no_writes,
+    fault_tolerance::single_member_survives_kills,
+    fault_tolerance::five_members_tolerate_two_failures,
+    fault_tolerance::minority_rejects_writes,
+    fault_tolerance::paused_members_serve_no_stale_reads,
+    fault_tolerance::lagging_member_receives_snapshot,
+    fault_tolerance::member_recovers_from_full_disk,
+    fault_tolerance::txn_that_crashes_etcd_is_handled,
+    late_writes::returning_leader_drops_failed_writes,
     track_record::watch_continues_across_snapshot_15271,
     track_record::revision_survives_crash_after_compaction_17780,
     track_record::txn_with_compacted_read_writes_nothing_18667,
     linearizability::under_kills_and_pauses,
-    linearizability::under_leaders_that_wake_up,
+    linearizability::under_leader_pauses,
     linearizability::under_partitions,
-    linearizability::of_one_member,
-    locks::answers_are_etcds,
+    linearizability::under_single_member_restarts,
+    locks::responses_match_etcd,
     locks::one_owner_at_a_time,
-    locks::an_owner_among_many_who_wait,
-    locks::who_goes_away_is_forgotten,
-    leases::over_in_time,
-    leases::ends_are_told_as_by_etcd,
-    leases::under_faults,
+    locks::unlock_works_with_thousands_of_waiters,
+    locks::disconnected_clients_leave_no_keys,
+    leases::expire_on_time,
+    leases::expiry_events_match_etcd,
+    leases::expire_on_time_under_faults,
     leases::survive_restarts_and_snapshots,
-    leases::a_hundred_thousand_at_once: alone,
-    machines::switched_under_load,
-    machines::by_command_line,
-    machines::a_schema_is_raised,
-    machines::another_built_in,
-    machines::a_lost_machine,
-    machines::of_the_contract_before,
-    machine_faults::refused,
-    machine_faults::rolled_back: alone,
-    machine_faults::rolled_back_for_a_query,
-    machine_kills::at_every_step,
-    machine_latecomers::cut_off,
-    machine_latecomers::with_a_full_disk,
+    leases::mass_expiry_does_not_stall_puts: alone,
+    machines::switch_under_load_fails_no_request,
+    machines::upgrade_with_instarctl,
+    machines::schema_migrates_under_load,
+    machines::new_binary_keeps_the_active_machine,
+    machines::missing_machine_stalls_the_member,
+    machines::previous_wit_version_still_runs,
+    machine_faults::invalid_machines_are_rejected,
+    machine_faults::apply_fault_triggers_rollback: alone,
+    machine_faults::query_fault_triggers_rollback,
+    machine_kills::upgrade_survives_faults_at_every_step,
+    machine_catch_up::activation_waits_for_partitioned_member,
+    machine_catch_up::member_catches_up_after_full_disk,
     shadow_runs::equivalent_machine_shows_no_differences,
     shadow_runs::different_machine_is_reported,
     shadow_runs::run_is_exclusive_and_ends_with_caller,
@@ -218,10 +218,10 @@ const CASES: &[Case] = &tests::cases![
     membership::changes_survive_faults: early,
     membership_differential::rejections_match_etcd,
     membership_differential::etcdctl_output_matches,
-    hostile::bytes_that_are_no_message,
-    hostile::oversized_requests,
-    hostile::idle_connections,
-    hostile::a_client_that_never_reads,
+    bad_clients::garbage_is_rejected,
+    bad_clients::oversized_requests_are_rejected,
+    bad_clients::idle_connections_use_little_memory,
+    bad_clients::unread_responses_use_bounded_memory,
     watch::random_streams_match_etcd,
     watch::backlogs_arrive_on_an_idle_store,
     watch::etcd_tools_work,
@@ -234,15 +234,18 @@ const CASES: &[Case] = &tests::cases![
     watch::ten_thousand_streams_use_bounded_memory: alone,
     watch::watchers_per_stream_are_limited: alone,
     watch::key_bytes_per_stream_are_limited: alone,
-    bench::streams_and_phases: alone,
+    bench::workloads_run_to_completion: alone,
 ];
 
 /// Cases that need a container image, which `cargo xtask container` builds.
-const CONTAINER_CASES: &[Case] =
-    &tests::cases![containers::an_image_is_a_cluster, containers::etcds_commands_start_it];
+const CONTAINER_CASES: &[Case] = &tests::cases![
+    containers::compose_cluster_runs_the_tutorial,
+    containers::image_accepts_etcd_commands
+];
 
 /// Cases that need the Kubernetes binaries. `cargo xtask kubernetes` runs them.
-const KUBERNETES_CASES: &[Case] = &tests::cases![kubernetes::its_control_plane_works];
+const KUBERNETES_CASES: &[Case] =
+    &tests::cases![kubernetes::control_plane_survives_failover_and_upgrade];
 
 fn main() -> ExitCode {
     let is_set = |variable| std::env::var_os(variable).is_some();

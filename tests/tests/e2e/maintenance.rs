@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, everything};
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, READY_WITHIN, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs};
 use tests::load::Ledger;
-use tests::watching::{Watching, channel};
+use tests::watching::{WatchStream, channel};
 use tokio::process::Command;
 use tonic::Status;
 
@@ -146,28 +146,28 @@ async fn responses_under_alarms(client: &Client) -> Result<Vec<String>> {
     Ok(responses)
 }
 
-async fn start_both(scene: &Scene, flag: &str, value: &str) -> Result<[Cluster; 2]> {
+async fn start_both(ctx: &TestContext, flag: &str, value: &str) -> Result<[Cluster; 2]> {
     let start = |program, name| {
-        Plan::new(program, 1, &scene.directory.join(name)).flag(flag, value).start()
+        ClusterSpec::new(program, 1, &ctx.directory.join(name)).flag(flag, value).start()
     };
     let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
 /// Alarm requests, requests rejected under an alarm, and downgrades get the same responses as from
 /// etcd.
-pub async fn alarms_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn alarms_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let [etcd, subject] = start_both(&scene, "quota-backend-bytes", "0").await?;
+    let [etcd, subject] = start_both(&ctx, "quota-backend-bytes", "0").await?;
     let expected = responses_under_alarms(&etcd.client(0)).await?;
     let actual = responses_under_alarms(&subject.client(0)).await?;
     for (number, (expected, actual)) in expected.iter().zip(&actual).enumerate() {
         ensure!(expected == actual, "response {number}\n  etcd: {expected}\n  here: {actual}");
     }
-    scene.note(format!("{} responses match", actual.len()));
+    ctx.note(format!("{} responses match", actual.len()));
     Ok(Verdict::Passed)
 }
 
@@ -238,12 +238,11 @@ async fn fill_with_proclaim(cluster: &Cluster) -> Result<String> {
 
 /// A full database rejects writes as etcd does, and accepts them again once space is freed and the
 /// alarm is disarmed.
-pub async fn quota_matches_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn quota_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let [etcd, subject] =
-        start_both(&scene, "quota-backend-bytes", &QUOTA_BYTES.to_string()).await?;
+    let [etcd, subject] = start_both(&ctx, "quota-backend-bytes", &QUOTA_BYTES.to_string()).await?;
     let expected = fill_and_recover(&etcd.client(0)).await?;
     let Filled { responses, fitted, deleted } = fill_and_recover(&subject.client(0)).await?;
     ensure!(
@@ -256,7 +255,7 @@ pub async fn quota_matches_etcd(scene: Scene) -> Result<Verdict> {
     // it writes the value but still returns an error (`quotaApplierV3.Put`).
     let written = expected.fitted..=expected.fitted + 1;
     ensure!(written.contains(&expected.deleted), "etcd wrote {} of {written:?}", expected.deleted);
-    scene.note(format!("{fitted} values fitted, and {} in etcd", expected.fitted));
+    ctx.note(format!("{fitted} values fitted, and {} in etcd", expected.fitted));
     let (expected, actual) =
         (fill_with_proclaim(&etcd).await?, fill_with_proclaim(&subject).await?);
     ensure!(expected == actual, "  etcd: {expected}\n  here: {actual}");
@@ -268,8 +267,8 @@ pub async fn quota_matches_etcd(scene: Scene) -> Result<Verdict> {
 }
 
 /// A new member reports a database size of the same order as etcd's.
-pub async fn new_database_is_small(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn new_database_is_small(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for number in 0..20 {
         client.put("key", &number.to_string()).await?;
@@ -285,8 +284,8 @@ pub async fn new_database_is_small(scene: Scene) -> Result<Verdict> {
 
 /// Killing a member at various points of a defragmentation under load loses no data and does not
 /// affect the other members.
-pub async fn kills_during_defragment_lose_no_writes(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn kills_during_defragment_lose_no_writes(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
     let client = cluster.client(0);
     let value = "v".repeat(20_000);
@@ -294,7 +293,7 @@ pub async fn kills_during_defragment_lose_no_writes(scene: Scene) -> Result<Verd
         client.put(&format!("bulk/{}", number % 50), &value).await?;
     }
     let ledger = Ledger::start("defragment", &addresses, 16);
-    for round in 0..8 * scene.campaign {
+    for round in 0..8 * ctx.scale {
         let victim = (round % 3) as usize;
         let victims_client = cluster.client(victim);
         let work = tokio::spawn(async move { defragment(&victims_client).await });
@@ -309,10 +308,10 @@ pub async fn kills_during_defragment_lose_no_writes(scene: Scene) -> Result<Verd
         let before = cluster.client(at).status().await?;
         defragment(&cluster.client(at)).await?;
         let after = cluster.client(at).status().await?;
-        scene.note(format!("{} -> {} bytes", before.db_size, after.db_size));
+        ctx.note(format!("{} -> {} bytes", before.db_size, after.db_size));
     }
     ledger.wait_progress(100).await?;
-    ledger.settle(&cluster.client(0)).await?;
+    ledger.stop_and_audit(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
@@ -328,12 +327,12 @@ async fn run(program: &Path, arguments: &[&str]) -> Result<String> {
 
 /// A backup taken under load is a valid etcd database: etcd's tools accept it, and etcd serves its
 /// content.
-pub async fn backup_restores_into_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn backup_restores_into_etcd(ctx: TestContext) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let cluster = Plan::new(scene.subject, 1, &scene.directory.join("here")).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("here")).start().await?;
     let client = cluster.client(0);
     for number in 0..2_000 {
         client.put(&format!("key/{}", number % 700), &format!("value {number}")).await?;
@@ -347,22 +346,22 @@ pub async fn backup_restores_into_etcd(scene: Scene) -> Result<Verdict> {
     let addresses = [cluster.members[0].address.clone()];
     let ledger = Ledger::start("backup", &addresses, 8);
     ledger.wait_progress(200).await?;
-    let file = scene.directory.join("backup.db");
+    let file = ctx.directory.join("backup.db");
     let path = file.to_str().context("a path in UTF-8")?;
     let endpoint = format!("--endpoints={}", addresses[0]);
     run(&programs.etcdctl, &[&endpoint, "snapshot", "save", path]).await?;
     ledger.wait_progress(200).await?;
-    ledger.settle(&client).await?;
+    ledger.stop_and_audit(&client).await?;
 
     let status = run(&programs.etcdutl, &["snapshot", "status", path, "-w", "json"]).await?;
     let status: serde_json::Value = serde_json::from_str(&status)?;
-    scene.note(format!("the backup: {status}"));
+    ctx.note(format!("the backup: {status}"));
     let revision = status["revision"].as_i64().context("a revision")?;
     ensure!(revision > 2_200 && status["version"] == "3.7.0", "{status}");
 
-    let restored = scene.directory.join("restored");
+    let restored = ctx.directory.join("restored");
     let data = restored.to_str().context("a path in UTF-8")?;
-    let mut plan = Plan::new(Program::Etcd, 1, &scene.directory.join("there")).prepare()?;
+    let mut plan = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("there")).prepare()?;
     let member = &mut plan.members[0];
     let flag = |name: &str| {
         let prefix = format!("--{name}=");
@@ -398,12 +397,12 @@ pub async fn backup_restores_into_etcd(scene: Scene) -> Result<Verdict> {
 }
 
 /// etcdctl's `alarm`, `defrag` and `endpoint` commands work.
-pub async fn etcdctl_commands_work(scene: Scene) -> Result<Verdict> {
+pub async fn etcdctl_commands_work(ctx: TestContext) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => &programs.etcdctl,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let endpoints: Vec<&str> = cluster.members.iter().map(|it| it.address.as_str()).collect();
     let endpoints = format!("--endpoints={}", endpoints.join(","));
     let ctl = async |line: &str| {
@@ -471,20 +470,20 @@ async fn wait_until(
         if let Ok(true) = condition().await {
             return Ok(());
         }
-        if started.elapsed() > READY_WITHIN {
+        if started.elapsed() > READY_TIMEOUT {
             bail!("timed out waiting until {what}");
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A diverged member detects it, stops serving, and adopts the leader's state once the alarm is
 /// disarmed.
-pub async fn diverged_member_is_detected_and_repaired(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd detects corruption differently".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let leader = cluster.leader().await?;
     let (diverged, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.client(leader).put("a", "1").await?;
@@ -496,7 +495,7 @@ pub async fn diverged_member_is_detected_and_repaired(scene: Scene) -> Result<Ve
     let watch = async || {
         let channel = channel(&cluster.members[diverged].address);
         let request = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        Watching::open(channel, request).await
+        WatchStream::open(channel, request).await
     };
     let watching = watch().await?;
     // From here on the members differ.
@@ -552,13 +551,13 @@ pub async fn diverged_member_is_detected_and_repaired(scene: Scene) -> Result<Ve
 
 /// After a page of its database is overwritten, a member either serves or exits with a clear error.
 /// It never panics.
-pub async fn damaged_pages_cause_no_panic(scene: Scene) -> Result<Verdict> {
+pub async fn damaged_pages_cause_no_panic(ctx: TestContext) -> Result<Verdict> {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("specific to Instar's database file".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for number in 0..300 {
         client.put(&format!("key/{number}"), &"v".repeat(300)).await?;
@@ -566,9 +565,9 @@ pub async fn damaged_pages_cause_no_panic(scene: Scene) -> Result<Verdict> {
     cluster.members[0].terminate().await?;
     let file = cluster.members[0].data_directory.join("member/state.redb");
     let intact = std::fs::read(&file)?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let (mut served, mut stopped) = (0, 0);
-    for _ in 0..12 * scene.campaign {
+    for _ in 0..12 * ctx.scale {
         let mut damaged = intact.clone();
         let page = random.random_range(1..intact.len() / 4096) * 4096;
         random.fill(&mut damaged[page..page + 4096]);
@@ -584,7 +583,7 @@ pub async fn damaged_pages_cause_no_panic(scene: Scene) -> Result<Verdict> {
         if answered {
             served += 1;
         } else {
-            let exit = member.wait_exit(READY_WITHIN).await?;
+            let exit = member.wait_exit(READY_TIMEOUT).await?;
             ensure!(exit.status.code() == Some(1), "the member exited with {}", exit.status);
             let log = member.log();
             ensure!(log.contains("is damaged"), "the log does not report the damage: {log}");
@@ -593,13 +592,13 @@ pub async fn damaged_pages_cause_no_panic(scene: Scene) -> Result<Verdict> {
         let log = cluster.members[0].log();
         ensure!(!log.contains("panicked"), "a panic: {log}");
     }
-    scene.note(format!("served {served} times, exited with an error {stopped} times"));
+    ctx.note(format!("served {served} times, exited with an error {stopped} times"));
     Ok(Verdict::Passed)
 }
 
 /// Periodic auto-compaction removes revisions older than the retention period.
-pub async fn periodic_auto_compaction_works(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory)
+pub async fn periodic_auto_compaction_works(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .flag("auto-compaction-mode", "periodic")
         .flag("auto-compaction-retention", "1s");
     let cluster = plan.start().await?;

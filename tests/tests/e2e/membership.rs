@@ -8,9 +8,9 @@ use proto::etcdserverpb as pb;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Fault, POLL_EVERY, Plan, Program};
+use tests::cluster::{Cluster, ClusterSpec, Fault, POLL_INTERVAL, Program};
 use tests::load::Ledger;
 use tonic::{Code, Status};
 
@@ -31,7 +31,7 @@ const SNAPSHOT_APPLIED: [&str; 2] = ["applied a snapshot", "applied snapshot"];
 ///
 /// Under load, Instar's log may be thousands of entries over its target length. etcd compacts its
 /// log at once and has no metric for it.
-pub async fn until_left_behind(cluster: &Cluster, behind: usize, last_index: u64) -> Result<()> {
+pub async fn wait_until_purged(cluster: &Cluster, behind: usize, last_index: u64) -> Result<()> {
     let deadline = Instant::now() + PURGE_TIMEOUT;
     for member in (0..cluster.members.len()).filter(|at| *at != behind) {
         loop {
@@ -45,7 +45,7 @@ pub async fn until_left_behind(cluster: &Cluster, behind: usize, last_index: u64
                 Instant::now() < deadline,
                 "the log of member {member} still starts at {first}"
             );
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
@@ -58,13 +58,14 @@ pub fn got_snapshot(log: &str) -> bool {
 
 async fn members(cluster: &Cluster, at: usize) -> Result<Vec<pb::Member>> {
     let client = cluster.client(at);
-    cluster.members[at].wait_answer(async || client.members().await).await
+    cluster.members[at].retry_until_ok(async || client.members().await).await
 }
 
 /// A cluster grows from one member to five and shrinks to three under load, without losing an
 /// acknowledged write.
-pub async fn grows_and_shrinks_under_load(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 1, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
+pub async fn grows_and_shrinks_under_load(ctx: TestContext) -> Result<Verdict> {
+    let plan =
+        ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
     let mut cluster = plan.start().await?;
     let ledger = Ledger::start("grow", &[cluster.members[0].address.clone()], WRITERS);
     for _ in 0..4 {
@@ -80,19 +81,19 @@ pub async fn grows_and_shrinks_under_load(scene: Scene) -> Result<Verdict> {
         ledger.wait_progress(PUTS_BETWEEN).await?;
     }
     ensure!(members(&cluster, 0).await?.len() == 3, "expected three members");
-    let tally = ledger.settle(&cluster.client(0)).await?;
+    let tally = ledger.stop_and_audit(&cluster.client(0)).await?;
     let revision = cluster.wait_equal().await?;
-    scene.note(format!("{tally:?}, equal at revision {revision}"));
+    ctx.note(format!("{tally:?}, equal at revision {revision}"));
     // The new members are voters, so the cluster tolerates the loss of one member.
     cluster.members[2].kill();
     let client = cluster.client(0);
-    cluster.members[0].wait_answer(async || client.put("k", "v").await).await?;
+    cluster.members[0].retry_until_ok(async || client.put("k", "v").await).await?;
     Ok(Verdict::Passed)
 }
 
 /// A member that lost its data is rejected under its old ID, and rejoins under a new one.
-pub async fn member_with_lost_data_is_replaced(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn member_with_lost_data_is_replaced(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let client = cluster.client(0);
     client.put("k", "v").await?;
     cluster.wait_equal().await?;
@@ -100,12 +101,12 @@ pub async fn member_with_lost_data_is_replaced(scene: Scene) -> Result<Verdict> 
     cluster.members[2].kill();
     fs::remove_dir_all(&cluster.members[2].data_directory)?;
     let described = members(&cluster, 0).await?;
-    if scene.is_instar() {
+    if ctx.is_instar() {
         // etcd readmits the member with state "existing", although it has lost its vote.
         let fresh = cluster.members[2].flags.clone();
         for is_existing in [false, true] {
             if is_existing {
-                cluster.members[2].joins(&described);
+                cluster.members[2].set_initial_cluster(&described);
             }
             cluster.members[2].spawn()?;
             let exit = cluster.members[2].wait_exit(EXIT_TIMEOUT).await?;
@@ -121,11 +122,11 @@ pub async fn member_with_lost_data_is_replaced(scene: Scene) -> Result<Verdict> 
     }
     cluster.remove(0, old).await?;
     let url = cluster.members[2].peer_url();
-    let added = cluster.members[0].wait_answer(async || client.member_add(&url, false).await);
+    let added = cluster.members[0].retry_until_ok(async || client.member_add(&url, false).await);
     let added = added.await?;
     let new = added.member.context("the member")?.id;
     ensure!(new != old, "member ID {old:x} was reused");
-    cluster.members[2].joins(&added.members);
+    cluster.members[2].set_initial_cluster(&added.members);
     cluster.members[2].start().await?;
     cluster.wait_equal().await?;
     ensure!(cluster.id(0, 2).await? == new, "the member does not use the new ID");
@@ -133,10 +134,10 @@ pub async fn member_with_lost_data_is_replaced(scene: Scene) -> Result<Verdict> 
 }
 
 /// A member that joins after the log was purged receives a snapshot.
-pub async fn new_member_receives_snapshot(scene: Scene) -> Result<Verdict> {
+pub async fn new_member_receives_snapshot(ctx: TestContext) -> Result<Verdict> {
     let mut plan =
-        Plan::new(scene.subject, 1, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
-    if scene.subject == Program::Etcd {
+        ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
+    if ctx.subject == Program::Etcd {
         plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
     }
     let mut cluster = plan.start().await?;
@@ -147,19 +148,19 @@ pub async fn new_member_receives_snapshot(scene: Scene) -> Result<Verdict> {
         got_snapshot(&cluster.members[new_member].log()),
         "the new member received no snapshot"
     );
-    ledger.settle(&cluster.client(new_member)).await?;
+    ledger.stop_and_audit(&cluster.client(new_member)).await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
 /// A restarted or newly added member serves no requests until it has caught up with earlier writes.
-pub async fn member_catches_up_before_serving(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn member_catches_up_before_serving(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for round in 0..ROUNDS {
         let key = format!("k{round}");
         cluster.members[2].kill();
-        cluster.members[0].wait_answer(async || client.put(&key, "v").await).await?;
+        cluster.members[0].retry_until_ok(async || client.put(&key, "v").await).await?;
         cluster.members[2].spawn()?;
         expect_caught_up(&cluster, 2, &key).await?;
         cluster.members[2].wait_ready().await?;
@@ -173,7 +174,7 @@ pub async fn member_catches_up_before_serving(scene: Scene) -> Result<Verdict> {
 /// Checks that the first response of a starting member contains `key`.
 async fn expect_caught_up(cluster: &Cluster, at: usize, key: &str) -> Result<()> {
     let client = cluster.client(at);
-    let first = cluster.members[at].wait_answer(async || client.get_serializable(key).await);
+    let first = cluster.members[at].retry_until_ok(async || client.get_serializable(key).await);
     let first = first.await?;
     let revision = first.header.as_ref().map(|header| header.revision);
     ensure!(first.kvs.len() == 1, "member {at} served stale revision {revision:?}");
@@ -182,8 +183,8 @@ async fn expect_caught_up(cluster: &Cluster, at: usize, key: &str) -> Result<()>
 
 /// A removed member exits and logs the reason, even if it was down during the removal. It cannot
 /// rejoin.
-pub async fn removed_members_stop(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 5, &scene.directory).start().await?;
+pub async fn removed_members_stop(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 5, &ctx.directory).start().await?;
     let expected = "the member has been permanently removed from the cluster";
     let leader = cluster.leader().await?;
     let others: Vec<usize> = (0..5).filter(|&at| at != leader).collect();
@@ -202,7 +203,7 @@ pub async fn removed_members_stop(scene: Scene) -> Result<Verdict> {
     // The leader removes itself: the request succeeds, and another member takes over.
     let id = cluster.id(leader, leader).await?;
     let client = cluster.client(leader);
-    let left = cluster.members[leader].wait_answer(async || client.member_remove(id).await);
+    let left = cluster.members[leader].retry_until_ok(async || client.member_remove(id).await);
     ensure!(left.await?.len() == 3, "expected three members");
     cluster.members[leader].wait_exit(EXIT_TIMEOUT).await?;
     ensure!(cluster.members[leader].log().contains(expected), "the leader did not log its removal");
@@ -210,19 +211,20 @@ pub async fn removed_members_stop(scene: Scene) -> Result<Verdict> {
     let exit = cluster.members[leader].wait_exit(EXIT_TIMEOUT).await?;
     ensure!(cluster.members[leader].log().contains(expected), "{exit:?}");
     let next = cluster.client(others[1]);
-    cluster.members[others[1]].wait_answer(async || next.put("k", "v").await).await?;
+    cluster.members[others[1]].retry_until_ok(async || next.put("k", "v").await).await?;
     Ok(Verdict::Passed)
 }
 
 /// After two of three members are lost, `--force-new-cluster` lets the third continue with all
 /// data, and the cluster can grow again.
-pub async fn force_new_cluster_recovers_from_quorum_loss(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
+pub async fn force_new_cluster_recovers_from_quorum_loss(ctx: TestContext) -> Result<Verdict> {
+    let plan =
+        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
     let mut cluster = plan.start().await?;
     let addresses: Vec<String> = cluster.members.iter().map(|m| m.address.clone()).collect();
     let ledger = Ledger::start("forced", &addresses, WRITERS);
     ledger.wait_progress(1_000).await?;
-    ledger.settle(&cluster.client(0)).await?;
+    ledger.stop_and_audit(&cluster.client(0)).await?;
     let before = cluster.wait_equal().await?;
     let id = cluster.id(0, 0).await?;
     cluster.members.iter_mut().for_each(|member| member.kill());
@@ -239,7 +241,7 @@ pub async fn force_new_cluster_recovers_from_quorum_loss(scene: Scene) -> Result
     cluster.members[0].kill();
     cluster.members[0].flags.retain(|flag| flag != "--force-new-cluster");
     cluster.members[0].start().await?;
-    if scene.is_instar() {
+    if ctx.is_instar() {
         // A lost member that returns finds that it has been removed.
         lost[0].spawn()?;
         lost[0].wait_exit(EXIT_TIMEOUT).await?;
@@ -255,8 +257,8 @@ fn rejection<T: std::fmt::Debug>(response: Result<T, Status>) -> Option<(Code, S
 }
 
 /// A learner serves only the requests that etcd allows, and can be promoted once it has caught up.
-pub async fn learner_is_restricted_until_promoted(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn learner_is_restricted_until_promoted(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for at in 0..200 {
         client.put(&format!("k{at}"), "v").await?;
@@ -270,13 +272,13 @@ pub async fn learner_is_restricted_until_promoted(scene: Scene) -> Result<Verdic
 
     cluster.members[at].start().await?;
     let learner = cluster.client(at);
-    let status = cluster.members[at].wait_answer(async || learner.status().await).await?;
+    let status = cluster.members[at].retry_until_ok(async || learner.status().await).await?;
     ensure!(status.is_learner, "{status:?}");
     let has_key = async || match learner.get_serializable("k0").await {
         Ok(response) if response.kvs.is_empty() => Err(Status::unavailable("nothing yet")),
         other => other,
     };
-    cluster.members[at].wait_answer(has_key).await?;
+    cluster.members[at].retry_until_ok(has_key).await?;
     let not_for_learners =
         Some((Code::FailedPrecondition, "etcdserver: rpc not supported for learner".to_owned()));
     for (what, response) in [
@@ -299,9 +301,10 @@ pub async fn learner_is_restricted_until_promoted(scene: Scene) -> Result<Verdic
     let text = "etcdserver: bad leader transferee";
     ensure!(bad == Some((Code::FailedPrecondition, text.into())), "{bad:?}");
 
-    let promoted = cluster.members[0].wait_answer(async || client.member_promote(id).await).await?;
+    let promoted =
+        cluster.members[0].retry_until_ok(async || client.member_promote(id).await).await?;
     ensure!(promoted.iter().all(|member| !member.is_learner), "{promoted:?}");
-    cluster.members[at].wait_answer(async || learner.put("k0", "x").await).await?;
+    cluster.members[at].retry_until_ok(async || learner.put("k0", "x").await).await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
@@ -309,27 +312,27 @@ pub async fn learner_is_restricted_until_promoted(scene: Scene) -> Result<Verdic
 /// A promotion is stored atomically with the state, so it survives killing all members. etcd 3.5
 /// wrote it to only one of its two stores, and promoted members were learners again after the
 /// upgrade to 3.6.
-pub async fn promotion_survives_restarts(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn promotion_survives_restarts(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     let at = cluster.grow(0, true).await?;
     let id = cluster.id(0, at).await?;
-    cluster.members[0].wait_answer(async || client.member_promote(id).await).await?;
+    cluster.members[0].retry_until_ok(async || client.member_promote(id).await).await?;
     for round in 0..3 {
         cluster.members.iter_mut().for_each(|member| member.kill());
         cluster.start_all().await?;
         let listed = members(&cluster, at).await?;
         ensure!(listed.iter().all(|member| !member.is_learner), "round {round}: {listed:?}");
         let promoted = cluster.client(at);
-        cluster.members[at].wait_answer(async || promoted.put("k", "v").await).await?;
+        cluster.members[at].retry_until_ok(async || promoted.put("k", "v").await).await?;
     }
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
 /// MoveLeader transfers leadership to the given member, and is rejected by followers.
-pub async fn move_leader_transfers_leadership(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn move_leader_transfers_leadership(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     for _ in 0..3 {
         let leader = cluster.leader().await?;
         let to = (leader + 1) % 3;
@@ -340,15 +343,15 @@ pub async fn move_leader_transfers_leadership(scene: Scene) -> Result<Verdict> {
         cluster.client(leader).move_leader(id).await?;
         ensure!(cluster.leader().await? == to, "leadership was not transferred");
         let client = cluster.client(leader);
-        cluster.members[leader].wait_answer(async || client.put("k", "v").await).await?;
+        cluster.members[leader].retry_until_ok(async || client.put("k", "v").await).await?;
     }
     Ok(Verdict::Passed)
 }
 
 /// After MemberUpdate, the other members reach a member at its new peer URL. As in etcd, a stale
 /// `--initial-cluster` does not prevent a restart.
-pub async fn peer_url_can_be_updated(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn peer_url_can_be_updated(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let client = cluster.client(0);
     let id = cluster.id(0, 2).await?;
     cluster.members[2].kill();
@@ -357,7 +360,7 @@ pub async fn peer_url_can_be_updated(scene: Scene) -> Result<Verdict> {
         format!("http://127.0.0.1:{}", tests::cluster::free_port()),
     );
     let update = cluster.members[0]
-        .wait_answer(async || client.member_update(id, vec![to.clone()]).await)
+        .retry_until_ok(async || client.member_update(id, vec![to.clone()]).await)
         .await?;
     ensure!(update.iter().any(|member| member.peer_ur_ls == [to.clone()]), "{update:?}");
     for flag in &mut cluster.members[2].flags {
@@ -380,14 +383,15 @@ pub async fn peer_url_can_be_updated(scene: Scene) -> Result<Verdict> {
 
 /// Adds and removes members at random, and kills or partitions a member, often the leader, during
 /// each change.
-pub async fn changes_survive_faults(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
+pub async fn changes_survive_faults(ctx: TestContext) -> Result<Verdict> {
+    let plan =
+        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
     let mut cluster = plan.with_links().start().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let ledger = Ledger::start("churn", &[cluster.members[0].address.clone()], WRITERS);
     let started = Instant::now();
     let mut changes = Vec::new();
-    for _ in 0..ROUNDS * scene.campaign {
+    for _ in 0..ROUNDS * ctx.scale {
         ledger.wait_progress(PUTS_BETWEEN).await?;
         let grows = cluster.members.len() <= 3 || random.random_bool(0.4);
         let id = match grows {
@@ -412,10 +416,10 @@ pub async fn changes_survive_faults(scene: Scene) -> Result<Verdict> {
                 Some((_, id)) => drop(client.member_remove(id).await),
             }
         });
-        let fault = strike(&mut cluster, victim, &mut random).await?;
+        let fault = inject_fault(&mut cluster, victim, &mut random).await?;
         change.await?;
         let leaves = id.is_some_and(|(at, _)| at == victim);
-        if !leaves && fault == Fault::Dies {
+        if !leaves && fault == Fault::Kill {
             cluster.members[victim].start().await?;
         }
         let kind = match id {
@@ -438,24 +442,24 @@ pub async fn changes_survive_faults(scene: Scene) -> Result<Verdict> {
     ledger.wait_progress(PUTS_BETWEEN).await?;
     let listed = members(&cluster, 0).await?;
     ensure!(listed.len() == cluster.members.len(), "{listed:?}");
-    let tally = ledger.settle(&cluster.client(0)).await?;
+    let tally = ledger.stop_and_audit(&cluster.client(0)).await?;
     let revision = cluster.wait_equal().await?;
     let took = started.elapsed();
-    scene.note(format!(
+    ctx.note(format!(
         "seed {}, {changes:?}, {tally:?}, equal at revision {revision} after {took:?}",
-        scene.seed
+        ctx.seed
     ));
     Ok(Verdict::Passed)
 }
 
 /// Kills a member or partitions it for a while, at a random point of a membership change.
-async fn strike(cluster: &mut Cluster, victim: usize, random: &mut StdRng) -> Result<Fault> {
+async fn inject_fault(cluster: &mut Cluster, victim: usize, random: &mut StdRng) -> Result<Fault> {
     tokio::time::sleep(Duration::from_millis(random.random_range(0..60))).await;
-    let fault = *[Fault::Dies, Fault::IsCutOff].choose(random).context("a fault")?;
-    cluster.strike(victim, fault)?;
+    let fault = *[Fault::Kill, Fault::Isolate].choose(random).context("a fault")?;
+    cluster.inject_fault(victim, fault)?;
     tokio::time::sleep(Duration::from_millis(random.random_range(0..700))).await;
     // Heal the partition, because the change may be waiting for the partitioned member.
-    if fault == Fault::IsCutOff {
+    if fault == Fault::Isolate {
         cluster.heal()?;
     }
     Ok(fault)
@@ -481,8 +485,8 @@ async fn join(
             Err(status) => Err(status),
         }
     };
-    let members = cluster.members[0].wait_answer(listed).await?;
-    new_member.joins(&members);
+    let members = cluster.members[0].retry_until_ok(listed).await?;
+    new_member.set_initial_cluster(&members);
     new_member.start().await?;
     cluster.members.push(new_member);
     Ok(())

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, READY_WITHIN, etcd_programs, instarctl};
+use tests::cluster::{
+    Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, instarctl,
+};
 use tokio::process::Command;
 use tonic::{Code, Status};
 
@@ -125,8 +127,8 @@ async fn until_settled(mut send: impl AsyncFnMut() -> Outcome, not_yet: &str) ->
         if response.as_ref().err().is_none_or(|(_, text)| text != not_yet) {
             return Ok(response);
         }
-        ensure!(started.elapsed() < READY_WITHIN, "still {not_yet:?}");
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "still {not_yet:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -178,22 +180,22 @@ fn compare(etcd: &[(&'static str, Outcome)], subject: &[(&'static str, Outcome)]
 }
 
 /// Invalid membership changes, and some valid ones, get the same responses as from etcd.
-pub async fn rejections_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn rejections_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let mut responses = Vec::new();
-    for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
-        let (directory, started) = (scene.directory.join(name), Instant::now());
-        let single = Plan::new(program, 1, &directory.join("one")).start().await?;
+    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
+        let (directory, started) = (ctx.directory.join(name), Instant::now());
+        let single = ClusterSpec::new(program, 1, &directory.join("one")).start().await?;
         let mut all = single_member(&single).await.with_context(|| name.to_owned())?;
-        let mut three = Plan::new(program, 3, &directory.join("three")).start().await?;
+        let mut three = ClusterSpec::new(program, 3, &directory.join("three")).start().await?;
         all.extend(one_down(&mut three).await.with_context(|| name.to_owned())?);
-        scene.note(format!("{name}: {:?}", started.elapsed()));
+        ctx.note(format!("{name}: {:?}", started.elapsed()));
         responses.push(all);
     }
     compare(&responses[0], &responses[1])?;
-    scene.note(format!("{} changes", responses[0].len()));
+    ctx.note(format!("{} changes", responses[0].len()));
     Ok(Verdict::Passed)
 }
 
@@ -285,7 +287,7 @@ async fn run_commands(
     program: Program,
     directory: &Path,
 ) -> Result<Vec<(String, String)>> {
-    let cluster = Plan::new(program, 1, directory).start().await?;
+    let cluster = ClusterSpec::new(program, 1, directory).start().await?;
     let first = cluster.client(0).members().await?[0].id;
     let mut transcript = Transcript { etcdctl, cluster, ids: vec![first], lines: Vec::new() };
     for (at, format) in FORMATS.iter().enumerate() {
@@ -326,7 +328,7 @@ async fn run_commands(
         let put = client.put("k", "v").await;
         put.map(|_| ())
     };
-    transcript.cluster.members[0].wait_answer(in_sync).await?;
+    transcript.cluster.members[0].retry_until_ok(in_sync).await?;
     transcript.run("member promote LATEST").await?;
     transcript.run("member list -w fields").await?;
     transcript.run("move-leader LATEST").await?;
@@ -335,18 +337,18 @@ async fn run_commands(
 
 /// The `member`, `alarm` and `move-leader` commands of etcdctl print the same for both servers, and
 /// instarctl prints the same as etcdctl.
-pub async fn etcdctl_output_matches(scene: Scene) -> Result<Verdict> {
+pub async fn etcdctl_output_matches(ctx: TestContext) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let ours = scene.directory.join("etcdctl");
+    let ours = ctx.directory.join("etcdctl");
     symlink(instarctl()?, &ours).context("link instarctl")?;
     let [first, second, third] =
-        ["etcd", "subject", "instarctl"].map(|name| scene.directory.join(name));
+        ["etcd", "subject", "instarctl"].map(|name| ctx.directory.join(name));
     let (etcd, subject, instarctl) = tokio::try_join!(
         run_commands(&etcdctl, Program::Etcd, &first),
-        run_commands(&etcdctl, scene.subject, &second),
+        run_commands(&etcdctl, ctx.subject, &second),
         run_commands(&ours, Program::Etcd, &third),
     )?;
     for (name, here) in [("with the subject", subject), ("by instarctl", instarctl)] {
@@ -355,6 +357,6 @@ pub async fn etcdctl_output_matches(scene: Scene) -> Result<Verdict> {
             ensure!(etcd == here, "{}\n-- etcd:\n{}\n-- {name}:\n{}", etcd.0, etcd.1, here.1);
         }
     }
-    scene.note(format!("{} commands", etcd.len()));
+    ctx.note(format!("{} commands", etcd.len()));
     Ok(Verdict::Passed)
 }

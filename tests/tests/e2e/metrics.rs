@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use host::metrics::MISSING;
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, READY_WITHIN, etcd_programs};
-use tests::watching::{Watching, channel};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs};
+use tests::watching::{WatchStream, channel};
 
 use crate::raw;
 
@@ -106,12 +106,13 @@ pub async fn metric(address: &str, start: &str) -> Result<f64> {
 }
 
 /// Names, types, help texts and labels match etcd, and all metrics of etcd's dashboard exist.
-pub async fn names_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn names_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let start = async |program, name| {
-        let plan = Plan::new(program, 3, &scene.directory.join(name)).flag("metrics", "extensive");
+        let plan =
+            ClusterSpec::new(program, 3, &ctx.directory.join(name)).flag("metrics", "extensive");
         let cluster = plan.start().await?;
         for at in 0..3 {
             cluster.client(at).put("k", "v").await?;
@@ -120,7 +121,7 @@ pub async fn names_match_etcd(scene: Scene) -> Result<Verdict> {
         anyhow::Ok(cluster)
     };
     let etcd = start(Program::Etcd, "etcd").await?;
-    let subject = start(scene.subject, "subject").await?;
+    let subject = start(ctx.subject, "subject").await?;
     for at in 0..3 {
         let wanted = Scrape::of(&etcd.members[at].address).await?;
         compare(&wanted, &Scrape::of(&subject.members[at].address).await?)?;
@@ -135,8 +136,8 @@ pub async fn names_match_etcd(scene: Scene) -> Result<Verdict> {
         if missing.is_empty() {
             return Ok(Verdict::Passed);
         }
-        ensure!(waited.elapsed() < READY_WITHIN, "{missing:?} are missing");
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(waited.elapsed() < READY_TIMEOUT, "{missing:?} are missing");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -189,10 +190,10 @@ fn compare(wanted: &Scrape, scrape: &Scrape) -> Result<()> {
 }
 
 /// Metric values reflect the requests that were sent.
-pub async fn values_reflect_requests(scene: Scene) -> Result<Verdict> {
+pub async fn values_reflect_requests(ctx: TestContext) -> Result<Verdict> {
     const PUTS: u32 = 25;
     const WATCHED_BYTES: usize = 100_000;
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let client = cluster.client(0);
     let before = Scrape::of(&cluster.members[0].address).await?;
     for number in 0..PUTS {
@@ -201,7 +202,7 @@ pub async fn values_reflect_requests(scene: Scene) -> Result<Verdict> {
     let rejected = client.put("", "v").await;
     ensure!(rejected.is_err(), "an empty key was accepted");
     let watched = pb::WatchCreateRequest { key: "watched".into(), ..Default::default() };
-    let watching = Watching::open(channel(&cluster.members[0].address), watched).await?;
+    let watching = WatchStream::open(channel(&cluster.members[0].address), watched).await?;
     cluster.client(1).put("watched", &"v".repeat(WATCHED_BYTES)).await?;
     watching.wait("its event", |log| log.events(0) == 1).await?;
     wait_for_heartbeat(&cluster).await?;
@@ -247,7 +248,7 @@ pub async fn values_reflect_requests(scene: Scene) -> Result<Verdict> {
     let labels = r#"client_api_version="unknown",type="unary""#;
     let requests = increase(&format!("etcd_server_client_requests_total{{{labels}}}"));
     ensure!(requests > f64::from(PUTS), "only {requests} client requests");
-    if scene.is_instar() {
+    if ctx.is_instar() {
         ensure!(increase("instar_guest_fuel_total") > 0.0, "no fuel");
         ensure!(increase("instar_guest_apply_duration_seconds_count") > 0.0, "no batch");
         ensure!(increase("instar_apply_batch_entries_sum") >= f64::from(PUTS), "no entries");
@@ -266,8 +267,8 @@ async fn wait_for_heartbeat(cluster: &Cluster) -> Result<()> {
                 return Ok(());
             }
         }
-        ensure!(started.elapsed() < READY_WITHIN, "no heartbeat was measured");
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "no heartbeat was measured");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -279,8 +280,11 @@ async fn check_failure_metrics(mut cluster: Cluster) -> Result<()> {
     cluster.members[(leader + 1) % 3].kill();
     let waited = std::time::Instant::now();
     while metric(&cluster.members[leader].address, SENT_FAILURES).await? == 0.0 {
-        ensure!(waited.elapsed() < READY_WITHIN, "no send failure was counted for the dead member");
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(
+            waited.elapsed() < READY_TIMEOUT,
+            "no send failure was counted for the dead member"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     cluster.members[(leader + 2) % 3].kill();
     let client = cluster.client(leader);
@@ -292,7 +296,7 @@ async fn check_failure_metrics(mut cluster: Cluster) -> Result<()> {
             waited.elapsed() < CLIENT_TIMEOUT,
             "the abandoned proposal was not counted as failed"
         );
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

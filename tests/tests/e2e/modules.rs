@@ -14,9 +14,9 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::instar::v1 as module_pb;
 use proto::instar::v1::module_client::ModuleClient;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Plan, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, etcd_programs, instarctl};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tonic::codegen::tokio_stream;
@@ -107,12 +107,12 @@ fn expect(
 }
 
 async fn cluster_with(
-    scene: &Scene,
+    ctx: &TestContext,
     component: &'static [u8],
     name: &str,
     grants: &[&str],
 ) -> Result<(Cluster, Modules)> {
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let mut modules = Modules::of(&cluster, 0).await?;
     modules.put(component).await?;
     let activated = modules.activate(name, grants).await?;
@@ -123,13 +123,13 @@ async fn cluster_with(
 
 /// A rate limiter can be called through every member. Its state is the same on all of them and
 /// survives a restart.
-pub async fn calls_are_replicated_and_durable(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn calls_are_replicated_and_durable(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let grants = ["/limits/"];
     let (mut cluster, mut modules) =
-        cluster_with(&scene, ::modules::RATE_LIMIT, "rate-limit", &grants).await?;
+        cluster_with(&ctx, ::modules::RATE_LIMIT, "rate-limit", &grants).await?;
     let take = r#"{"key":"api","n":1}"#;
     expect(modules.call("rate-limit", "take", take).await, Code::NotFound, "no bucket")?;
     // Configure it with a plain etcd client.
@@ -169,19 +169,18 @@ pub async fn calls_are_replicated_and_durable(scene: Scene) -> Result<Verdict> {
     for _ in 0..CALLS {
         modules.call("rate-limit", "take", take).await?;
     }
-    scene.note(format!("sequential calls took {:?} on average", started.elapsed() / CALLS));
+    ctx.note(format!("sequential calls took {:?} on average", started.elapsed() / CALLS));
     Ok(Verdict::Passed)
 }
 
 /// A module failure affects only its own request, identically on every member. Repeated failures
 /// disable the module.
-pub async fn failing_calls_are_isolated(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn failing_calls_are_isolated(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let grants = ["/hostile/"];
-    let (cluster, mut modules) =
-        cluster_with(&scene, ::modules::HOSTILE, "hostile", &grants).await?;
+    let (cluster, mut modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
     let mut longest = Duration::ZERO;
     for (procedure, code, part) in [
         ("loop", Code::Internal, "limit on computing; to read and write JSON"),
@@ -216,7 +215,7 @@ pub async fn failing_calls_are_isolated(scene: Scene) -> Result<Verdict> {
         let remembered = Modules::of(&cluster, at).await?.call("hostile", "remember", "").await?;
         ensure!(remembered.result == "0", "an instance outlived its call");
     }
-    scene.note(format!("the longest of them took {longest:?}"));
+    ctx.note(format!("the longest of them took {longest:?}"));
     ensure!(
         modules.status("hostile").await?.failures == 0,
         "a successful call did not reset the failure count"
@@ -266,13 +265,13 @@ async fn keys(client: &Client, prefix: &str) -> Result<Vec<(String, i64)>> {
 }
 
 /// An admission module enforces a quota on unmodified etcd clients.
-pub async fn admit_hook_enforces_quota(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn admit_hook_enforces_quota(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let grants = ["/tenants/"];
     let (cluster, mut modules) =
-        cluster_with(&scene, ::modules::PREFIX_QUOTA, "prefix-quota", &grants).await?;
+        cluster_with(&ctx, ::modules::PREFIX_QUOTA, "prefix-quota", &grants).await?;
     let client = cluster.client(1);
     client.put("/tenants/a/.quota", "2").await?;
     // Concurrent puts through all members must not exceed the quota, however they are batched.
@@ -314,13 +313,13 @@ pub async fn admit_hook_enforces_quota(scene: Scene) -> Result<Verdict> {
 }
 
 /// A reacting module updates an index in the same revision as the client's write, on every member.
-pub async fn react_hook_maintains_index(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn react_hook_maintains_index(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let grants = ["/users/", "/users-by-email/"];
     let (cluster, _modules) =
-        cluster_with(&scene, ::modules::SECONDARY_INDEX, "secondary-index", &grants).await?;
+        cluster_with(&ctx, ::modules::SECONDARY_INDEX, "secondary-index", &grants).await?;
     let client = cluster.client(2);
     let put = client.put("/users/7", r#"{"email":"a@b"}"#).await?;
     let revision = put.header.context("a header")?.revision;
@@ -355,13 +354,12 @@ pub async fn react_hook_maintains_index(scene: Scene) -> Result<Verdict> {
 
 /// A failing `admit` or `react` hook rejects each request until the module is disabled. The rules
 /// for writes also apply to reactions.
-pub async fn failing_hooks_reject_requests(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn failing_hooks_reject_requests(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let grants = ["/hostile/"];
-    let (cluster, mut modules) =
-        cluster_with(&scene, ::modules::HOSTILE, "hostile", &grants).await?;
+    let (cluster, mut modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
     for (value, part) in [
         ("admit:panic", "it panicked"),
         ("admit:loop", "limit on computing"),
@@ -391,12 +389,12 @@ pub async fn failing_hooks_reject_requests(scene: Scene) -> Result<Verdict> {
 }
 
 /// A queue module can be used through `instarctl` and HTTP.
-pub async fn calls_work_via_cli_and_http(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn calls_work_via_cli_and_http(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
-    let file = scene.directory.join("fenced-queue.wasm");
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
+    let file = ctx.directory.join("fenced-queue.wasm");
     std::fs::write(&file, ::modules::FENCED_QUEUE)?;
     let run = async |arguments: &[&str]| module_command(&cluster, arguments).await;
     let file = file.to_str().context("a path")?;
@@ -451,12 +449,12 @@ pub async fn calls_work_via_cli_and_http(scene: Scene) -> Result<Verdict> {
 }
 
 /// A module's logs and resource usage are available on every member.
-pub async fn logs_and_statistics_are_available(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn logs_and_statistics_are_available(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let (cluster, mut modules) =
-        cluster_with(&scene, ::modules::HOSTILE, "hostile", &["/hostile/"]).await?;
+        cluster_with(&ctx, ::modules::HOSTILE, "hostile", &["/hostile/"]).await?;
     modules.call("hostile", "log", "before").await?;
     let endpoints = format!("--endpoints={}", cluster.members[1].address);
     let module = |arguments: &[&str]| -> Result<Command> {

@@ -14,8 +14,8 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Plan, READY_WITHIN};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, READY_TIMEOUT};
 use tokio::sync::mpsc;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
@@ -57,13 +57,13 @@ fn string_attributes(attributes: &[KeyValue]) -> BTreeMap<&str, &str> {
 
 /// Puts and ranges produce the same spans as in etcd, and a range joins its client's trace. All
 /// spans are exported before the member exits.
-pub async fn requests_are_exported_as_spans(scene: Scene) -> Result<Verdict> {
+pub async fn requests_are_exported_as_spans(ctx: TestContext) -> Result<Verdict> {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?;
     let address = incoming.local_addr()?;
     let (sender, mut receiver) = mpsc::unbounded_channel();
     let collector = Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
     tokio::spawn(collector.serve_with_incoming(incoming));
-    let plan = Plan::new(scene.subject, 1, &scene.directory)
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory)
         .flag("enable-distributed-tracing", true)
         .flag("distributed-tracing-address", address)
         .flag("distributed-tracing-instance-id", "first")
@@ -79,7 +79,7 @@ pub async fn requests_are_exported_as_spans(scene: Scene) -> Result<Verdict> {
 
     let mut spans = Vec::new();
     while spans.len() < 3 {
-        let next = tokio::time::timeout(READY_WITHIN, receiver.recv()).await;
+        let next = tokio::time::timeout(READY_TIMEOUT, receiver.recv()).await;
         let (resource, span) = next.context("spans are missing")?.context("the collector")?;
         let service = string_attributes(&resource);
         ensure!(service.get("service.name") == Some(&"etcd"), "{service:?}");

@@ -55,7 +55,7 @@ pub async fn http(address: &str, method: &str, path: &str) -> Result<Http> {
 
 /// An HTTP/1.1 response with its headers. Header names are lower case.
 #[derive(Clone, Debug)]
-pub struct Headed {
+pub struct HttpResponse {
     pub status: String,
     pub headers: Vec<(String, String)>,
     pub body: String,
@@ -68,7 +68,7 @@ pub async fn http_with(
     path: &str,
     headers: &[(&str, &str)],
     body: &str,
-) -> Result<Headed> {
+) -> Result<HttpResponse> {
     let host = headers.iter().find(|(name, _)| *name == "Host").map_or(address, |(_, host)| host);
     let mut request = format!(
         "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {}\r\n",
@@ -83,7 +83,12 @@ pub async fn http_with(
 
 /// Posts to a streaming endpoint of the JSON gateway, and returns the first `count` lines without
 /// waiting for the stream to end.
-pub async fn first_lines(address: &str, path: &str, body: &str, count: usize) -> Result<Headed> {
+pub async fn first_lines(
+    address: &str,
+    path: &str,
+    body: &str,
+    count: usize,
+) -> Result<HttpResponse> {
     let length = body.len();
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}"
@@ -109,7 +114,7 @@ pub async fn first_lines(address: &str, path: &str, body: &str, count: usize) ->
 }
 
 /// Parses a response that may be incomplete.
-fn headed(response: &[u8]) -> Result<Headed> {
+fn headed(response: &[u8]) -> Result<HttpResponse> {
     let text = String::from_utf8_lossy(response).into_owned();
     let (head, body) = text.split_once("\r\n\r\n").context("incomplete response header")?;
     let mut lines = head.lines();
@@ -122,7 +127,7 @@ fn headed(response: &[u8]) -> Result<Headed> {
     let headers: Vec<(String, String)> = lines.filter_map(header).collect();
     let chunked = headers.iter().any(|(name, _)| name == "transfer-encoding");
     let body = if chunked { unchunk(body) } else { body.to_owned() };
-    Ok(Headed { status: status.to_owned(), headers, body })
+    Ok(HttpResponse { status: status.to_owned(), headers, body })
 }
 
 fn unchunk(mut rest: &str) -> String {
@@ -164,11 +169,11 @@ pub fn grpc_request(address: &str, path: &str) -> Result<http::Request<()>> {
 
 /// Sends `body` as a gRPC request. Returns `grpc-status` and `grpc-message`, or the error that
 /// ended the stream.
-pub async fn grpc_answer(address: &str, path: &str, body: Bytes) -> Result<String> {
+pub async fn grpc_status(address: &str, path: &str, body: Bytes) -> Result<String> {
     grpc_status_of(address, grpc_request(address, path)?, body).await
 }
 
-/// Like `grpc_answer`, with custom request headers.
+/// Like `grpc_status`, with custom request headers.
 pub async fn grpc_status_of(
     address: &str,
     request: http::Request<()>,

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use serde_json::Value;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, instarctl};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, instarctl};
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 
-use super::machines::{Answers, machines_of, put, twin, write};
+use super::machines::{Timings, machine_service, put, twin, write};
 
 const WRITERS: usize = 6;
 
@@ -32,7 +32,7 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let writer = |writer| {
             let client = cluster.client(writer % cluster.members.len());
-            tokio::spawn(write(client, writer, stop.clone(), Answers::default()))
+            tokio::spawn(write(client, writer, stop.clone(), Timings::default()))
         };
         let writers = (0..WRITERS).map(writer).collect();
         Self { stop, writers }
@@ -70,12 +70,12 @@ fn report(output: &Output) -> Result<Value> {
 
 /// An equivalent state machine shows no differences, on the leader or a follower, and no client
 /// request fails.
-pub async fn equivalent_machine_shows_no_differences(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn equivalent_machine_shows_no_differences(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return skipped();
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
-    let digest = put(&mut machines_of(&cluster, 0).await?, &twin()).await?.digest;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
+    let digest = put(&mut machine_service(&cluster, 0).await?, &twin()).await?.digest;
     let load = Load::start(&cluster);
     let (leader, mut compared) = (cluster.leader().await?, 0);
     for at in [leader, (leader + 1) % 3] {
@@ -98,18 +98,18 @@ pub async fn equivalent_machine_shows_no_differences(scene: Scene) -> Result<Ver
     }
     let writes = load.end().await?;
     cluster.wait_equal().await?;
-    scene.note(format!("{writes} writes, {compared} entries compared, no difference"));
+    ctx.note(format!("{writes} writes, {compared} entries compared, no difference"));
     Ok(Verdict::Passed)
 }
 
 /// A state machine that responds differently to one request is detected. The report shows the entry
 /// and both responses.
-pub async fn different_machine_is_reported(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn different_machine_is_reported(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return skipped();
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
-    let mut client = machines_of(&cluster, 0).await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
+    let mut client = machine_service(&cluster, 0).await?;
     let before = put(&mut client, &twin()).await?.machines.context("machines")?.active;
     let digest = put(&mut client, &Bytes::from(hostile::kv("answer"))).await?.digest;
     let trap = put(&mut client, &Bytes::from(hostile::kv("trap"))).await?.digest;
@@ -157,12 +157,12 @@ pub async fn different_machine_is_reported(scene: Scene) -> Result<Verdict> {
 }
 
 /// Only one shadow run is allowed at a time, and it ends when its caller disconnects.
-pub async fn run_is_exclusive_and_ends_with_caller(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn run_is_exclusive_and_ends_with_caller(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return skipped();
     }
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    let mut client = machines_of(&cluster, 0).await?;
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let mut client = machine_service(&cluster, 0).await?;
     let response = put(&mut client, &twin()).await?;
     let (digest, active) = (response.digest, response.machines.context("machines")?.active);
     let output = shadow_command(&cluster, 0, &active, "1s")?.output().await?;
@@ -182,8 +182,8 @@ pub async fn run_is_exclusive_and_ends_with_caller(scene: Scene) -> Result<Verdi
 
     drop(reports);
     let member = &cluster.members[0];
-    let again = member.wait_answer(async || {
-        machines_of(&cluster, 0).await.map_err(status)?.shadow(request.clone()).await
+    let again = member.retry_until_ok(async || {
+        machine_service(&cluster, 0).await.map_err(status)?.shadow(request.clone()).await
     });
     let mut reports = again.await?.into_inner();
 

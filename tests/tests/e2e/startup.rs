@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Member, POLL_EVERY, Plan, READY_WITHIN, free_port};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Member, POLL_INTERVAL, READY_TIMEOUT, free_port};
 use tests::load::Ledger;
 
 /// The time limit for a failing start to exit.
@@ -27,8 +27,8 @@ const WARM_START_TARGET: Duration = Duration::from_millis(200);
 const WARM_STARTS: usize = 25;
 
 /// The first line of `--version` gives the etcd version that the server is compatible with.
-pub async fn version_matches_etcd(scene: Scene) -> Result<Verdict> {
-    let output = Command::new(scene.subject.binary()?).arg("--version").output()?;
+pub async fn version_matches_etcd(ctx: TestContext) -> Result<Verdict> {
+    let output = Command::new(ctx.subject.binary()?).arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{output:?}");
     ensure!(text.lines().next() == Some("etcd Version: 3.7.1"), "{text}");
@@ -42,8 +42,8 @@ fn combined_output(output: &Output) -> String {
 }
 
 /// Runs the server with these flags, and expects it to exit with an error.
-fn fails(scene: &Scene, flags: &[String]) -> Result<Output> {
-    let mut child = Command::new(scene.subject.binary()?)
+fn fails(ctx: &TestContext, flags: &[String]) -> Result<Output> {
+    let mut child = Command::new(ctx.subject.binary()?)
         .args(flags)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -63,11 +63,11 @@ fn fails(scene: &Scene, flags: &[String]) -> Result<Output> {
 }
 
 /// Checks that the output is a single line that mentions `word`.
-fn expect_one_line_error(scene: &Scene, output: &Output, word: &str) -> Result<()> {
+fn expect_one_line_error(ctx: &TestContext, output: &Output, word: &str) -> Result<()> {
     let printed = combined_output(output);
     ensure!(printed.contains(word), "the error does not mention {word:?}: {printed}");
     // etcd also prints log lines and usage.
-    if scene.is_instar() {
+    if ctx.is_instar() {
         let lines = printed.lines().filter(|line| !line.trim().is_empty()).count();
         ensure!(lines == 1, "expected one line, got {lines}: {printed}");
         ensure!(!printed.contains("panicked"), "{printed}");
@@ -90,7 +90,7 @@ fn flags(directory: &Path) -> Vec<String> {
 }
 
 /// Unknown flags and invalid values produce a one-line error, and create no files.
-pub async fn invalid_flags_give_one_line_error(scene: Scene) -> Result<Verdict> {
+pub async fn invalid_flags_give_one_line_error(ctx: TestContext) -> Result<Verdict> {
     let mistakes = [
         ("--no-such-flag=1", "no-such-flag"),
         ("--heartbeat-interval=soon", "heartbeat-interval"),
@@ -107,12 +107,12 @@ pub async fn invalid_flags_give_one_line_error(scene: Scene) -> Result<Verdict> 
         ("surplus", "surplus"),
     ];
     for (mistake, word) in mistakes {
-        let mut flags = flags(&scene.directory);
+        let mut flags = flags(&ctx.directory);
         flags.push(mistake.into());
-        let output = fails(&scene, &flags).with_context(|| mistake.to_owned())?;
-        if scene.is_instar() {
-            expect_one_line_error(&scene, &output, word).with_context(|| mistake.to_owned())?;
-            let files = contents(&scene.directory)?;
+        let output = fails(&ctx, &flags).with_context(|| mistake.to_owned())?;
+        if ctx.is_instar() {
+            expect_one_line_error(&ctx, &output, word).with_context(|| mistake.to_owned())?;
+            let files = contents(&ctx.directory)?;
             ensure!(files.is_empty(), "{mistake} left {:?}", files.keys());
         }
     }
@@ -120,16 +120,16 @@ pub async fn invalid_flags_give_one_line_error(scene: Scene) -> Result<Verdict> 
 }
 
 /// A port that is in use produces a one-line error, and no files are created.
-pub async fn port_in_use_is_reported(scene: Scene) -> Result<Verdict> {
+pub async fn port_in_use_is_reported(ctx: TestContext) -> Result<Verdict> {
     for at in [2, 4] {
-        let flags = flags(&scene.directory);
+        let flags = flags(&ctx.directory);
         let address = flags[at].split("//").nth(1).context("an address")?;
         let taken = TcpListener::bind(address).context("take the port")?;
-        let output = fails(&scene, &flags)?;
+        let output = fails(&ctx, &flags)?;
         let port = address.rsplit(':').next().context("a port")?;
-        if scene.is_instar() {
-            expect_one_line_error(&scene, &output, port)?;
-            let files = contents(&scene.directory)?;
+        if ctx.is_instar() {
+            expect_one_line_error(&ctx, &output, port)?;
+            let files = contents(&ctx.directory)?;
             ensure!(files.is_empty(), "the failed start left {:?}", files.keys());
         }
         drop(taken);
@@ -138,8 +138,8 @@ pub async fn port_in_use_is_reported(scene: Scene) -> Result<Verdict> {
 }
 
 /// Starts a member and kills it, leaving its data directory as after a crash.
-async fn crashed_member(scene: &Scene) -> Result<Cluster> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+async fn crashed_member(ctx: &TestContext) -> Result<Cluster> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for at in 0..20 {
         client.put(&format!("k{at}"), "v").await?;
@@ -151,8 +151,8 @@ async fn crashed_member(scene: &Scene) -> Result<Cluster> {
 /// As in etcd, a restart uses the membership in the data directory even if the flags disagree. That
 /// happens after a cluster has grown, moved to other peer URLs, or been restored with another
 /// token.
-pub async fn stored_membership_overrides_flags(scene: Scene) -> Result<Verdict> {
-    let mut cluster = crashed_member(&scene).await?;
+pub async fn stored_membership_overrides_flags(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = crashed_member(&ctx).await?;
     let member = &mut cluster.members[0];
     let (kept, peer) = (member.flags.clone(), free_port());
     let grown = format!("--initial-cluster=m1=http://127.0.0.1:{peer},m0={}", member.peer_url());
@@ -173,23 +173,23 @@ pub async fn stored_membership_overrides_flags(scene: Scene) -> Result<Verdict> 
 
 /// A member that never saw a leader may have been started with wrong flags. Once they are fixed, it
 /// reports that its data directory still has the old values.
-pub async fn data_from_misconfigured_start_is_reported(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn data_from_misconfigured_start_is_reported(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Passed);
     }
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).prepare()?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
     let member = &mut cluster.members[0];
     let correct_flags = member.flags.clone();
     member.flags.push("--initial-cluster-token=mistaken".to_owned());
     member.spawn()?;
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + READY_TIMEOUT;
     while !member.data_directory.join("member/identity").exists() {
         ensure!(Instant::now() < deadline, "no data directory was created: {}", member.log());
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     member.kill();
     let before = contents(&member.data_directory)?;
-    expect_one_line_error(&scene, &fails(&scene, &correct_flags)?, "--initial-cluster-token")?;
+    expect_one_line_error(&ctx, &fails(&ctx, &correct_flags)?, "--initial-cluster-token")?;
     let after = contents(&member.data_directory)?;
     ensure!(after == before, "the failed start changed {:?}", changed(&before, &after));
     Ok(Verdict::Passed)
@@ -197,28 +197,28 @@ pub async fn data_from_misconfigured_start_is_reported(scene: Scene) -> Result<V
 
 /// Without `--initial-cluster`, only the name ties the flags to the data. Another member's name is
 /// rejected; a new name is accepted, as in etcd.
-pub async fn name_change_is_validated(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn name_change_is_validated(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     cluster.wait_equal().await?;
     // A graceful shutdown persists everything that was applied.
     cluster.members[0].terminate().await?;
     let other = format!("--name={}", cluster.members[1].name);
     let member = &mut cluster.members[0];
-    if scene.is_instar() {
+    if ctx.is_instar() {
         let flags: Vec<String> = member.flags.iter().chain([&other]).cloned().collect();
-        let printed = combined_output(&fails(&scene, &flags)?);
+        let printed = combined_output(&fails(&ctx, &flags)?);
         ensure!(printed.contains("belongs to member"), "{printed}");
     }
     member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
-    if scene.is_instar() {
+    if ctx.is_instar() {
         let flags: Vec<String> = member.flags.iter().cloned().chain([other]).collect();
-        let printed = combined_output(&fails(&scene, &flags)?);
+        let printed = combined_output(&fails(&ctx, &flags)?);
         ensure!(printed.contains("is another member of its cluster"), "{printed}");
     }
     member.flags.push("--name=renamed".to_owned());
     member.start().await?;
     let warned = member.log().contains("is given another name");
-    ensure!(warned || !scene.is_instar(), "{}", member.log());
+    ensure!(warned || !ctx.is_instar(), "{}", member.log());
     let members = member.client().members().await?;
     ensure!(members.iter().any(|member| member.name == "renamed"), "{members:?}");
     Ok(Verdict::Passed)
@@ -227,11 +227,11 @@ pub async fn name_change_is_validated(scene: Scene) -> Result<Verdict> {
 /// Truncates, empties and overwrites each file of a member in turn. The member must either refuse
 /// to start, naming the file and changing nothing, or not need the file (a cache, a lock). It must
 /// never lose data silently.
-pub async fn damaged_files_never_lose_data_silently(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn damaged_files_never_lose_data_silently(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Passed);
     }
-    let mut cluster = crashed_member(&scene).await?;
+    let mut cluster = crashed_member(&ctx).await?;
     let original = cluster.members[0].data_directory.clone();
     let saved = contents(&original)?;
     let mut failures = Vec::new();
@@ -246,7 +246,7 @@ pub async fn damaged_files_never_lose_data_silently(scene: Scene) -> Result<Verd
             fs::write(original.join(file), &damaged)?;
             let about = format!("{} {what}", file.display());
             match start_damaged(&mut cluster.members[0], file).await {
-                Ok(how) => scene.note(format!("{about}: {how}")),
+                Ok(how) => ctx.note(format!("{about}: {how}")),
                 Err(error) => failures.push(format!("{about}: {error:#}")),
             }
             cluster.members[0].kill();
@@ -265,7 +265,7 @@ async fn start_damaged(member: &mut Member, file: &Path) -> Result<&'static str>
     member.spawn()?;
     if member.wait_ready().await.is_ok() {
         let client = member.client();
-        let read = member.wait_answer(async || client.get("k19").await).await?;
+        let read = member.retry_until_ok(async || client.get("k19").await).await?;
         ensure!(read.kvs.len() == 1, "the member serves, but lost an acknowledged write");
         return Ok("serves, nothing is lost");
     }
@@ -283,18 +283,18 @@ async fn start_damaged(member: &mut Member, file: &Path) -> Result<&'static str>
 
 /// A data directory with foreign files in place of Instar's is rejected and left unchanged. Other
 /// entries, such as `lost+found`, are ignored by the server.
-pub async fn foreign_data_directory_is_rejected(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn foreign_data_directory_is_rejected(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Passed);
     }
     for place in ["data/member/letter.txt", "data/member/snap/db", "data/member", "data"] {
-        let directory = scene.directory.join(place.replace('/', "-"));
+        let directory = ctx.directory.join(place.replace('/', "-"));
         let path = directory.join(place);
         fs::create_dir_all(path.parent().context("a directory")?)?;
         fs::write(&path, "dear reader")?;
         let before = contents(&directory)?;
-        let output = fails(&scene, &flags(&directory)).with_context(|| place.to_owned())?;
-        expect_one_line_error(&scene, &output, "data").with_context(|| place.to_owned())?;
+        let output = fails(&ctx, &flags(&directory)).with_context(|| place.to_owned())?;
+        expect_one_line_error(&ctx, &output, "data").with_context(|| place.to_owned())?;
         let after = contents(&directory)?;
         ensure!(
             after == before,
@@ -344,8 +344,8 @@ fn changed(before: &Contents, after: &Contents) -> Vec<PathBuf> {
 }
 
 /// Log lines are JSON in etcd's format, and include the readiness line that scripts wait for.
-pub async fn ready_log_line_matches_etcd(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn ready_log_line_matches_etcd(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let log = cluster.members[0].log();
     for line in log.lines() {
         let value: serde_json::Value =
@@ -355,7 +355,7 @@ pub async fn ready_log_line_matches_etcd(scene: Scene) -> Result<Verdict> {
         }
         let level = value["level"].as_str().unwrap_or_default();
         // etcd sometimes logs an error about its storage version.
-        let quiet = ["info", "warn", "debug"].contains(&level) || !scene.is_instar();
+        let quiet = ["info", "warn", "debug"].contains(&level) || !ctx.is_instar();
         ensure!(quiet, "an error in normal use: {line}");
     }
     ensure!(log.contains("\"msg\":\"ready to serve client requests\""), "{log}");
@@ -363,9 +363,9 @@ pub async fn ready_log_line_matches_etcd(scene: Scene) -> Result<Verdict> {
 }
 
 /// Slow requests are logged with etcd's messages, which log-based alerts match.
-pub async fn slow_requests_are_logged(scene: Scene) -> Result<Verdict> {
+pub async fn slow_requests_are_logged(ctx: TestContext) -> Result<Verdict> {
     let slow = ["warning-unary-request-duration", "warning-apply-duration"];
-    let plan = Plan::new(scene.subject, 1, &scene.directory);
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory);
     let mut cluster = plan.flag(slow[0], "1ns").flag(slow[1], "1ns").start().await?;
     cluster.client(0).put("key", "value").await?;
     // A background thread writes the log, so it is complete only after the member has exited.
@@ -379,13 +379,13 @@ pub async fn slow_requests_are_logged(scene: Scene) -> Result<Verdict> {
 }
 
 /// The server sends `READY=1`. systemd kills a `Type=notify` unit that never does.
-pub async fn systemd_is_notified(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
+pub async fn systemd_is_notified(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let member = &cluster.members[0];
-    let path = scene.directory.join("notify");
+    let path = ctx.directory.join("notify");
     let socket = UnixDatagram::bind(&path)?;
-    socket.set_read_timeout(Some(READY_WITHIN))?;
-    let mut child = Command::new(scene.subject.binary()?)
+    socket.set_read_timeout(Some(READY_TIMEOUT))?;
+    let mut child = Command::new(ctx.subject.binary()?)
         .args(&member.flags)
         .env("NOTIFY_SOCKET", &path)
         .stdout(Stdio::null())
@@ -402,9 +402,9 @@ pub async fn systemd_is_notified(scene: Scene) -> Result<Verdict> {
 
 /// With `--wal-dir` and `--unsafe-no-fsync`, the log is in the given directory, and killing the
 /// process loses nothing.
-pub async fn wal_dir_holds_the_log(scene: Scene) -> Result<Verdict> {
-    let place = scene.directory.join("wal");
-    let plan = Plan::new(scene.subject, 1, &scene.directory).flag("wal-dir", place.display());
+pub async fn wal_dir_holds_the_log(ctx: TestContext) -> Result<Verdict> {
+    let place = ctx.directory.join("wal");
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("wal-dir", place.display());
     let mut cluster = plan.flag("unsafe-no-fsync", true).start().await?;
     cluster.client(0).put("k", "v").await?;
     ensure!(fs::read_dir(&place)?.count() > 0, "there is no log in --wal-dir");
@@ -416,13 +416,13 @@ pub async fn wal_dir_holds_the_log(scene: Scene) -> Result<Verdict> {
 
 /// `--memory-mlock` locks the member's memory. If the system forbids that, the error says how to
 /// allow it.
-pub async fn mlock_locks_memory(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 1, &scene.directory).flag("memory-mlock", true);
+pub async fn mlock_locks_memory(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("memory-mlock", true);
     let mut cluster = plan.prepare()?;
     let member = &mut cluster.members[0];
     if let Err(error) = member.start().await {
         let log = member.log();
-        ensure!(log.contains("LimitMEMLOCK") || !scene.is_instar(), "{error:#}: {log}");
+        ensure!(log.contains("LimitMEMLOCK") || !ctx.is_instar(), "{error:#}: {log}");
         return Ok(Verdict::Passed);
     }
     member.client().put("k", "v").await?;
@@ -431,8 +431,8 @@ pub async fn mlock_locks_memory(scene: Scene) -> Result<Verdict> {
 }
 
 /// SIGUSR1, SIGUSR2 and SIGALRM are ignored, as in etcd.
-pub async fn unused_signals_are_ignored(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn unused_signals_are_ignored(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let pid = cluster.members[0].pid().context("the member is not running")?;
     for signal in [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM] {
         kill(Pid::from_raw(i32::try_from(pid)?), signal)?;
@@ -445,11 +445,12 @@ pub async fn unused_signals_are_ignored(scene: Scene) -> Result<Verdict> {
 
 /// Every member exits promptly on SIGTERM. The leader transfers leadership first, so that clients
 /// are barely affected.
-pub async fn sigterm_transfers_leadership(scene: Scene) -> Result<Verdict> {
+pub async fn sigterm_transfers_leadership(ctx: TestContext) -> Result<Verdict> {
     /// Longer than the test waits for a new leader, so that an election timeout cannot pass the
     /// test.
     const ELECTION_MS: u64 = 5_000;
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("election-timeout", ELECTION_MS);
+    let plan =
+        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("election-timeout", ELECTION_MS);
     let mut cluster = plan.start().await?;
     let leader = cluster.leader().await?;
     let addresses: Vec<String> = cluster.members.iter().map(|m| m.address.clone()).collect();
@@ -459,17 +460,13 @@ pub async fn sigterm_transfers_leadership(scene: Scene) -> Result<Verdict> {
     let ended = Instant::now();
     let next = (leader + 1) % 3;
     let client = cluster.client(next);
-    cluster.members[next].wait_answer(async || client.put("k", "v").await).await?;
-    scene.note(format!(
-        "exited in {:?}, next put succeeded {:?} later",
-        exit.took,
-        ended.elapsed()
-    ));
+    cluster.members[next].retry_until_ok(async || client.put("k", "v").await).await?;
+    ctx.note(format!("exited in {:?}, next put succeeded {:?} later", exit.took, ended.elapsed()));
     ensure!(exit.took < SHUTDOWN_TARGET, "shutdown took {:?}", exit.took);
     let transferred = ended.elapsed() < Duration::from_millis(ELECTION_MS / 2);
     ensure!(transferred, "the next put succeeded {:?} later", ended.elapsed());
     cluster.members[leader].start().await?;
-    ledger.settle(&cluster.client(leader)).await?;
+    ledger.stop_and_audit(&cluster.client(leader)).await?;
     cluster.wait_equal().await?;
     for member in &mut cluster.members {
         let exit = member.terminate().await?;
@@ -479,8 +476,8 @@ pub async fn sigterm_transfers_leadership(scene: Scene) -> Result<Verdict> {
 }
 
 /// A restart is fast because the compiled state machine is cached.
-pub async fn warm_start_is_fast(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 1, &scene.directory).without_shared_cache();
+pub async fn warm_start_is_fast(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).without_shared_cache();
     let mut cluster = plan.start().await?;
     cluster.client(0).put("k", "v").await?;
     let mut fastest = Duration::MAX;
@@ -489,8 +486,8 @@ pub async fn warm_start_is_fast(scene: Scene) -> Result<Verdict> {
         let started = Instant::now();
         cluster.members[0].start().await?;
         fastest = fastest.min(started.elapsed());
-        if fastest < WARM_START_TARGET || !scene.is_instar() {
-            scene.note(format!("ready {fastest:?} after start {tried}"));
+        if fastest < WARM_START_TARGET || !ctx.is_instar() {
+            ctx.note(format!("ready {fastest:?} after start {tried}"));
             return Ok(Verdict::Passed);
         }
     }

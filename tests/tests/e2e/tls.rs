@@ -10,16 +10,17 @@ use instar_net::discovery::Tls;
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use rcgen::date_time_ymd;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::cluster::{
-    Cluster, Member, POLL_EVERY, Plan, Program, READY_WITHIN, etcd_programs, free_port, instarctl,
+    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, free_port,
+    instarctl,
 };
 use tokio::process::Command;
 use tonic::transport::Endpoint;
 
 use crate::certificates::{Authority, CLIENT, Identity, REVOKED, write};
 use crate::ctl::runner::{finish, prepared};
-use crate::ctl::scenes::{next_lines, printed};
+use crate::ctl::scenarios::{next_lines, printed};
 
 /// The log line with which a member reports reloaded certificates.
 const RELOADED: &str = "certificates were read again";
@@ -53,11 +54,11 @@ fn programs() -> Result<Vec<PathBuf>> {
 }
 
 /// Three members and their clients use mutual TLS. Certificates are rotated while clients write.
-pub async fn mutual_tls_with_certificate_rotation(scene: Scene) -> Result<Verdict> {
-    let authority = Authority::new(&scene.directory, "authority")?;
+pub async fn mutual_tls_with_certificate_rotation(ctx: TestContext) -> Result<Verdict> {
+    let authority = Authority::new(&ctx.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let client = authority.sign("client", |_| {})?;
-    let mut plan = Plan::new(scene.subject, 3, &scene.directory);
+    let mut plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
     for prefix in ["", "peer-"] {
         plan = plan
             .flag(&format!("{prefix}cert-file"), &own.cert)
@@ -81,7 +82,7 @@ pub async fn mutual_tls_with_certificate_rotation(scene: Scene) -> Result<Verdic
         let status = run(&program, first, &flags, "endpoint status --cluster -w json").await?;
         ensure!(status.matches("\"leader\"").count() == 3, "{status}");
     }
-    if scene.is_instar() {
+    if ctx.is_instar() {
         tokio::select! {
             failed = write_continuously(&cluster, &authority, &client) => match failed? {},
             rotated = rotate_certificate(&cluster, &authority) => rotated?,
@@ -121,8 +122,8 @@ async fn rotate_certificate(cluster: &Cluster, authority: &Authority) -> Result<
     let wait_for = async |line: &str| -> Result<()> {
         let started = Instant::now();
         while !cluster.members.iter().all(|member| member.log().contains(line)) {
-            ensure!(started.elapsed() < READY_WITHIN, "not every member logged {line:?}");
-            tokio::time::sleep(POLL_EVERY).await;
+            ensure!(started.elapsed() < READY_TIMEOUT, "not every member logged {line:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     };
@@ -133,13 +134,13 @@ async fn rotate_certificate(cluster: &Cluster, authority: &Authority) -> Result<
 }
 
 /// Clients with missing or invalid certificates are rejected, as by etcd.
-pub async fn invalid_client_certificates_are_rejected(scene: Scene) -> Result<Verdict> {
+pub async fn invalid_client_certificates_are_rejected(ctx: TestContext) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let authority = Authority::new(&scene.directory, "authority")?;
-    let other = Authority::new(&scene.directory, "other")?;
+    let authority = Authority::new(&ctx.directory, "authority")?;
+    let other = Authority::new(&ctx.directory, "other")?;
     let own = authority.sign("member", |_| {})?;
     let good = authority.flags(&authority.sign("good", |_| {})?);
     let expired = authority.sign("expired", |it| it.not_after = date_time_ymd(2020, 1, 1))?;
@@ -156,8 +157,8 @@ pub async fn invalid_client_certificates_are_rejected(scene: Scene) -> Result<Ve
         ("with a certificate for another host", authority.flags(&wrong_host)),
         ("trusting another CA", distrustful),
     ];
-    for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
-        let mut cluster = Plan::new(program, 1, &scene.directory.join(name))
+    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
+        let mut cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name))
             .flag("cert-file", &own.cert)
             .flag("key-file", &own.key)
             .flag("trusted-ca-file", &authority.file)
@@ -187,8 +188,8 @@ pub async fn invalid_client_certificates_are_rejected(scene: Scene) -> Result<Ve
 }
 
 /// A cluster works with self-signed certificates (`--auto-tls` and `--peer-auto-tls`).
-pub async fn auto_tls_cluster_works(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory);
+pub async fn auto_tls_cluster_works(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
     let mut cluster = plan.flag("auto-tls", true).flag("peer-auto-tls", true).prepare()?;
     secure(&mut cluster);
     cluster.start_all().await?;
@@ -198,7 +199,7 @@ pub async fn auto_tls_cluster_works(scene: Scene) -> Result<Verdict> {
         run(&program, &cluster.members[0], &skip_verify, "put k v").await?;
         ensure!(run(&program, &cluster.members[1], &skip_verify, "get k").await? == "k\nv\n");
     }
-    if scene.is_instar() {
+    if ctx.is_instar() {
         let own = cluster.members[2].data_directory.join("fixtures/client/cert.pem");
         let trusting = [format!("--cacert={}", own.display())];
         for program in programs()? {
@@ -210,14 +211,14 @@ pub async fn auto_tls_cluster_works(scene: Scene) -> Result<Verdict> {
 
 /// The HTTP endpoints, gateway and metrics work over https with HTTP/1.1 and HTTP/2. The same port
 /// also accepts plaintext.
-pub async fn http_endpoints_work_over_https(scene: Scene) -> Result<Verdict> {
+pub async fn http_endpoints_work_over_https(ctx: TestContext) -> Result<Verdict> {
     if Command::new("curl").arg("--version").output().await.is_err() {
         return Ok(Verdict::Skipped("curl is not installed".into()));
     }
-    let authority = Authority::new(&scene.directory, "authority")?;
+    let authority = Authority::new(&ctx.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let metrics = format!("https://127.0.0.1:{}", free_port());
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory)
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory)
         .flag("cert-file", &own.cert)
         .flag("key-file", &own.key)
         .flag("listen-metrics-urls", &metrics)

@@ -4,11 +4,11 @@
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Plan, Program};
+use tests::cluster::{ClusterSpec, Program};
 use tests::load::Ledger;
-use tests::watching::{Told, Watching, channel};
+use tests::watching::{WatchStream, WatchUpdate, channel};
 use tonic::Code;
 
 use crate::membership::got_snapshot;
@@ -21,10 +21,10 @@ const MAX_ROUNDS: u32 = 5;
 const WATCHED_PUTS: usize = 20;
 
 /// In etcd, a partitioned member that received a snapshot sent its watchers duplicate events.
-pub async fn watch_continues_across_snapshot_15271(scene: Scene) -> Result<Verdict> {
+pub async fn watch_continues_across_snapshot_15271(ctx: TestContext) -> Result<Verdict> {
     let mut plan =
-        Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
-    if scene.subject == Program::Etcd {
+        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
+    if ctx.subject == Program::Etcd {
         plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
     }
     let mut cluster = plan.start().await?;
@@ -34,7 +34,7 @@ pub async fn watch_continues_across_snapshot_15271(scene: Scene) -> Result<Verdi
         (0..3).filter(|&at| at != behind).map(|at| cluster.members[at].address.clone()).collect();
     let request =
         pb::WatchCreateRequest { key: "w".into(), start_revision: 1, ..Default::default() };
-    let watcher = Watching::open(channel(&cluster.members[behind].address), request).await?;
+    let watcher = WatchStream::open(channel(&cluster.members[behind].address), request).await?;
     let mut expected = put_some(&writer).await?;
     watcher.wait("the initial events", |log| log.events(0) == expected.len()).await?;
 
@@ -46,7 +46,7 @@ pub async fn watch_continues_across_snapshot_15271(scene: Scene) -> Result<Verdi
     while !got_snapshot(&cluster.members[behind].log()) {
         ensure!(round < MAX_ROUNDS, "the member received no snapshot");
         cluster.members[behind].pause()?;
-        cluster.members[(behind + 1) % 3].wait_answer(async || writer.get("w").await).await?;
+        cluster.members[(behind + 1) % 3].retry_until_ok(async || writer.get("w").await).await?;
         expected.extend(put_some(&writer).await?);
         ledger.wait_progress(MISSED_PUTS << round).await?;
         expected.extend(put_some(&writer).await?);
@@ -56,12 +56,12 @@ pub async fn watch_continues_across_snapshot_15271(scene: Scene) -> Result<Verdi
     }
     expected.extend(put_some(&writer).await?);
     watcher.wait("the later events", |log| log.events(0) >= expected.len()).await?;
-    ledger.settle(&writer).await?;
+    ledger.stop_and_audit(&writer).await?;
 
     let received =
-        watcher.log(|log| log.told.values().flatten().filter_map(revision).collect::<Vec<_>>());
+        watcher.log(|log| log.updates.values().flatten().filter_map(revision).collect::<Vec<_>>());
     ensure!(received == expected, "received {received:?}, expected {expected:?}");
-    scene.note(format!("snapshot received in round {round}"));
+    ctx.note(format!("snapshot received in round {round}"));
     Ok(Verdict::Passed)
 }
 
@@ -74,9 +74,9 @@ async fn put_some(client: &Client) -> Result<Vec<i64>> {
     Ok(revisions)
 }
 
-fn revision(told: &Told) -> Option<i64> {
+fn revision(told: &WatchUpdate) -> Option<i64> {
     match told {
-        Told::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
+        WatchUpdate::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
         _ => None,
     }
 }
@@ -86,9 +86,9 @@ const DEAD_REVISIONS: usize = 400;
 
 /// etcd derived its revision from the highest stored one. A crash after a compaction had removed
 /// the last revisions, but before it was recorded, made the revision go back.
-pub async fn revision_survives_crash_after_compaction_17780(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    for round in 0..ROUNDS * scene.campaign {
+pub async fn revision_survives_crash_after_compaction_17780(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    for round in 0..ROUNDS * ctx.scale {
         let client = cluster.client(0);
         for _ in 0..DEAD_REVISIONS {
             client.put("k", "v").await?;
@@ -101,7 +101,7 @@ pub async fn revision_survives_crash_after_compaction_17780(scene: Scene) -> Res
         cluster.members[0].kill();
         cluster.members[0].start().await?;
         let client = cluster.client(0);
-        let read = cluster.members[0].wait_answer(async || client.get("k").await).await?;
+        let read = cluster.members[0].retry_until_ok(async || client.get("k").await).await?;
         let now = read.header.unwrap_or_default().revision;
         ensure!(now == revision, "{now} after the crash, {revision} before");
         let put = client.put("k", "v").await?.header.unwrap_or_default().revision;
@@ -112,8 +112,8 @@ pub async fn revision_survives_crash_after_compaction_17780(scene: Scene) -> Res
 
 /// In etcd, a transaction that read a compacted revision had its writes applied on those members
 /// that compacted later.
-pub async fn txn_with_compacted_read_writes_nothing_18667(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn txn_with_compacted_read_writes_nothing_18667(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let client = cluster.client(0);
     let first = client.put("a", "1").await?.header.unwrap_or_default().revision;
     client.put("a", "2").await?;

@@ -23,9 +23,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, POLL_EVERY, Plan, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, etcd_programs, instarctl};
 
 pub use self::manual::{manual_commands_run, migration_commands_run};
 use super::terminal::{PROMPTS, Terminal};
@@ -187,9 +187,9 @@ pub(super) trait Members {
     /// The home directory of each terminal.
     fn directory(&self) -> &Path;
     /// Replaces the page's file and member names in a command with the real ones.
-    fn named_here(&self, line: &str) -> String;
+    fn localize(&self, line: &str) -> String;
     /// Replaces the real names in an output with the page's.
-    fn named_as_there(&self, text: &str) -> String;
+    fn to_page_names(&self, text: &str) -> String;
     async fn stop(&mut self, name: &str) -> Result<()>;
     async fn start(&mut self, name: &str) -> Result<()>;
     fn client(&self) -> Client;
@@ -203,9 +203,9 @@ struct Processes {
 }
 
 impl Processes {
-    async fn start(scene: &Scene, name: &str, etcdctl: &Path) -> Result<Self> {
-        let directory = scene.directory.join(name);
-        let cluster = Plan::new(scene.subject, 3, &directory).start().await?;
+    async fn start(ctx: &TestContext, name: &str, etcdctl: &Path) -> Result<Self> {
+        let directory = ctx.directory.join(name);
+        let cluster = ClusterSpec::new(ctx.subject, 3, &directory).start().await?;
         symlink(etcdctl, directory.join("etcdctl")).context("link etcdctl")?;
         let leader = cluster.leader().await?;
         let id = cluster.id(leader, LEADER).await?;
@@ -232,7 +232,7 @@ impl Members for Processes {
         &self.directory
     }
 
-    fn named_here(&self, line: &str) -> String {
+    fn localize(&self, line: &str) -> String {
         let mut line = line.replace("/tmp/", &format!("{}/", self.directory.display()));
         for (at, member) in self.cluster.members.iter().enumerate() {
             line = line.replace(&format!("etcd{}:2379", at + 1), &member.address);
@@ -240,7 +240,7 @@ impl Members for Processes {
         line
     }
 
-    fn named_as_there(&self, text: &str) -> String {
+    fn to_page_names(&self, text: &str) -> String {
         let mut text = text.replace(&format!("{}/", self.directory.display()), "/tmp/");
         for (at, member) in self.cluster.members.iter().enumerate() {
             let name = format!("etcd{}", at + 1);
@@ -273,7 +273,7 @@ struct Runner<'a, M> {
 }
 
 /// Runs the whole tutorial, and returns the number of commands.
-pub(super) async fn play(members: &mut impl Members) -> Result<usize> {
+pub(super) async fn run_tutorial(members: &mut impl Members) -> Result<usize> {
     run_page(members, TUTORIAL, MIN_TUTORIAL_COMMANDS).await
 }
 
@@ -334,27 +334,27 @@ impl<'a, M: Members> Runner<'a, M> {
                 retry && started.elapsed() < OUTPUT_TIMEOUT,
                 "exited with {exit} and printed:\n{printed}the page has:\n{expected}{errors:?}"
             );
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Types a command and its input. Returns its output and exit status.
     async fn run(&mut self, step: &Step) -> Result<(String, i32)> {
         let Self { members, terminal, .. } = self;
-        terminal.enter(&members.named_here(&step.command)).await?;
+        terminal.enter(&members.localize(&step.command)).await?;
         if step.opens_shell() {
             terminal.read_until(OUTPUT_TIMEOUT, |printed, _| !printed.is_empty()).await?;
             terminal.enter(PROMPTS).await?;
         }
         for typed in &step.typed {
             let is_complete = |printed: &str, _| {
-                step.output_matches(&members.named_as_there(printed), &typed.after)
+                step.output_matches(&members.to_page_names(printed), &typed.after)
             };
             terminal.read_until(OUTPUT_TIMEOUT, is_complete).await?;
             terminal.type_in(&typed.text).await?;
         }
         let (printed, exit) = terminal.read_until(OUTPUT_TIMEOUT, |_, exit| exit.is_some()).await?;
-        Ok((members.named_as_there(&printed), exit.context("the command has no exit status")?))
+        Ok((members.to_page_names(&printed), exit.context("the command has no exit status")?))
     }
 
     /// Waits for the expected output of each background command, then ends it.
@@ -391,7 +391,7 @@ fn member_index(name: &str) -> Result<usize> {
 }
 
 /// Every command of the tutorial prints what the page shows, with instarctl and with etcdctl.
-pub async fn every_command_prints_what_it_says(scene: Scene) -> Result<Verdict> {
+pub async fn tutorial_output_matches_page(ctx: TestContext) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -399,14 +399,14 @@ pub async fn every_command_prints_what_it_says(scene: Scene) -> Result<Verdict> 
     let instarctl = instarctl()?;
     // Run both at once: most of the time goes into waiting for a lease to expire.
     tokio::try_join!(
-        run_tutorial_with(&scene, "instarctl", &instarctl),
-        run_tutorial_with(&scene, "etcdctl", &etcdctl)
+        run_tutorial_with(&ctx, "instarctl", &instarctl),
+        run_tutorial_with(&ctx, "etcdctl", &etcdctl)
     )?;
     Ok(Verdict::Passed)
 }
 
 /// The same for `docs/authentication.md`.
-pub async fn users_are_as_the_page_says(scene: Scene) -> Result<Verdict> {
+pub async fn authentication_output_matches_page(ctx: TestContext) -> Result<Verdict> {
     let etcdctl = match etcd_programs() {
         Ok(programs) => programs.etcdctl.clone(),
         Err(reason) => return Ok(Verdict::Skipped(reason)),
@@ -415,16 +415,16 @@ pub async fn users_are_as_the_page_says(scene: Scene) -> Result<Verdict> {
         return Ok(Verdict::Skipped("curl is not installed".into()));
     }
     for (name, program) in [("instarctl", instarctl()?), ("etcdctl", etcdctl)] {
-        let mut members = Processes::start(&scene, name, &program).await?;
+        let mut members = Processes::start(&ctx, name, &program).await?;
         let result = run_page(&mut members, AUTH_PAGE, MIN_AUTH_COMMANDS).await;
         result.with_context(|| format!("with {name}"))?;
     }
     Ok(Verdict::Passed)
 }
 
-async fn run_tutorial_with(scene: &Scene, name: &str, program: &Path) -> Result<()> {
-    let mut members = Processes::start(scene, name, program).await?;
-    let commands = play(&mut members).await.with_context(|| format!("with {name}"))?;
-    scene.note(format!("{commands} commands with {name}"));
+async fn run_tutorial_with(ctx: &TestContext, name: &str, program: &Path) -> Result<()> {
+    let mut members = Processes::start(ctx, name, program).await?;
+    let commands = run_tutorial(&mut members).await.with_context(|| format!("with {name}"))?;
+    ctx.note(format!("{commands} commands with {name}"));
     Ok(())
 }

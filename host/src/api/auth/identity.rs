@@ -18,10 +18,10 @@ use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 
 use super::tokens::Cluster;
-use crate::api::backend::{Coordinator, RequestError};
+use crate::api::backend::{Backend, RequestError};
 use crate::api::grpc::Service;
 use crate::api::grpc::status::{Code, Status};
-use crate::apply::{Standby, by_host, host_mark};
+use crate::apply::{Standby, host_mark, internal_request};
 use crate::runtime::QueryError;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -89,11 +89,7 @@ enum Authority<'a> {
 }
 
 impl Authority<'_> {
-    fn ask<C: Coordinator>(
-        self,
-        service: &Service<C>,
-        request: &[u8],
-    ) -> Result<Bytes, RequestError> {
+    fn ask<C: Backend>(self, service: &Service<C>, request: &[u8]) -> Result<Bytes, RequestError> {
         match self {
             Authority::Active => service.coordinator.ask(request),
             Authority::Standby(standby) => standby.ask(request).map_err(|error| match error {
@@ -108,14 +104,14 @@ impl Authority<'_> {
 ///
 /// # Errors
 /// A token that nobody was given, or that is over.
-pub(crate) async fn asker<C: Coordinator>(
+pub(crate) async fn asker<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Asker, Status> {
     asker_by(service, Authority::Active, caller).await
 }
 
-async fn asker_by<C: Coordinator>(
+async fn asker_by<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     caller: Caller<'_>,
@@ -128,7 +124,7 @@ async fn asker_by<C: Coordinator>(
     }
 }
 
-async fn by_token<C: Coordinator>(
+async fn by_token<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     token: &HeaderValue,
@@ -148,7 +144,7 @@ async fn by_token<C: Coordinator>(
 }
 
 /// Who shows a token, as of this member's state; none if it is not right.
-fn judge<C: Coordinator>(
+fn judge<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     token: &str,
@@ -163,7 +159,7 @@ fn judge<C: Coordinator>(
     Ok(identity.map(Asker::user))
 }
 
-fn by_common_name<C: Coordinator>(
+fn by_common_name<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,
@@ -175,7 +171,7 @@ fn by_common_name<C: Coordinator>(
 
 /// The record that a password is checked against. While a machine is on probation, the previous one has the last word on its
 /// administrators, so that they can always log in to roll back.
-pub(crate) async fn user_to_log_in<C: Coordinator>(
+pub(crate) async fn user_to_log_in<C: Backend>(
     service: &Service<C>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
@@ -193,19 +189,19 @@ pub(crate) async fn user_to_log_in<C: Coordinator>(
 }
 
 /// What the active machine knows of a user, and whether authentication is on at all.
-pub(crate) fn user<C: Coordinator>(
+pub(crate) fn user<C: Backend>(
     service: &Service<C>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
     user_by(service, Authority::Active, name)
 }
 
-fn user_by<C: Coordinator>(
+fn user_by<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
-    let question = by_host(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
+    let question = internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
     match by.ask(service, &question) {
         Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
             let message = format!("the machine says of a user what cannot be read: {error}");
@@ -220,7 +216,7 @@ fn user_by<C: Coordinator>(
 }
 
 /// What tokens are judged by, beside their users.
-pub(crate) fn cluster<C: Coordinator>(service: &Service<C>) -> Result<Cluster, RequestError> {
+pub(crate) fn cluster<C: Backend>(service: &Service<C>) -> Result<Cluster, RequestError> {
     let key = match service.tokens.need_key() {
         true => service.coordinator.token_key()?,
         false => None,
@@ -229,7 +225,7 @@ pub(crate) fn cluster<C: Coordinator>(service: &Service<C>) -> Result<Cluster, R
 }
 
 /// Refuses a call that the host serves itself, unless its client may have that done.
-pub(crate) async fn require<C: Coordinator>(
+pub(crate) async fn require<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
@@ -241,7 +237,7 @@ pub(crate) async fn require<C: Coordinator>(
     }
 }
 
-async fn ask_machine<C: Coordinator>(
+async fn ask_machine<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
@@ -249,7 +245,7 @@ async fn ask_machine<C: Coordinator>(
     Ok(check(service, Authority::Active, &asker(service, caller).await?, right)?)
 }
 
-fn check<C: Coordinator>(
+fn check<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     asker: &Asker,
@@ -261,7 +257,7 @@ fn check<C: Coordinator>(
 }
 
 /// Refuses a caller whom a machine that is not active would not let administer the cluster.
-pub(crate) async fn require_root_by<C: Coordinator>(
+pub(crate) async fn require_root_by<C: Backend>(
     service: &Service<C>,
     machine: &Standby,
     caller: Caller<'_>,
@@ -271,7 +267,7 @@ pub(crate) async fn require_root_by<C: Coordinator>(
 }
 
 /// As [`require`], for the right to administer the cluster.
-pub(crate) async fn require_root<C: Coordinator>(
+pub(crate) async fn require_root<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<(), Status> {
@@ -279,7 +275,7 @@ pub(crate) async fn require_root<C: Coordinator>(
 }
 
 /// The same for anybody who has shown who it is.
-pub(crate) async fn require_known<C: Coordinator>(
+pub(crate) async fn require_known<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<(), Status> {

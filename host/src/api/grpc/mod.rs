@@ -35,7 +35,7 @@ use super::Settings;
 use super::auth::identity::{self, Caller};
 use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
-use super::backend::{Coordinator, RequestError, Standing};
+use super::backend::{Backend, RaftStatus, RequestError};
 use super::grpc::streaming as streams;
 use super::services::auth::{self as authentication, AuthMethod};
 use super::services::{
@@ -81,7 +81,7 @@ pub(crate) struct Service<C> {
     pub(crate) acceptor: Option<Arc<Acceptor>>,
 }
 
-impl<C: Coordinator> Service<C> {
+impl<C: Backend> Service<C> {
     /// The header of a response at `revision`.
     pub(crate) fn header(&self, revision: u64) -> ResponseHeader {
         ResponseHeader {
@@ -287,7 +287,7 @@ fn no_such_method(path: &str) -> Status {
 }
 
 /// Refuses a call of a client that has too many open.
-pub(crate) fn refuse<C: Coordinator>(
+pub(crate) fn refuse<C: Backend>(
     service: &Service<C>,
     unread: &Unread,
     request: &Request<RecvStream>,
@@ -300,7 +300,7 @@ pub(crate) fn refuse<C: Coordinator>(
 }
 
 /// Serves one call. Returns when it is over.
-pub(crate) async fn serve<C: Coordinator>(
+pub(crate) async fn serve<C: Backend>(
     service: Arc<Service<C>>,
     unread: Arc<Unread>,
     request: Request<RecvStream>,
@@ -396,7 +396,7 @@ fn check_head(head: &request::Parts) -> Result<Option<Duration>, (StatusCode, St
     Ok(deadline)
 }
 
-async fn run<C: Coordinator>(
+async fn run<C: Backend>(
     service: &Service<C>,
     head: &request::Parts,
     mut body: RecvStream,
@@ -450,7 +450,7 @@ async fn run<C: Coordinator>(
 }
 
 /// Runs a streaming method, until it ends or the server does.
-async fn stream<C: Coordinator>(
+async fn stream<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -465,7 +465,7 @@ async fn stream<C: Coordinator>(
 }
 
 /// Serves a streaming method, whatever the transport, as long as this member can and the server goes on.
-pub(crate) async fn serve_stream<C: Coordinator>(
+pub(crate) async fn serve_stream<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -509,7 +509,7 @@ pub(crate) async fn serve_stream<C: Coordinator>(
 }
 
 /// Each in a box of its own size: there may be ten thousand watches, and a few of the others.
-fn serve_method<'c, C: Coordinator>(
+fn serve_method<'c, C: Backend>(
     service: &'c Service<C>,
     method: Method,
     caller: Caller<'c>,
@@ -523,7 +523,7 @@ fn serve_method<'c, C: Coordinator>(
     }
 }
 
-async fn serve_rare<C: Coordinator>(
+async fn serve_rare<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -558,7 +558,7 @@ pub(crate) async fn unless_gone<T>(
     .await
 }
 
-async fn answer<C: Coordinator>(
+async fn answer<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -583,7 +583,7 @@ async fn answer<C: Coordinator>(
 }
 
 /// Apart from the others, and in a box: what a call of theirs takes would be copied about with every put.
-async fn answer_rare<C: Coordinator>(
+async fn answer_rare<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -632,7 +632,7 @@ async fn answer_rare<C: Coordinator>(
 /// do, it counts the call: a call is to be checked once.
 ///
 /// `for_learners` says whether a learner serves the call.
-pub(crate) fn check_metadata<C: Coordinator>(
+pub(crate) fn check_metadata<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     for_learners: bool,
@@ -641,7 +641,7 @@ pub(crate) fn check_metadata<C: Coordinator>(
 }
 
 /// The same of a call that has several messages in a direction.
-pub(crate) fn check_stream_metadata<C: Coordinator>(
+pub(crate) fn check_stream_metadata<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     for_learners: bool,
@@ -649,7 +649,7 @@ pub(crate) fn check_stream_metadata<C: Coordinator>(
     check_call(service, caller, for_learners, Shape::Stream)
 }
 
-fn check_call<C: Coordinator>(
+fn check_call<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     for_learners: bool,
@@ -673,7 +673,7 @@ fn check_call<C: Coordinator>(
 }
 
 /// Refuses what a learner does not serve.
-pub(crate) fn refuse_learner(standing: Standing) -> Result<(), Status> {
+pub(crate) fn refuse_learner(standing: RaftStatus) -> Result<(), Status> {
     if standing.is_learner {
         let message = "etcdserver: rpc not supported for learner";
         return Err(Status::new(Code::FailedPrecondition, message));

@@ -8,13 +8,13 @@ use tokio::time::sleep;
 
 use super::status::Status;
 use super::{Method, Service, wants_leader};
-use crate::api::backend::{Coordinator, RequestError};
+use crate::api::backend::{Backend, RequestError};
 
 /// How many looks in a row may find no leader before a stream that wants one ends; etcd's maxNoLeaderCnt.
 const LEADERLESS_LOOKS: u32 = 3;
 
 /// Returns when a stream cannot go on, with what it then ends with; never while it can.
-pub(crate) async fn interrupted<C: Coordinator>(
+pub(crate) async fn interrupted<C: Backend>(
     service: &Service<C>,
     method: Method,
     headers: &HeaderMap,
@@ -34,7 +34,7 @@ pub(crate) async fn interrupted<C: Coordinator>(
 
 /// Returns when this member has not had a leader for etcd's grace; never if its client does not care. An election that
 /// goes well is shorter than that, and ends no stream.
-async fn leader_lost<C: Coordinator>(service: &Service<C>, headers: &HeaderMap) {
+async fn leader_lost<C: Backend>(service: &Service<C>, headers: &HeaderMap) {
     if !wants_leader(headers) {
         return pending().await;
     }

@@ -8,13 +8,13 @@ use proto::etcdserverpb::RangeRequest;
 
 use super::{Answer, Query, TEXT, answer, error, text_without_sniffing};
 use crate::api::auth::identity::Asker;
-use crate::api::backend::{Coordinator, RequestError};
+use crate::api::backend::{Backend, RequestError};
 use crate::api::grpc::Service;
 use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::metrics::metrics;
 
 /// `/health`: no alarm, a leader, and a read that works. `?serializable=true` asks for this member only.
-pub(crate) async fn health<C: Coordinator>(service: &Service<C>, query: &Query) -> Answer {
+pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> Answer {
     let serializable = query.first("serializable") == Some("true");
     let status = service.coordinator.status();
     // That another member serves nothing is nothing against this one; and if it is this one, the read says why.
@@ -45,10 +45,7 @@ pub(crate) async fn health<C: Coordinator>(service: &Service<C>, query: &Query) 
 }
 
 /// Reads one key that is not there.
-async fn read<C: Coordinator>(
-    service: &Service<C>,
-    serializable: bool,
-) -> Result<(), RequestError> {
+async fn read<C: Backend>(service: &Service<C>, serializable: bool) -> Result<(), RequestError> {
     let range = RangeRequest {
         key: Bytes::from_static(b"\0"),
         limit: 1,
@@ -116,7 +113,7 @@ impl Check {
         metrics().health.checks.with_label_values(&[kind, self.name(), status]).inc();
     }
 
-    async fn run<C: Coordinator>(self, service: &Service<C>) -> Result<(), String> {
+    async fn run<C: Backend>(self, service: &Service<C>) -> Result<(), String> {
         let coordinator = &service.coordinator;
         let read = |serializable| read(service, serializable);
         match self {
@@ -141,7 +138,7 @@ impl Check {
     }
 }
 
-pub(crate) async fn run_checks<C: Coordinator>(
+pub(crate) async fn run_checks<C: Backend>(
     service: &Service<C>,
     path: &str,
     checks: &[Check],

@@ -16,23 +16,23 @@ use instar_config::logging;
 
 use super::Client;
 use super::body::RequestBody;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::call::{self, Gone};
-use crate::api::net::listener::Purpose;
+use crate::api::net::listener::Protocols;
 
 /// Whether a request is for these, on a connection of `client`.
 pub(crate) fn are_meant<C>(client: &Client<C>, request: &Request<RecvStream>) -> bool {
     let content_type =
         request.headers().get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     match client.purpose {
-        Purpose::Everything => !content_type.starts_with(b"application/grpc"),
-        Purpose::GrpcOnly => false,
-        Purpose::HttpOnly | Purpose::MetricsOnly => true,
+        Protocols::Everything => !content_type.starts_with(b"application/grpc"),
+        Protocols::GrpcOnly => false,
+        Protocols::HttpOnly | Protocols::MetricsOnly => true,
     }
 }
 
 /// Serves one request. It is boxed because the gateway comes back to where this is called.
-pub(crate) fn serve<C: Coordinator>(
+pub(crate) fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RecvStream>,
     mut response: SendResponse<Bytes>,

@@ -6,17 +6,17 @@ use serde_json::json;
 
 use super::{Answer, answer, error};
 use crate::api::auth::identity;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::Service;
 use crate::api::services::quota::quota_bytes;
-use crate::metrics::{self, Figures};
+use crate::metrics::{self, Gauges};
 
 /// As promhttp names it, for whoever does not ask for OpenMetrics.
 const PROMETHEUS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-pub(crate) fn metrics<C: Coordinator>(service: &Service<C>) -> Answer {
+pub(crate) fn metrics<C: Backend>(service: &Service<C>) -> Answer {
     match metrics::metrics().render(&figures(service), &service.calls) {
         Ok(text) => answer(StatusCode::OK, PROMETHEUS_TEXT, text),
         Err(failure) => error(
@@ -26,12 +26,12 @@ pub(crate) fn metrics<C: Coordinator>(service: &Service<C>) -> Answer {
     }
 }
 
-fn figures<C: Coordinator>(service: &Service<C>) -> Figures {
+fn figures<C: Backend>(service: &Service<C>) -> Gauges {
     let coordinator = &service.coordinator;
     let status = coordinator.status();
     let own = service.settings.member_id;
     let members = coordinator.members().into_iter().map(|member| member.id);
-    Figures {
+    Gauges {
         member_id: own,
         etcd_version: ETCD_VERSION,
         cluster_version: ETCD_CLUSTER_VERSION,
@@ -56,7 +56,7 @@ fn figures<C: Coordinator>(service: &Service<C>) -> Figures {
 }
 
 /// Go's `expvar`, without what only Go's runtime has.
-pub(crate) fn vars<C: Coordinator>(service: &Service<C>) -> Answer {
+pub(crate) fn vars<C: Backend>(service: &Service<C>) -> Answer {
     let status = service.coordinator.status();
     let hex = |id: u64| format!("{id:x}");
     let (own, leader) = (service.settings.member_id, status.standing.leader);

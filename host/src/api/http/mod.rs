@@ -18,10 +18,10 @@ use http_body_util::{BodyExt, Full};
 use instar_config::versions;
 
 use super::auth::cors::{add_cors, allowed_origin, check_host, check_origin, is_browser};
-use super::backend::Coordinator;
+use super::backend::Backend;
 use super::grpc::Service;
 use super::http::metrics as debug;
-use super::net::listener::Purpose;
+use super::net::listener::Protocols;
 use super::services::module;
 use body::RequestBody;
 use gateway::Loopback;
@@ -35,7 +35,7 @@ pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 /// A client's connection.
 pub(crate) struct Client<C> {
     pub(crate) service: Arc<Service<C>>,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: Protocols,
     /// Whether it is one of TLS.
     pub(crate) is_secure: bool,
     /// The gateway's way to the gRPC server.
@@ -43,12 +43,12 @@ pub(crate) struct Client<C> {
 }
 
 /// Serves one request.
-pub(crate) async fn serve<C: Coordinator>(
+pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RequestBody>,
 ) -> Result<Answer, Infallible> {
     let (http, headers) = (&client.service.settings.http, request.headers());
-    let is_for_metrics = client.purpose == Purpose::MetricsOnly;
+    let is_for_metrics = client.purpose == Protocols::MetricsOnly;
     // A forged DNS answer gets nobody a certificate. Probes and scrapers address a metrics port by any name, as in etcd.
     let checks_host = !client.is_secure && (!is_for_metrics || is_browser(headers));
     let refusal = if checks_host { check_host(http, headers) } else { None };
@@ -70,10 +70,10 @@ pub(crate) async fn serve<C: Coordinator>(
     Ok(answer)
 }
 
-async fn route<C: Coordinator>(client: &Arc<Client<C>>, request: Request<RequestBody>) -> Answer {
+async fn route<C: Backend>(client: &Arc<Client<C>>, request: Request<RequestBody>) -> Answer {
     let service = &client.service;
     let path = request.uri().path();
-    let is_for_metrics = client.purpose == Purpose::MetricsOnly;
+    let is_for_metrics = client.purpose == Protocols::MetricsOnly;
     if !is_for_metrics && service.settings.http.gateway {
         // What etcd 3.3 called them.
         let current = path.strip_prefix("/v3beta/").map(|rest| format!("/v3/{rest}"));

@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::listener::{Port, Purpose, Transport};
+use super::listener::{Port, Protocols, Transport};
 use super::ping_policy::Guarded;
 use super::rewind::Prefixed;
 use super::socket::{ClientStream, begins_handshake, remote};
@@ -31,7 +31,7 @@ use super::window::Windows;
 use super::write_coalescing::JoinedWrites;
 use crate::api::Settings;
 use crate::api::auth::identity::CommonName;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::backpressure::Unread;
 use crate::api::grpc::poll_gate::Doorbell;
 use crate::api::grpc::{self, Service};
@@ -70,11 +70,7 @@ impl<C> Drop for Open<C> {
 }
 
 /// Serves a connection until it ends. What goes wrong with it is its client's affair, and logged at debug level.
-pub(crate) async fn serve<C: Coordinator>(
-    service: Arc<Service<C>>,
-    stream: ClientStream,
-    port: Port,
-) {
+pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientStream, port: Port) {
     let mut stopping = service.stopping.clone();
     let secured = tokio::select! {
         biased;
@@ -93,8 +89,8 @@ pub(crate) async fn serve<C: Coordinator>(
     };
     match (is_http2, port.purpose) {
         // As in etcd, what speaks the wrong protocol is hung up on.
-        (true, Purpose::HttpOnly | Purpose::MetricsOnly) if !is_secure => {}
-        (false, Purpose::GrpcOnly) => {}
+        (true, Protocols::HttpOnly | Protocols::MetricsOnly) if !is_secure => {}
+        (false, Protocols::GrpcOnly) => {}
         (true, _) => {
             let pages = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
@@ -170,7 +166,7 @@ async fn has_stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
-async fn serve_http1<C: Coordinator>(
+async fn serve_http1<C: Backend>(
     client: Arc<http1::Client<C>>,
     io: Prefixed<ServerStream<ClientStream>>,
     mut stopping: watch::Receiver<bool>,
@@ -208,7 +204,7 @@ enum Interruption {
 
 /// Serves gRPC, and `pages` beside it where there are any: a client's connection, or the gateway's. `common_name` is the
 /// client's as its certificate has it.
-pub(crate) async fn serve_http2<C: Coordinator>(
+pub(crate) async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     (common_name, pages): (Option<CommonName>, Option<Arc<http1::Client<C>>>),
@@ -277,7 +273,7 @@ pub(crate) async fn serve_http2<C: Coordinator>(
 }
 
 /// Serves a request in a task of its own: as a page if it is one, else as gRPC.
-fn spawn_call<C: Coordinator>(
+fn spawn_call<C: Backend>(
     open: Open<C>,
     unread: &Arc<Unread>,
     (common_name, pages): (&Option<CommonName>, &Option<Arc<http1::Client<C>>>),

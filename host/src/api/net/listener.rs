@@ -16,7 +16,7 @@ use crate::raft::PeerListener;
 
 /// What is served on a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Purpose {
+pub enum Protocols {
     #[default]
     Everything,
     GrpcOnly,
@@ -47,7 +47,7 @@ impl Transport {
 /// What a client finds on a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Port {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: Protocols,
     pub(crate) transport: Transport,
 }
 
@@ -94,7 +94,7 @@ impl Listeners {
     /// # Errors
     /// The first URL that cannot be listened on. The sockets before it are closed again.
     pub fn bind(urls: &[Url], flag: &'static str) -> Result<Listeners, BindError> {
-        Listeners::default().and(urls, flag, Purpose::Everything)
+        Listeners::default().and(urls, flag, Protocols::Everything)
     }
 
     /// No sockets yet; if `shares_ports`, other servers may listen on the same ports, and the system spreads connections
@@ -125,7 +125,7 @@ impl Listeners {
         mut self,
         urls: &[Url],
         flag: &'static str,
-        purpose: Purpose,
+        purpose: Protocols,
     ) -> Result<Listeners, BindError> {
         let first = self.sockets.len();
         for url in urls {
@@ -252,7 +252,7 @@ mod tests {
     fn a_port_is_shared_among_those_who_say_so() {
         let bind = |port| {
             let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
-            Listeners::none(true).and(&[url], "listen-client-urls", Purpose::Everything)
+            Listeners::none(true).and(&[url], "listen-client-urls", Protocols::Everything)
         };
         let first = bind(0).unwrap();
         let port = first.addresses()[0].port();

@@ -24,7 +24,7 @@ use super::socket::Detached;
 use crate::api::Settings;
 use crate::api::auth::passwords::Passwords;
 use crate::api::auth::tokens::{TokenError, Tokens};
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::otel::Export;
 use crate::api::grpc::{Service, descriptors};
 use crate::metrics::Calls;
@@ -64,7 +64,7 @@ pub enum ServeError {
 ///
 /// # Errors
 /// Threads that cannot be started.
-pub fn serve<C: Coordinator>(
+pub fn serve<C: Backend>(
     listeners: Listeners,
     coordinators: Vec<Arc<C>>,
     settings: Settings,
@@ -259,7 +259,7 @@ fn prepare(stream: TcpStream) -> std::io::Result<std::net::TcpStream> {
 }
 
 /// One client thread: serves the connections it is dealt until the server stops.
-async fn serve_connections<C: Coordinator>(
+async fn serve_connections<C: Backend>(
     service: Arc<Service<C>>,
     mut accepted: mpsc::Receiver<Accepted>,
     mut grace: watch::Receiver<Option<Duration>>,

@@ -10,7 +10,7 @@ use proto::etcdserverpb as pb;
 use super::kv::{self, decode};
 use crate::api::auth::identity::{self, Caller};
 use crate::api::auth::passwords::Passwords;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::backpressure::Turn;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest, Frame};
@@ -57,7 +57,7 @@ impl AuthMethod {
     }
 }
 
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: AuthMethod,
     caller: Caller<'_>,
@@ -108,16 +108,13 @@ pub(crate) async fn unary<C: Coordinator>(
 }
 
 /// Refuses whoever would have a processor busy for nothing. The state has to be new: the machine would decide by that, too.
-async fn check_root<C: Coordinator>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-) -> Result<(), Status> {
+async fn check_root<C: Backend>(service: &Service<C>, caller: Caller<'_>) -> Result<(), Status> {
     service.coordinator.read_index().await?;
     identity::require_root(service, caller).await
 }
 
 /// Gives a token for a password.
-async fn authenticate<C: Coordinator>(
+async fn authenticate<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

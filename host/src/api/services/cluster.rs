@@ -11,13 +11,13 @@ use proto::etcdserverpb as pb;
 
 use super::kv::decode;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::{Coordinator, MemberInfo, RequestError};
+use crate::api::backend::{Backend, MemberInfo, RequestError};
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
 use crate::api::grpc::{Method, Service, check_metadata};
 use crate::raft::{ChangeRefused, MembershipChange};
 
-pub(crate) async fn member_list<C: Coordinator>(
+pub(crate) async fn member_list<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -43,7 +43,7 @@ fn member(member: MemberInfo) -> pb::Member {
 }
 
 /// Serves a call that changes the cluster.
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -88,7 +88,7 @@ pub(crate) async fn unary<C: Coordinator>(
     }
 }
 
-async fn member_add<C: Coordinator>(
+async fn member_add<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -116,7 +116,7 @@ async fn member_add<C: Coordinator>(
     Ok(answer(service, &response))
 }
 
-async fn change_membership<C: Coordinator>(
+async fn change_membership<C: Backend>(
     service: &Service<C>,
     change: MembershipChange,
 ) -> Result<Vec<pb::Member>, Status> {
@@ -125,7 +125,7 @@ async fn change_membership<C: Coordinator>(
 }
 
 /// These responses carry no revision, as in etcd.
-fn answer<C: Coordinator>(service: &Service<C>, response: &impl Message) -> Frame {
+fn answer<C: Backend>(service: &Service<C>, response: &impl Message) -> Frame {
     service.response(0, response)
 }
 
@@ -143,7 +143,7 @@ fn peer_urls(urls: &[String]) -> Result<Vec<Url>, Status> {
 }
 
 /// Only the leader serves it, and its answer has no header.
-async fn move_leader<C: Coordinator>(
+async fn move_leader<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

@@ -19,7 +19,7 @@ use proto::{etcdserverpb as pb, prefix_end};
 
 use super::quota;
 use crate::api::auth::identity::{self, Asker, Caller};
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
@@ -47,7 +47,7 @@ fn unknown(status: Status) -> Status {
     Status::new(Code::Unknown, status.message)
 }
 
-impl<C: Coordinator> Inner<'_, C> {
+impl<C: Backend> Inner<'_, C> {
     async fn request<T: Message + Default>(
         &self,
         kind: EtcdRequest,
@@ -183,7 +183,7 @@ pub(crate) struct Told {
     pub(crate) events: Arc<[Arc<WatchEvent>]>,
 }
 
-impl<C: Coordinator> Watching<'_, C> {
+impl<C: Backend> Watching<'_, C> {
     /// The next events; none if they are compacted.
     pub(crate) async fn next(&self) -> Result<Option<Told>, Status> {
         tokio::select! {
@@ -266,12 +266,12 @@ pub(crate) fn found(txn: &pb::TxnResponse, at: usize) -> &[KeyValue] {
 }
 
 /// Takes a claim back when its call ends before it was met, whether it failed or its client has gone away.
-pub(crate) struct Withdrawal<C: Coordinator> {
+pub(crate) struct Withdrawal<C: Backend> {
     coordinator: Arc<C>,
     request: Option<Bytes>,
 }
 
-impl<C: Coordinator> Withdrawal<C> {
+impl<C: Backend> Withdrawal<C> {
     pub(crate) fn new(service: &Service<C>, kind: EtcdRequest, message: &impl Message) -> Self {
         // Whoever made the claim was permitted to, and it is no loss to anybody that it goes.
         let request = Asker::host().ask(wire::etcd_request(kind, &message.encode_to_vec()));
@@ -284,7 +284,7 @@ impl<C: Coordinator> Withdrawal<C> {
     }
 }
 
-impl<C: Coordinator> Drop for Withdrawal<C> {
+impl<C: Backend> Drop for Withdrawal<C> {
     fn drop(&mut self) {
         let Some(request) = self.request.take() else { return };
         let coordinator = self.coordinator.clone();

@@ -16,7 +16,7 @@ use super::concurrency::{
 };
 use super::kv::decode;
 use crate::api::auth::identity::Caller;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::call::Gone;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
@@ -32,7 +32,7 @@ fn not_leader() -> Status {
     Status::new(Code::Unknown, "election: not leader")
 }
 
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -80,7 +80,7 @@ fn prefix(name: &[u8]) -> Vec<u8> {
 }
 
 /// Waits until the client leads.
-async fn campaign<C: Coordinator>(
+async fn campaign<C: Backend>(
     inner: &Inner<'_, C>,
     request: CampaignRequest,
 ) -> Result<Answer<CampaignResponse>, Status> {
@@ -112,7 +112,7 @@ async fn campaign<C: Coordinator>(
 }
 
 /// Sets the leader's value, if it leads. Gives the revision of the header.
-async fn proclaim<C: Coordinator>(
+async fn proclaim<C: Backend>(
     inner: &Inner<'_, C>,
     key: &Bytes,
     revision: i64,
@@ -139,7 +139,7 @@ fn resignation(key: &Bytes, revision: i64) -> pb::TxnRequest {
 }
 
 /// The key of whoever leads, if anyone does.
-async fn leader<C: Coordinator>(
+async fn leader<C: Backend>(
     inner: &Inner<'_, C>,
     name: &[u8],
     serializable: bool,
@@ -150,7 +150,7 @@ async fn leader<C: Coordinator>(
 }
 
 /// Serves Observe: the value of whoever leads, all that it proclaims from then on, and the next leader's.
-pub(crate) async fn observe<C: Coordinator>(
+pub(crate) async fn observe<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -183,7 +183,7 @@ pub(crate) async fn observe<C: Coordinator>(
 }
 
 /// Whoever leads, or is the first to.
-async fn next_leader<C: Coordinator>(
+async fn next_leader<C: Backend>(
     inner: &Inner<'_, C>,
     name: &[u8],
     serializable: bool,
@@ -209,7 +209,7 @@ async fn next_leader<C: Coordinator>(
 }
 
 /// Tells of every value that a leader proclaims, until its key is gone. False if the watch is lost before.
-async fn follow<C: Coordinator>(
+async fn follow<C: Backend>(
     service: &Service<C>,
     watch: &Watching<'_, C>,
     responses: &mut Responses<'_, '_>,

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::kv::decode;
 use crate::api::auth::identity::Caller;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::call::Gone;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
@@ -20,7 +20,7 @@ use crate::api::grpc::wire::Frame;
 use crate::api::grpc::{Service, check_metadata};
 
 /// etcd's, and of a member out of service what makes clients that look go to another one.
-fn serving_status<C: Coordinator>(service: &Service<C>) -> ServingStatus {
+fn serving_status<C: Backend>(service: &Service<C>) -> ServingStatus {
     let is_in_service = service.coordinator.in_service().now_or_never().is_some();
     match is_in_service && !*service.stopping.borrow() {
         true => ServingStatus::Serving,
@@ -33,7 +33,7 @@ fn health_response(status: ServingStatus) -> Frame {
 }
 
 /// Health.Check. Only the service "", which stands for all of them, is known. A learner serves none of this, as in etcd.
-pub(crate) fn check<C: Coordinator>(
+pub(crate) fn check<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -47,7 +47,7 @@ pub(crate) fn check<C: Coordinator>(
 }
 
 /// Health.List: a map with one entry, from "" to its status. Our copy of the protocol does not have it yet.
-pub(crate) fn list<C: Coordinator>(
+pub(crate) fn list<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -60,7 +60,7 @@ pub(crate) fn list<C: Coordinator>(
 }
 
 /// Health.Watch: the status now, and again when it changes. It ends when the client or the server does.
-pub(crate) async fn watch<C: Coordinator>(
+pub(crate) async fn watch<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -91,7 +91,7 @@ pub(crate) async fn watch<C: Coordinator>(
 }
 
 /// Waits until the status is another one, as far as it is not the end of the server.
-async fn next_status<C: Coordinator>(service: &Service<C>, told: ServingStatus) -> ServingStatus {
+async fn next_status<C: Backend>(service: &Service<C>, told: ServingStatus) -> ServingStatus {
     match told {
         ServingStatus::Serving => {
             service.coordinator.out_of_service().await;

@@ -9,7 +9,7 @@ use proto::etcdserverpb::CompactionRequest;
 
 use super::quota;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::{Answered, Coordinator};
+use crate::api::backend::{Backend, ReadResponse};
 use crate::api::grpc::backpressure::Turn;
 use crate::api::grpc::call::{Gone, Responder};
 use crate::api::grpc::status::{Code, Status};
@@ -19,7 +19,7 @@ use crate::metrics::metrics;
 use crate::runtime::{Admission, Route};
 
 /// Serves a call with one response message.
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -49,7 +49,7 @@ pub(crate) async fn unary<C: Coordinator>(
 }
 
 /// Has the machine serve a request that it has admitted. `message_bytes` is the size of what the client sent.
-pub(crate) async fn serve<C: Coordinator>(
+pub(crate) async fn serve<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     (kind, request, message_bytes): (EtcdRequest, Bytes, usize),
@@ -63,7 +63,7 @@ pub(crate) async fn serve<C: Coordinator>(
 }
 
 /// The same for the calls that operators make.
-pub(crate) async fn unary_of_operators<C: Coordinator>(
+pub(crate) async fn unary_of_operators<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -78,7 +78,7 @@ pub(crate) async fn unary_of_operators<C: Coordinator>(
     }
 }
 
-pub(crate) async fn propose<C: Coordinator>(
+pub(crate) async fn propose<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     kind: EtcdRequest,
@@ -96,13 +96,13 @@ pub(crate) async fn propose<C: Coordinator>(
 
 /// Answers a query, once the state is new enough and the client owes no more reading than it may. Who asks is found out by
 /// the same state: what it says of users and permissions may have changed a moment ago.
-async fn read<C: Coordinator>(
+async fn read<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
     admission: Admission,
     turn: &mut Turn<'_>,
-) -> Result<Answered, Status> {
+) -> Result<ReadResponse, Status> {
     if admission.route == Route::Read {
         service.coordinator.read_index().await?;
     }
@@ -111,7 +111,7 @@ async fn read<C: Coordinator>(
     Ok(service.coordinator.query(request, admission.heavy).await?)
 }
 
-pub(crate) async fn query<C: Coordinator>(
+pub(crate) async fn query<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
@@ -123,7 +123,7 @@ pub(crate) async fn query<C: Coordinator>(
 }
 
 /// A compaction is answered when it is decided; a `physical` one, when this member's storage is rid of what it removes.
-async fn compact<C: Coordinator>(
+async fn compact<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -139,7 +139,7 @@ async fn compact<C: Coordinator>(
     Ok(frame)
 }
 
-async fn hash<C: Coordinator>(
+async fn hash<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     kind: OwnRequest,
@@ -150,15 +150,15 @@ async fn hash<C: Coordinator>(
     let admission = service.coordinator.admit(&request)?;
     check_metadata(service, caller, false)?;
     let seconds = match kind {
-        OwnRequest::Hash => &metrics().works.hash_seconds,
-        _ => &metrics().works.hash_rev_seconds,
+        OwnRequest::Hash => &metrics().maintenance.hash_seconds,
+        _ => &metrics().maintenance.hash_rev_seconds,
     };
     let _timer = seconds.start_timer();
     query(service, caller, request, admission, turn).await
 }
 
 /// Serves RangeStream: one query a message, and the next one only when the client has room for its answer.
-pub(crate) async fn range_stream<C: Coordinator>(
+pub(crate) async fn range_stream<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

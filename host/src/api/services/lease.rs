@@ -8,7 +8,7 @@ use proto::instar::kv::auth_check::Right;
 use super::kv::{self, decode, decode_streamed};
 use super::quota;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::{Coordinator, RequestError};
+use crate::api::backend::{Backend, RequestError};
 use crate::api::grpc::backpressure::Turn;
 use crate::api::grpc::call::Gone;
 use crate::api::grpc::status::{Code, Status};
@@ -20,7 +20,7 @@ use crate::api::grpc::{Method, Service, check_metadata};
 const NO_TIME: i64 = -1;
 
 /// Serves a call with one response message.
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -47,7 +47,7 @@ pub(crate) async fn unary<C: Coordinator>(
 }
 
 /// Grants a lease, of an id that is drawn here if the client has chosen none, and of a time that survives an election.
-async fn grant<C: Coordinator>(
+async fn grant<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -69,7 +69,7 @@ async fn grant<C: Coordinator>(
     kv::propose(service, caller, EtcdRequest::LeaseGrant, request, bytes).await
 }
 
-async fn time_to_live<C: Coordinator>(
+async fn time_to_live<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -98,7 +98,7 @@ async fn time_to_live<C: Coordinator>(
 }
 
 /// What the machine knows of a lease; none if it was revoked in between.
-async fn known<C: Coordinator>(
+async fn known<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -118,7 +118,7 @@ async fn known<C: Coordinator>(
 }
 
 /// Serves LeaseKeepAlive: one answer for each message, in turn.
-pub(crate) async fn keep_alive<C: Coordinator>(
+pub(crate) async fn keep_alive<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -146,7 +146,7 @@ pub(crate) async fn keep_alive<C: Coordinator>(
 }
 
 /// Answers one message. A lease that is not there has no time.
-async fn renew<C: Coordinator>(
+async fn renew<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

@@ -11,12 +11,12 @@ use super::concurrency::{
 };
 use super::kv::decode;
 use crate::api::auth::identity::Caller;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{EtcdRequest, Frame};
 use crate::api::grpc::{Method, Service, check_metadata};
 
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -41,7 +41,7 @@ pub(crate) async fn unary<C: Coordinator>(
 }
 
 /// Waits until the lock is the client's. Gives the revision of the header, and the key that stands for the ownership.
-async fn lock<C: Coordinator>(
+async fn lock<C: Backend>(
     inner: &Inner<'_, C>,
     request: LockRequest,
 ) -> Result<(u64, Bytes), Status> {

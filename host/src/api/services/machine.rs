@@ -10,7 +10,7 @@ use proto::instar::v1 as pb;
 use super::kv::{decode, decode_streamed};
 use super::quota;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::{Coordinator, MachineRequest};
+use crate::api::backend::{Backend, MachineRequest};
 use crate::api::grpc::call::Gone;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
@@ -28,7 +28,7 @@ pub(crate) fn check_right<C>(service: &Service<C>) -> Result<(), Status> {
     Err(Status::new(Code::PermissionDenied, message))
 }
 
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -66,7 +66,7 @@ pub(crate) async fn unary<C: Coordinator>(
 }
 
 /// Refuses a caller who is not root, and an activation after which the caller would not be.
-async fn authorise<C: Coordinator>(
+async fn authorise<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &MachineRequest,
@@ -100,7 +100,7 @@ async fn authorise<C: Coordinator>(
     Ok(())
 }
 
-async fn upgrade<C: Coordinator>(
+async fn upgrade<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -115,7 +115,7 @@ async fn upgrade<C: Coordinator>(
 }
 
 /// Machine.Put: one answer once the whole component is in the state.
-pub(crate) async fn put<C: Coordinator>(
+pub(crate) async fn put<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -136,7 +136,7 @@ pub(crate) async fn put<C: Coordinator>(
 }
 
 /// Machine.Shadow: how a rehearsal stands, again and again, and at last how it went. It ends with the call.
-pub(crate) async fn shadow<C: Coordinator>(
+pub(crate) async fn shadow<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -163,7 +163,7 @@ pub(crate) async fn shadow<C: Coordinator>(
 }
 
 /// A component that comes in piece by piece, from someone who may bring one: all of it as one message.
-pub(crate) async fn receive<C: Coordinator>(
+pub(crate) async fn receive<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {

@@ -14,14 +14,14 @@ use ring::digest::{Context, SHA256};
 use super::kv::{decode, decode_streamed};
 use super::quota::quota_bytes;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::{Coordinator, SnapshotFile};
+use crate::api::backend::{Backend, SnapshotFile};
 use crate::api::grpc::call::{Gone, Responder};
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{Frame, ResponseHeader};
 use crate::api::grpc::{Service, check_metadata, check_stream_metadata, unless_gone};
 
 /// Maintenance.Status: this member's own view, which needs no leader.
-pub(crate) async fn status<C: Coordinator>(
+pub(crate) async fn status<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -62,7 +62,7 @@ fn alarm_text(alarm: &Alarm) -> String {
 }
 
 /// Maintenance.Defragment: of this member alone. As in etcd, the response has no header.
-pub(crate) async fn defragment<C: Coordinator>(
+pub(crate) async fn defragment<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -76,7 +76,7 @@ pub(crate) async fn defragment<C: Coordinator>(
 
 /// Maintenance.Snapshot: a database file of etcd's in small messages, and at last its SHA-256, as etcd sends them. A
 /// learner serves it, too.
-pub(crate) async fn snapshot<C: Coordinator>(
+pub(crate) async fn snapshot<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -150,7 +150,7 @@ fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> Frame {
 
 /// Maintenance.Downgrade. There is no earlier version of this program that a cluster could go back to, so no target is
 /// valid, and no downgrade is ever under way; to cancel that is no error in etcd either.
-pub(crate) async fn downgrade<C: Coordinator>(
+pub(crate) async fn downgrade<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

@@ -14,7 +14,7 @@ use super::kv::decode;
 use super::machine::{check_right, receive};
 use super::quota;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::{Coordinator, ModuleRequest};
+use crate::api::backend::{Backend, ModuleRequest};
 use crate::api::grpc::call::Gone;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
@@ -22,9 +22,9 @@ use crate::api::grpc::wire::Frame;
 use crate::api::grpc::{Method, Service, check_metadata, refuse_learner};
 use crate::api::http::body::RequestBody;
 use crate::api::http::{Answer, JSON, answer, gateway};
-use crate::runtime::{Export, Line, Page, Work};
+use crate::runtime::{Export, Line, Page, Usage};
 
-pub(crate) async fn unary<C: Coordinator>(
+pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -67,7 +67,7 @@ pub(crate) async fn unary<C: Coordinator>(
 }
 
 /// Module.Put: one answer once the whole component is in the state.
-pub(crate) async fn put<C: Coordinator>(
+pub(crate) async fn put<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -87,9 +87,9 @@ pub(crate) async fn put<C: Coordinator>(
     Ok(Ok(()))
 }
 
-fn statistics<C: Coordinator>(service: &Service<C>) -> pb::ModuleStatistics {
+fn statistics<C: Backend>(service: &Service<C>) -> pb::ModuleStatistics {
     let works = service.coordinator.module_journal().map(|journal| journal.works());
-    let work = |(name, export, work): (String, Export, Work)| pb::ModuleWork {
+    let work = |(name, export, work): (String, Export, Usage)| pb::ModuleWork {
         name,
         export: export.name().to_owned(),
         runs: work.runs,
@@ -101,7 +101,7 @@ fn statistics<C: Coordinator>(service: &Service<C>) -> pb::ModuleStatistics {
 }
 
 /// Module.Logs: the lines that are kept, and then those that come.
-pub(crate) async fn logs<C: Coordinator>(
+pub(crate) async fn logs<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -142,7 +142,7 @@ pub(crate) async fn logs<C: Coordinator>(
 
 /// Whether the cluster has neither a module of a name nor a component of one: who follows it would wait for ever. Without a
 /// leader nobody knows, and what is logged is shown all the same.
-async fn is_unknown<C: Coordinator>(service: &Service<C>, name: &str) -> bool {
+async fn is_unknown<C: Backend>(service: &Service<C>, name: &str) -> bool {
     let modules = service.coordinator.module(ModuleRequest::List).await;
     modules.is_ok_and(|modules| {
         // One that is on its way has no name yet.
@@ -161,7 +161,7 @@ fn lines(page: Page) -> pb::ModuleLogLines {
     pb::ModuleLogLines { lines: page.lines.into_iter().map(line).collect(), dropped: page.dropped }
 }
 
-async fn call<C: Coordinator>(
+async fn call<C: Backend>(
     service: &Service<C>,
     request: pb::CallModuleRequest,
 ) -> Result<pb::CallModuleResponse, Status> {
@@ -175,7 +175,7 @@ async fn call<C: Coordinator>(
 }
 
 /// `POST /instar/v1/modules/<name>/<procedure>`: the body is the argument, and the answer's body the result.
-pub(crate) async fn serve_http<C: Coordinator>(
+pub(crate) async fn serve_http<C: Backend>(
     service: &Arc<Service<C>>,
     path: &str,
     request: Request<RequestBody>,

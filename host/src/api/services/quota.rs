@@ -11,7 +11,7 @@ use proto::etcdserverpb::request_op::Request as Op;
 
 use crate::api::Settings;
 use crate::api::auth::identity::Asker;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
@@ -33,7 +33,7 @@ pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
 }
 
 /// Refuses a request that the quota has no room for.
-pub(crate) async fn check<C: Coordinator>(
+pub(crate) async fn check<C: Backend>(
     service: &Service<C>,
     kind: EtcdRequest,
     message: &Bytes,
@@ -49,14 +49,14 @@ pub(crate) async fn check<C: Coordinator>(
 
 /// To be called before a module's procedure is. What it writes nobody knows before it runs, and perhaps it makes room: so
 /// it is let go on, and under the alarm what it puts is refused, be it keys or rows of its own.
-pub(crate) async fn check_procedure<C: Coordinator>(service: &Service<C>, argument: &Bytes) {
+pub(crate) async fn check_procedure<C: Backend>(service: &Service<C>, argument: &Bytes) {
     if !has_room(service, KV_OVERHEAD_BYTES + argument.len() as u64) {
         raise_alarm(service).await;
     }
 }
 
 /// Refuses a component that the quota has no room for. That is no reason for an alarm: others may go on writing.
-pub(crate) fn check_component<C: Coordinator>(
+pub(crate) fn check_component<C: Backend>(
     service: &Service<C>,
     component: &Bytes,
 ) -> Result<(), Status> {
@@ -71,12 +71,12 @@ pub(crate) fn check_component<C: Coordinator>(
     Err(Status::new(Code::ResourceExhausted, message))
 }
 
-fn has_room<C: Coordinator>(service: &Service<C>, cost: u64) -> bool {
+fn has_room<C: Backend>(service: &Service<C>, cost: u64) -> bool {
     let Ok(quota_bytes) = u64::try_from(quota_bytes(&service.settings)) else { return true };
     cost == 0 || service.coordinator.db_size_bytes().saturating_add(cost) < quota_bytes
 }
 
-async fn raise_alarm<C: Coordinator>(service: &Service<C>) {
+async fn raise_alarm<C: Backend>(service: &Service<C>) {
     let alarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Activate.into(),
         member_id: service.settings.member_id,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::kv::decode_streamed;
 use crate::api::auth::identity::{self, Caller};
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::Service;
 use crate::api::grpc::call::Gone;
 use crate::api::grpc::direct_send::Loan;
@@ -43,7 +43,7 @@ const EVENT_PREV_KV: u32 = 3;
 const PREVIOUS_AT_ONCE: usize = 16;
 
 /// Serves a stream until the client gives it up. That the client has ended its side is no end: it can still be told.
-pub(crate) async fn serve<C: Coordinator>(
+pub(crate) async fn serve<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -119,7 +119,7 @@ struct Direct<C> {
     header: ResponseHeader,
 }
 
-impl<C: Coordinator> Shortcut for Direct<C> {
+impl<C: Backend> Shortcut for Direct<C> {
     fn send(&mut self, message: &WatchMessage) -> bool {
         // Previous values take queries, which the hub has no time for. No loan is large enough for what needs fragments.
         let WatchMessage::Events { id, revision, events, prev_kv: false, .. } = message else {
@@ -199,7 +199,7 @@ fn with_jitter(interval: Duration) -> Duration {
 
 /// Why a client may not have the watcher that it asks for, as etcd's clients look for it: they show another token for the
 /// first two, and ask again.
-async fn refusal<C: Coordinator>(
+async fn refusal<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &pb::WatchRequest,
@@ -247,7 +247,7 @@ fn take(stream: &WatchStream<'_>, request: pb::WatchRequest) {
     }
 }
 
-fn send<C: Coordinator>(
+fn send<C: Backend>(
     service: &Service<C>,
     message: WatchMessage,
     previous: &[Option<Bytes>],

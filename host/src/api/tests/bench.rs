@@ -11,7 +11,7 @@ struct Nothing {
     watches: FakeHub,
 }
 
-impl Coordinator for Nothing {
+impl Backend for Nothing {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
         // Field 3 of the inner message is a range.
         let is_range = request.get(2..5).is_some_and(|bytes| bytes.contains(&0x1a));
@@ -19,13 +19,13 @@ impl Coordinator for Nothing {
         Ok(Admission { route, heavy: false })
     }
 
-    async fn propose(&self, _request: Bytes) -> Result<Proposed, RequestError> {
+    async fn propose(&self, _request: Bytes) -> Result<WriteResponse, RequestError> {
         tokio::task::yield_now().await;
-        Ok(Proposed { revision: 1, body: Bytes::new() })
+        Ok(WriteResponse { revision: 1, body: Bytes::new() })
     }
 
-    async fn query(&self, _: Bytes, _: bool) -> Result<Answered, RequestError> {
-        Ok(Answered { revision: 1, body: self.body.clone(), next: None })
+    async fn query(&self, _: Bytes, _: bool) -> Result<ReadResponse, RequestError> {
+        Ok(ReadResponse { revision: 1, body: self.body.clone(), next: None })
     }
 
     async fn read_index(&self) -> Result<(), RequestError> {
@@ -65,8 +65,8 @@ impl Coordinator for Nothing {
         Err(RequestError::Stopped)
     }
 
-    fn standing(&self) -> Standing {
-        Standing { raft_term: 2, leader: 1, is_learner: false }
+    fn standing(&self) -> RaftStatus {
+        RaftStatus { raft_term: 2, leader: 1, is_learner: false }
     }
 
     fn status(&self) -> NodeStatus {

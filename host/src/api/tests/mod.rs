@@ -30,8 +30,8 @@ use tokio::sync::{Notify, watch};
 use self::auth::FakeUsers;
 use super::backend::MachineRequest;
 use super::{
-    Answered, Coordinator, Listeners, MemberInfo, NodeStatus, Proposed, RequestError, Server,
-    Settings, SnapshotFile, Standing, serve,
+    Backend, Listeners, MemberInfo, NodeStatus, RaftStatus, ReadResponse, RequestError, Server,
+    Settings, SnapshotFile, WriteResponse, serve,
 };
 use crate::apply::{EventFeed, TokenKey, WatchEvent};
 use crate::metrics::Calls;
@@ -133,7 +133,7 @@ impl Fake {
         }
     }
 
-    async fn range(&self, range: pb::RangeRequest) -> Answered {
+    async fn range(&self, range: pb::RangeRequest) -> ReadResponse {
         let revision = self.revision.load(Ordering::SeqCst);
         if range.key == KEY_THAT_WAITS {
             self.wait().await;
@@ -146,11 +146,11 @@ impl Fake {
         };
         let kv = proto::mvccpb::KeyValue { key: range.key, value, ..Default::default() };
         let response = pb::RangeResponse { kvs: vec![kv], count: 1, ..Default::default() };
-        Answered { revision, body: response.encode_to_vec().into(), next: None }
+        ReadResponse { revision, body: response.encode_to_vec().into(), next: None }
     }
 
     /// Three messages, of which each has one key.
-    async fn range_stream(&self, step: kv::RangeStreamStep) -> Answered {
+    async fn range_stream(&self, step: kv::RangeStreamStep) -> ReadResponse {
         let mut answered = self.range(step.range.clone().unwrap_or_default()).await;
         answered.revision = 7;
         if step.sent_count < 2 {
@@ -177,7 +177,7 @@ fn parse(request: &[u8]) -> Result<kv::request::Kind, RequestError> {
     Ok(kind)
 }
 
-impl Coordinator for Fake {
+impl Backend for Fake {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
         let kind = parse(request)?;
         let route = match &kind {
@@ -194,7 +194,7 @@ impl Coordinator for Fake {
         Ok(Admission { route, heavy })
     }
 
-    async fn propose(&self, request: Bytes) -> Result<Proposed, RequestError> {
+    async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
         self.check_leader()?;
         self.users.note(&request);
         if let kv::request::Kind::Etcd(etcd) = parse(&request)?
@@ -208,14 +208,14 @@ impl Coordinator for Fake {
             self.raised.fetch_add(1, Ordering::SeqCst);
         }
         let revision = self.revision.fetch_add(1, Ordering::SeqCst) + 1;
-        Ok(Proposed { revision, body: Bytes::new() })
+        Ok(WriteResponse { revision, body: Bytes::new() })
     }
 
-    async fn query(&self, request: Bytes, _heavy: bool) -> Result<Answered, RequestError> {
+    async fn query(&self, request: Bytes, _heavy: bool) -> Result<ReadResponse, RequestError> {
         self.users.note(&request);
         match parse(&request)? {
             kv::request::Kind::Etcd(etcd) if etcd.alarm.is_some() => {
-                Ok(Answered { revision: 9, body: Bytes::new(), next: None })
+                Ok(ReadResponse { revision: 9, body: Bytes::new(), next: None })
             }
             kv::request::Kind::Etcd(etcd) => Ok(self.range(etcd.range.unwrap_or_default()).await),
             kv::request::Kind::RangeStreamStep(step) => Ok(self.range_stream(step).await),
@@ -225,11 +225,11 @@ impl Coordinator for Fake {
                     hash_revision: request.revision,
                     ..Default::default()
                 };
-                Ok(Answered { revision: 9, body: response.encode_to_vec().into(), next: None })
+                Ok(ReadResponse { revision: 9, body: response.encode_to_vec().into(), next: None })
             }
             _ => {
                 let response = pb::HashResponse { hash: 6, ..Default::default() };
-                Ok(Answered { revision: 9, body: response.encode_to_vec().into(), next: None })
+                Ok(ReadResponse { revision: 9, body: response.encode_to_vec().into(), next: None })
             }
         }
     }
@@ -290,12 +290,12 @@ impl Coordinator for Fake {
         Ok(SnapshotFile { file, size_bytes: size_bytes as u64 })
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> RaftStatus {
         let has_leader = !self.has_no_leader.load(Ordering::SeqCst);
         if !has_leader {
             self.leaderless_looks.fetch_add(1, Ordering::SeqCst);
         }
-        Standing {
+        RaftStatus {
             raft_term: 2,
             leader: if has_leader { 0xa1 } else { 0 },
             is_learner: self.is_learner.load(Ordering::SeqCst),

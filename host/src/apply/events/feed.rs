@@ -20,7 +20,7 @@ use instar_storage::{Overlay, TableId, Tables};
 use tokio::sync::Notify;
 
 use super::event::WatchEvent;
-use super::prefix_filter::Attention;
+use super::prefix_filter::PrefixFilter;
 use crate::runtime::Outcome;
 
 /// The table whose rows are events; what else the machine names is for others.
@@ -43,7 +43,7 @@ pub struct EventBatch {
 #[derive(Debug, Default)]
 struct Subscriber {
     is_active: AtomicBool,
-    attention: Arc<Attention>,
+    attention: Arc<PrefixFilter>,
     queue: Mutex<Queue>,
     /// Told when the queue is to be taken.
     woken: Notify,
@@ -130,7 +130,7 @@ impl EventFeed {
 
     /// Where a subscriber says what it is to be woken for. What was published before was not compared with it: if the revision
     /// has changed by then, [`EventFeed::hurry`].
-    pub fn attention(&self, number: usize) -> Arc<Attention> {
+    pub fn attention(&self, number: usize) -> Arc<PrefixFilter> {
         self.subscribers.get(number).map(|it| it.attention.clone()).unwrap_or_default()
     }
 

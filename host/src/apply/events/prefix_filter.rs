@@ -12,7 +12,7 @@ const PREFIX_BYTES_MAX: usize = 63;
 const BUCKETS: usize = 1 << 16;
 
 #[derive(Debug)]
-pub struct Attention {
+pub struct PrefixFilter {
     /// How many watchers there are in each bucket.
     watchers: Box<[AtomicU32]>,
     /// A bit for each bucket that has any: few enough to stay in the caches of the thread that asks for every write.
@@ -23,9 +23,9 @@ pub struct Attention {
     lengths: AtomicU64,
 }
 
-impl Default for Attention {
-    fn default() -> Attention {
-        Attention {
+impl Default for PrefixFilter {
+    fn default() -> PrefixFilter {
+        PrefixFilter {
             watchers: std::iter::repeat_with(AtomicU32::default).take(BUCKETS).collect(),
             watched: std::iter::repeat_with(AtomicU64::default).take(BUCKETS / 64).collect(),
             of_length: std::array::from_fn(|_| AtomicU32::default()),
@@ -34,7 +34,7 @@ impl Default for Attention {
     }
 }
 
-impl Attention {
+impl PrefixFilter {
     /// Adds a watcher of keys that begin so. What is published from now on is compared with it.
     ///
     /// This and `remove` are for one thread.
@@ -114,7 +114,7 @@ mod tests {
     /// With 5,000 watchers a client runtime was woken for every fourth key that none of them watched.
     #[test]
     fn thousands_of_watchers_leave_other_keys_of_no_concern() {
-        let (attention, key) = (Attention::default(), |number| format!("/pods/{number:08}"));
+        let (attention, key) = (PrefixFilter::default(), |number| format!("/pods/{number:08}"));
         (0..5_000).for_each(|number| attention.add(key(number).as_bytes()));
         let wrong = (5_000..15_000).filter(|number| attention.concerns(key(*number).as_bytes()));
         let wrong = wrong.count();
@@ -128,7 +128,7 @@ mod tests {
             let length = random.random_range(0..100);
             (0..length).map(|_| random.random_range(b'a'..b'c')).collect()
         };
-        let (attention, mut prefixes) = (Attention::default(), Vec::new());
+        let (attention, mut prefixes) = (PrefixFilter::default(), Vec::new());
         let mut wrong = 0;
         for _ in 0..20_000 {
             match random.random_range(0..3) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::logging;
-use instar_storage::host_table::name_of;
+use instar_storage::host_table::digest_name;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 
@@ -22,7 +22,7 @@ use crate::apply::dispatch::Execution;
 use crate::apply::handles::Handle;
 use crate::apply::stall::Hindrance;
 use crate::raft::types::Entry;
-use crate::runtime::{Fault, Machine, Machines};
+use crate::runtime::{ComponentRegistry, Fault, Machine};
 
 /// How long a member waits before it proposes again what did not come through.
 const RETRY: Duration = Duration::from_millis(100);
@@ -77,8 +77,8 @@ impl Applier {
         machine_commands::write_slots(overlay, &slots)?;
         overlay.finish_entry();
         tracing::error!(
-            machine = name_of(&self.machine.digest()),
-            previous = name_of(&previous.digest()),
+            machine = digest_name(&self.machine.digest()),
+            previous = digest_name(&previous.digest()),
             index = execution.commands.first().map(|command| command.index),
             "the new machine failed on an entry that the previous one can apply, which is back: {fault}"
         );
@@ -88,11 +88,11 @@ impl Applier {
 }
 
 /// Proposes to go back from machines that fail on queries. It runs on the raft runtime, as long as the member does.
-pub async fn mind_queries(machines: Arc<Machines>, shard: Arc<Handle>) {
+pub async fn mind_queries(machines: Arc<ComponentRegistry>, shard: Arc<Handle>) {
     let mut failing = machines.failing();
     while failing.changed().await.is_ok() {
         let Some(digest) = *failing.borrow_and_update() else { continue };
-        let machine = name_of(&digest);
+        let machine = digest_name(&digest);
         while machines.active().digest() == digest {
             let expected_active = Bytes::copy_from_slice(&digest);
             let rollback = Kind::Rollback(pb::Rollback { expected_active });

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use instar_config::limits;
-use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, name_of};
+use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, digest_name};
 use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
 use proto::instar::log as pb;
@@ -60,7 +60,7 @@ impl From<Rejection> for Failed {
 }
 
 /// What a command has to know of the cluster, the same on every member.
-pub struct Circumstances<'a> {
+pub struct CommandContext<'a> {
     pub active: MachineDigest,
     pub description: &'a Description,
     pub voters: Vec<u64>,
@@ -77,7 +77,7 @@ pub fn kind_of(command: &Command) -> Option<Kind> {
 pub fn carry_out(
     command: Option<Kind>,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<Result<Bytes, Rejection>, StorageError> {
     match try_carry_out(command, overlay, circumstances) {
         Ok(()) => Ok(Ok(Bytes::new())),
@@ -92,7 +92,7 @@ pub fn carry_out(
 fn try_carry_out(
     command: Option<Kind>,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let unknown = || refuse(INVALID_ARGUMENT, "this is no command that this version knows");
     match command.ok_or_else(unknown)? {
@@ -119,7 +119,7 @@ fn try_carry_out(
 fn put_chunk(
     chunk: &pb::PutChunk,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let digest = digest_of(&chunk.digest)?;
     if chunk.size_bytes == 0 || chunk.size_bytes > limits::COMPONENT_BYTES as u64 {
@@ -165,7 +165,7 @@ fn next_number(tables: &impl Tables) -> Result<u64, StorageError> {
 /// Drops components that nobody runs or could go back to, the oldest first, so that there is room for one more.
 fn make_room(
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
     for_module: bool,
 ) -> Result<(), StorageError> {
     let slots = slots(overlay)?;
@@ -235,7 +235,7 @@ fn note_ready(ready: &pb::Ready, overlay: &mut Overlay) -> Result<(), Failed> {
 fn activate_machine(
     activate: &pb::Activate,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let digest = digest_of(&activate.digest)?;
     expect(&activate.expected_active, circumstances)?;
@@ -302,7 +302,7 @@ fn activate_machine(
 fn roll_back(
     rollback: &pb::Rollback,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     expect(&rollback.expected_active, circumstances)?;
     let before = slots(overlay)?;
@@ -336,11 +336,11 @@ pub fn write_slots(overlay: &mut Overlay, slots: &pb::Slots) -> Result<(), Stora
     overlay.put(HOST_TABLE, SLOTS_ROW, &slots.encode_to_vec())
 }
 
-pub(crate) fn expect(expected: &[u8], circumstances: &Circumstances<'_>) -> Result<(), Rejection> {
+pub(crate) fn expect(expected: &[u8], circumstances: &CommandContext<'_>) -> Result<(), Rejection> {
     if expected == circumstances.active {
         return Ok(());
     }
-    let active = name_of(&circumstances.active);
+    let active = digest_name(&circumstances.active);
     Err(refuse(
         FAILED_PRECONDITION,
         format!(
@@ -367,7 +367,7 @@ pub(crate) fn whole(
     match blob(tables, digest)? {
         Some(blob) if is_whole(&blob) && blob.for_module == for_module => Ok(blob),
         _ => {
-            let (what, name) = (if for_module { "the module " } else { "" }, name_of(digest));
+            let (what, name) = (if for_module { "the module " } else { "" }, digest_name(digest));
             let message = format!("{what}{name} is not there, or not whole: put it first");
             Err(refuse(NOT_FOUND, message).into())
         }

@@ -9,7 +9,7 @@ use instar_config::{ARCHITECTURE, Environment, check_support};
 use instar_storage::Overlay;
 use proto::instar::log as pb;
 
-use super::commands::{Circumstances, FAILED_PRECONDITION, Failed, refuse, slots, write_slots};
+use super::commands::{CommandContext, FAILED_PRECONDITION, Failed, refuse, slots, write_slots};
 use crate::apply::stall::Hindrance;
 use crate::raft::types::StoredMembership;
 
@@ -75,7 +75,7 @@ pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Op
 pub fn settle(
     settle: &pb::Settle,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let mut slots = slots(overlay)?;
     let target = Environment::parse(&settle.environment);

@@ -24,7 +24,8 @@ use crate::node::prepare::replay::replay;
 use crate::node::prepare::{MachineKeeper, Refusal};
 use crate::raft::types::Entry;
 use crate::runtime::{
-    self, CallError, Description, Fault, Machine, Machines, Outcome, RuntimeError, UpkeepError,
+    self, CallError, ComponentRegistry, Description, Fault, Machine, Outcome, RuntimeError,
+    StepError,
 };
 
 /// How long each part of a rehearsal may go on: the migration and the machine's own checks, the last entries, these once more
@@ -82,10 +83,10 @@ impl MachineKeeper {
             move || rehearse(&machine, (&slots, before.description()), view, &commands);
         match tokio::task::spawn_blocking(rehearsing).await {
             Ok(Ok(rehearsal)) => ready.rehearsal = rehearsal,
-            Ok(Err(UpkeepError::Failed(CallError::Local(failure)))) => {
+            Ok(Err(StepError::Failed(CallError::Local(failure)))) => {
                 return Err(RuntimeError::from(CallError::from(failure)).into());
             }
-            Ok(Err(UpkeepError::Unfit(reason))) => ready.refusal = reason,
+            Ok(Err(StepError::Unfit(reason))) => ready.refusal = reason,
             Ok(Err(error)) if schema_version == from_schema => {
                 ready.refusal = format!("it finds the rows in disorder: {error}");
             }
@@ -103,7 +104,7 @@ impl MachineKeeper {
 
 /// The slots of a state, and the machine that ran then: by now it may be another one, of another schema. None if that machine
 /// is not here any more.
-pub fn standing(machines: &Machines, view: &View) -> Option<(pb::Slots, Machine)> {
+pub fn standing(machines: &ComponentRegistry, view: &View) -> Option<(pb::Slots, Machine)> {
     Some((crate::apply::slots(view).ok()?, machines.compiled(&view.mark().machine)?))
 }
 
@@ -114,7 +115,7 @@ pub fn rehearse(
     (slots, active): (&pb::Slots, &Description),
     view: Arc<View>,
     commands: &[runtime::Entry],
-) -> Result<Option<pb::Rehearsal>, UpkeepError> {
+) -> Result<Option<pb::Rehearsal>, StepError> {
     let from_schema = schema::of_rows(slots, active);
     let migrated = machine.rehearse(from_schema, view.clone(), REHEARSAL_TIME)?;
     let activated = as_activated(slots, active, machine);

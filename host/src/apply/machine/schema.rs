@@ -15,7 +15,7 @@ use instar_storage::{Overlay, TableId, TableKind};
 use proto::instar::log as pb;
 
 use super::commands::{
-    Circumstances, FAILED_PRECONDITION, Failed, expect, refuse, slots, write_slots,
+    CommandContext, FAILED_PRECONDITION, Failed, expect, refuse, slots, write_slots,
 };
 use crate::runtime::{Description, Migrated};
 
@@ -187,7 +187,7 @@ pub fn locked(slots: &pb::Slots, description: &Description) -> Vec<TableId> {
 pub fn finalise(
     finalise: &pb::Finalise,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     expect(&finalise.expected_active, circumstances)?;
     let stored = slots(overlay)?;

@@ -39,7 +39,7 @@ use crate::runtime::{self, ApplyError, Cost, Machine, Outcome};
 
 /// Where the apply thread finds the rehearsal that is under way. There is one at a time.
 #[derive(Default)]
-pub struct Shadows {
+pub struct ShadowSlot {
     tap: ArcSwapOption<Tap>,
     is_busy: AtomicBool,
 }
@@ -110,13 +110,13 @@ pub enum ShadowRefused {
     System(#[from] std::io::Error),
 }
 
-impl Shadows {
+impl ShadowSlot {
     /// Begins to show a machine what is applied from now on. `view` is a state of the active one.
     pub fn begin(
         self: &Arc<Self>,
         machine: Machine,
         view: &View,
-    ) -> Result<Rehearsal, ShadowRefused> {
+    ) -> Result<ShadowRun, ShadowRefused> {
         let tables = &machine.description().tables;
         // Tables that the state does not have yet are empty, as they are when the machine is activated.
         let differs = |table: &&TableSpec| match view.kind(table.id) {
@@ -147,7 +147,7 @@ impl Shadows {
             return Err(error.into());
         }
         self.tap.store(Some(Arc::new(Tap { batches, rehearsed: rehearsed.clone() })));
-        Ok(Rehearsal { shadows: self.clone(), rehearsed, started: Instant::now() })
+        Ok(ShadowRun { shadows: self.clone(), rehearsed, started: Instant::now() })
     }
 
     fn offer(&self, tap: &Arc<Tap>, batch: ShadowBatch) {
@@ -297,13 +297,13 @@ fn add(sum: &mut pb::MachineCost, cost: Cost) {
 }
 
 /// A rehearsal under way. Without it, it ends.
-pub struct Rehearsal {
-    shadows: Arc<Shadows>,
+pub struct ShadowRun {
+    shadows: Arc<ShadowSlot>,
     rehearsed: Arc<Rehearsed>,
     started: Instant,
 }
 
-impl Rehearsal {
+impl ShadowRun {
     /// How it stands.
     pub fn report(&self) -> pb::ShadowReport {
         let mut report = self.rehearsed.lock().clone();
@@ -325,7 +325,7 @@ impl Rehearsal {
     }
 }
 
-impl Drop for Rehearsal {
+impl Drop for ShadowRun {
     fn drop(&mut self) {
         self.rehearsed.is_cancelled.store(true, Ordering::Relaxed);
         self.close();
@@ -352,7 +352,7 @@ mod tests {
         };
         let ((ended, queue), (next, _next_queue)) = (tap(), tap());
         drop(queue);
-        let shadows = Shadows::default();
+        let shadows = ShadowSlot::default();
         shadows.tap.store(Some(next.clone()));
         let batch = ShadowBatch {
             view: state.view(),

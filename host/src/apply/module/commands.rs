@@ -11,7 +11,7 @@ use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
 use crate::apply::machine::commands::{
-    self as machine_commands, Circumstances, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT,
+    self as machine_commands, CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT,
     MachineDigest, NOT_FOUND, refuse,
 };
 use crate::apply::machine::environment;
@@ -62,7 +62,7 @@ pub(crate) fn remove_slot(overlay: &mut Overlay, name: &str) -> Result<(), Stora
 pub(crate) fn activate(
     activate: &pb::ActivateModule,
     overlay: &mut Overlay,
-    circumstances: &Circumstances<'_>,
+    circumstances: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let pb::ActivateModule { name, digest, prefixes, .. } = activate;
     let key: MachineDigest = machine_commands::digest_of(digest)?;

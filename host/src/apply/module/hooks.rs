@@ -35,8 +35,8 @@ use crate::apply::{Applier, command_of};
 use crate::metrics::metrics;
 use crate::raft::types::{Command, Entry, command_entry};
 use crate::runtime::{
-    Access, CallError, Fault, Keys, Machines, Module, Moment, Operation, Outcome, Rejection,
-    TouchedKey, Written,
+    Access, CallError, ComponentRegistry, Fault, Keys, Module, Moment, Operation, Outcome,
+    Rejection, TouchedKey, Written,
 };
 
 /// gRPC's codes.
@@ -62,7 +62,10 @@ struct ActiveModule {
 impl ActiveModules {
     /// Those that a state says are enabled. A member that has not compiled one yet, having just started or come by a
     /// snapshot, does so now, and applies nothing meanwhile.
-    pub fn load(tables: &impl Tables, machines: &Arc<Machines>) -> Result<Self, Hindrance> {
+    pub fn load(
+        tables: &impl Tables,
+        machines: &Arc<ComponentRegistry>,
+    ) -> Result<Self, Hindrance> {
         let mut modules = Vec::new();
         for slot in module_slots(tables)? {
             metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
@@ -105,7 +108,7 @@ impl ActiveModules {
 
 fn obtain(
     tables: &impl Tables,
-    machines: &Arc<Machines>,
+    machines: &Arc<ComponentRegistry>,
     slot: &pb::ModuleSlot,
 ) -> Result<Module, Hindrance> {
     let lost =

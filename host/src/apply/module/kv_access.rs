@@ -14,9 +14,9 @@ use proto::instar::kv::request::Kind;
 
 use crate::apply::events::event::REVISION_KEY_BYTES;
 use crate::apply::events::feed::KEYS;
-use crate::apply::internal_request::by_host;
+use crate::apply::internal_request::internal_request;
 use crate::runtime::{
-    CallError, Fault, KeyValue, Keys, Operation, Outcome, QueryError, Reader, Written,
+    CallError, Fault, KeyValue, Keys, Operation, Outcome, Querier, QueryError, Written,
 };
 
 /// The end of a range that has none, as etcd writes it. It is also the first key that there can be.
@@ -25,7 +25,7 @@ const NO_END: &[u8] = &[0];
 /// The machine's keys in one view.
 pub struct MachineKeys {
     pub view: Arc<View>,
-    pub reader: Reader,
+    pub reader: Querier,
 }
 
 impl Keys for MachineKeys {
@@ -76,7 +76,7 @@ fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
 
 /// A module acts with its own grants, whoever has called it.
 fn etcd(request: InternalRaftRequest) -> Bytes {
-    by_host(Kind::Etcd(request))
+    internal_request(Kind::Etcd(request))
 }
 
 /// The transaction that does what a call wrote.

@@ -10,7 +10,7 @@ use proto::instar::v1::FailurePolicy::{self, Disable, Ignore, Reject, Unspecifie
 use super::fake_log::{Log, digest_of};
 use super::{Replica, machines};
 use crate::apply::module::commands::module_slots;
-use crate::runtime::Machines;
+use crate::runtime::ComponentRegistry;
 
 const KEY: &str = "/hostile/key";
 
@@ -21,7 +21,7 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(shared: &Arc<Machines>, policy: FailurePolicy) -> Self {
+    fn new(shared: &Arc<ComponentRegistry>, policy: FailurePolicy) -> Self {
         let mut scene = Self { replica: Replica::new(1, shared.clone()), log: Log::new() };
         scene.log.settle(None, Environment::NEWEST);
         scene.log.put_module(::modules::HOSTILE, "hostile");

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::fake_log::Log;
 use super::{Replica, machines};
 use crate::apply::machine::commands::MachineDigest;
-use crate::runtime::Machines;
+use crate::runtime::ComponentRegistry;
 
 pub const MEMBERS: u64 = 3;
 
@@ -24,7 +24,7 @@ pub struct Members {
 }
 
 /// What the members of a run compile with, from one run to the next.
-pub fn compilers(cache: &Path) -> [Arc<Machines>; 3] {
+pub fn compilers(cache: &Path) -> [Arc<ComponentRegistry>; 3] {
     [(); 3].map(|()| machines(cache))
 }
 
@@ -51,9 +51,9 @@ pub fn campaign(runs: u64, run: impl Fn(u64) -> (u64, u64)) {
 }
 
 impl Members {
-    pub fn new(seed: u64, machines: &[Arc<Machines>; 3]) -> Self {
+    pub fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         let mut ids = 1..=MEMBERS;
-        let replica = |machines: &Arc<Machines>| {
+        let replica = |machines: &Arc<ComponentRegistry>| {
             Replica::new(ids.next().expect("three of them"), machines.clone())
         };
         Self {

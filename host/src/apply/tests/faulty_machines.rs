@@ -9,7 +9,7 @@ use proto::etcdserverpb::RangeResponse;
 use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines, range};
 use crate::apply::WatchEvent;
-use crate::runtime::{BUILT_IN, Machines};
+use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 /// Ways to misbehave that are faults.
 const FAULTS: [&str; 21] = [
@@ -54,7 +54,7 @@ const PUTS: usize = 12;
 
 /// What three replicas make of a machine, in batches of 1, of 5, and all at once. Whatever it does, watchers are told of
 /// each change once, and in order.
-fn provoked(mode: &str, shared: &Arc<Machines>) -> [Replica; 3] {
+fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
     let component = ::hostile::kv(mode);
     let (built_in, machine) = (digest_of(BUILT_IN), digest_of(&component));
     let mut log = Log::new();

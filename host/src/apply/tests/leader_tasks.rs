@@ -15,7 +15,7 @@ use super::{Replica, machines};
 use crate::apply::handles::Handles;
 use crate::apply::machine::commands::{FAILED_PRECONDITION, refuse};
 use crate::node::leader_tasks::Upkeep;
-use crate::raft::handle::ShardLinks;
+use crate::raft::handle::RaftChannels;
 use crate::raft::types::Proposal;
 use crate::runtime::Outcome;
 
@@ -40,7 +40,7 @@ async fn a_step_that_the_machine_refuses_is_not_proposed_again_at_once() {
     let (views, progress) = (replica.applier().state.views(), replica.applier().progress.clone());
     progress.set_leader(1, Some(1), true);
     let (proposals, mut proposed) = mpsc::channel(1);
-    let links = ShardLinks { proposals, ..replica.links(progress.clone()) };
+    let links = RaftChannels { proposals, ..replica.links(progress.clone()) };
     let shards = Handles::new(1, &links);
     let (reader, shard) = (replica.machines.reader(), shards.own());
     let upkeep = Upkeep { reader, views, progress, shard: shard.clone() };

@@ -35,18 +35,18 @@ use tokio::sync::mpsc;
 
 use self::fake_log::Log;
 use super::Applier;
-use super::active::Running;
-use super::digests::{Digest, Digests};
+use super::active::ActiveComponents;
+use super::digests::{Digest, DigestHistory};
 use super::events::feed::EventFeed;
 use super::machine::commands::{self as machine_commands, MachineDigest};
 use super::observer::Observer;
 use crate::apply::handles::Handles;
 use crate::raft::clock::ReplicatedClock;
-use crate::raft::handle::ShardLinks;
+use crate::raft::handle::RaftChannels;
 use crate::raft::membership::AppliedMembership;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::Entry;
-use crate::runtime::{BUILT_IN, Budgets, Machines, Outcome, Rejection, Runtime};
+use crate::runtime::{BUILT_IN, Budgets, ComponentRegistry, Outcome, Rejection, Runtime};
 
 /// The built-in machine with a section that means nothing: another component, another digest.
 pub(crate) fn twin() -> Vec<u8> {
@@ -55,10 +55,10 @@ pub(crate) fn twin() -> Vec<u8> {
     component
 }
 
-fn machines(cache: &Path) -> Arc<Machines> {
+fn machines(cache: &Path) -> Arc<ComponentRegistry> {
     let runtime = Runtime::with_budgets(Some(cache.to_owned()), Budgets::SMALL).expect("an engine");
     let machine = runtime.load(BUILT_IN).expect("the built-in machine loads");
-    Machines::new(runtime, machine, None)
+    ComponentRegistry::new(runtime, machine, None)
 }
 
 /// What an entry was answered, and the state's digest with it.
@@ -90,7 +90,7 @@ impl Observer for Answers {
 struct Replica {
     id: u64,
     directory: tempfile::TempDir,
-    machines: Arc<Machines>,
+    machines: Arc<ComponentRegistry>,
     answers: Arc<Answers>,
     running: Option<Applier>,
     /// The log as far as it was handed to it.
@@ -98,7 +98,7 @@ struct Replica {
 }
 
 impl Replica {
-    fn new(id: u64, machines: Arc<Machines>) -> Self {
+    fn new(id: u64, machines: Arc<ComponentRegistry>) -> Self {
         let directory = scratch();
         let (answers, kept) = (Arc::default(), Arc::default());
         let mut replica = Self { id, directory, machines, answers, running: None, kept };
@@ -120,19 +120,20 @@ impl Replica {
         let tables = instar_storage::host_table::with_host_tables(&built_in.description().tables);
         fs::create_dir_all(self.state()).expect("a directory");
         let state = State::open(&self.state(), &files(), &tables).expect("the state opens");
-        let started = super::active::Replica::new(state, self.machines.clone());
-        let super::active::Replica { state, running, stall, .. } = started.expect("it starts");
-        let Running { machine, slots, modules } = running;
+        let started = super::active::RecoveredState::new(state, self.machines.clone());
+        let super::active::RecoveredState { state, running, stall, .. } =
+            started.expect("it starts");
+        let ActiveComponents { machine, slots, modules } = running;
         let view = state.view();
         let mark = view.mark();
         if !slots.active.is_empty() {
             assert_eq!(mark.machine.as_slice(), slots.active, "the mark and the slots disagree");
         }
         let applied_index = mark.applied_index();
-        let progress = Arc::new(Progress::new(applied_index));
+        let progress = Arc::new(MemberStatus::new(applied_index));
         let membership = AppliedMembership::decode(&mark.membership).expect("a membership");
         progress.set_applied_membership(membership);
-        let digests = Digests::default();
+        let digests = DigestHistory::default();
         digests.restart_from(Digest { index: applied_index, digest: mark.digest });
         let (stall, reason) = stall.unzip();
         progress.set_stalled(reason);
@@ -165,10 +166,10 @@ impl Replica {
     }
 
     /// Nobody proposes anything here.
-    fn links(&self, progress: Arc<Progress>) -> ShardLinks {
+    fn links(&self, progress: Arc<MemberStatus>) -> RaftChannels {
         let (proposals, _) = mpsc::channel(1);
         let (read_rounds, _) = mpsc::channel(1);
-        ShardLinks {
+        RaftChannels {
             member_id: self.id,
             incarnation: 1,
             request_timeout: Duration::from_secs(5),

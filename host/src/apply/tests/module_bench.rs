@@ -73,8 +73,8 @@ fn the_longest_stalls() {
     let shown = as_many_keys_as_may_be(&mut replica, &mut log);
     println!("{MODULE_EVENTS} keys deleted at once, and shown: {shown:?}");
     assert!(shown < STALL, "what a module is shown stalls apply for {shown:?}");
-    let works = replica.machines.journal().works();
-    let calls = works.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
+    let maintenance = replica.machines.journal().maintenance();
+    let calls = maintenance.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
     println!("{:?}", calls.2);
     assert!(longest < STALL, "a module stalls apply for {longest:?}");
 }

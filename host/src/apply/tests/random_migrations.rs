@@ -14,7 +14,7 @@ use super::{Replica, expect_equal};
 use crate::apply::component_gc;
 use crate::apply::machine::commands::{self as machine_commands, MachineDigest};
 use crate::apply::machine::schema;
-use crate::runtime::{BUILT_IN, Machines};
+use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 const RUNS: u64 = 60;
 const STEPS: usize = 60;
@@ -70,7 +70,7 @@ struct Run {
 
 impl Run {
     /// Both machines are there, and ready.
-    fn new(seed: u64, machines: &[Arc<Machines>; 3]) -> Self {
+    fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         let mut members = Members::new(seed, machines);
         for component in COMPONENTS {
             let machine = machines[0].compile(component).expect("it loads");

@@ -16,7 +16,7 @@ use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines, twin};
 use crate::apply::machine::commands::MachineDigest;
 use crate::apply::module::commands::module_slots;
-use crate::runtime::{BUILT_IN, Machines};
+use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 const RUNS: u64 = 100;
 const STEPS: usize = 120;
@@ -170,7 +170,7 @@ struct Run {
 
 impl Run {
     /// Both machines are there, and ready.
-    fn new(seed: u64, machines: &[Arc<Machines>; 3]) -> Self {
+    fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         let mut members = Members::new(seed, machines);
         let both = [BUILT_IN.to_vec(), twin()];
         for component in &both {
@@ -449,7 +449,7 @@ fn modules_share_the_fuel_of_one_entry() {
     }
     replica.apply_to(&log, log.last_index());
     let all_used = |replica: &Replica| -> u64 {
-        replica.machines.journal().works().iter().map(|(_, _, work)| work.fuel).sum()
+        replica.machines.journal().maintenance().iter().map(|(_, _, work)| work.fuel).sum()
     };
     for (value, reason) in [
         ("react:prepare-rows", "several modules, which compute longer"),

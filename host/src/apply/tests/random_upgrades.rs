@@ -13,7 +13,7 @@ use super::fake_cluster::{MEMBERS, Members, campaign, compilers};
 use super::fake_log::{Log, digest_of};
 use super::{expect_equal, twin};
 use crate::apply::machine::commands::MachineDigest;
-use crate::runtime::{BUILT_IN, Machines};
+use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 const RUNS: u64 = 200;
 /// A component travels in so many.
@@ -209,7 +209,7 @@ const DEADLY: [fn(Step) -> bool; 7] = [
 ];
 
 impl Run {
-    fn new(seed: u64, machines: &[Arc<Machines>; 3]) -> Self {
+    fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         Self {
             members: Members::new(seed, machines),
             model: Model::new(),

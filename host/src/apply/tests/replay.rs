@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use instar_config::limits;
-use instar_storage::{AppliedId, Mark};
+use instar_storage::{AppliedId, AppliedState};
 use proto::instar::log as pb;
 
 use super::fake_log::{Log, digest_of};
@@ -189,7 +189,7 @@ fn how_a_log_is_read_does_not_show() {
         log.put("large", &value);
     }
     let applied = Some(AppliedId { term: 1, leader_id: 1, index: log.last_index() });
-    let mark = Mark { applied, ..Mark::default() };
+    let mark = AppliedState { applied, ..AppliedState::default() };
     let indices = |portion: u64| -> Vec<u64> {
         let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + portion - 1)));
         let commands = last_commands(read, &mark).expect("a log");

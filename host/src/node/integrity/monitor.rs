@@ -14,10 +14,10 @@ use std::time::Duration;
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
-use crate::apply::Verdict;
+use crate::apply::DigestComparison;
 use crate::node::{Node, kv_requests, stall_alarm};
 use crate::raft::OutOfService;
-use crate::runtime::ActiveReader;
+use crate::runtime::ActiveQuerier;
 
 /// How often digests are compared, and the alarm is looked for.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -68,7 +68,7 @@ impl Stage {
 }
 
 /// Runs on raft's runtime as long as that lives.
-pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveReader) {
+pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
     let mut stage = Stage::ToBeRaised;
     let mut standstill = Standstill::default();
     let mut interval = tokio::time::interval(INTERVAL);
@@ -103,7 +103,7 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveReader) {
 
 async fn look(node: &Node) {
     match node.compare_digests().await {
-        Verdict::Differs { index } => {
+        DigestComparison::Differs { index } => {
             tracing::error!(
                 index,
                 "this member's state differs from that of its peers; it is out of service until the alarm CORRUPT is \
@@ -111,11 +111,11 @@ async fn look(node: &Node) {
             );
             node.quarantine().await;
         }
-        Verdict::Split { index } if !knows_of(node, 0).await => {
+        DigestComparison::Split { index } if !knows_of(node, 0).await => {
             tracing::error!(index, "the members' states differ, and no majority has the same");
             node.propose_unattended(kv_requests::raise(corrupt(0)));
         }
-        Verdict::Split { .. } | Verdict::Agrees | Verdict::Unknown => {}
+        DigestComparison::Split { .. } | DigestComparison::Agrees | DigestComparison::Unknown => {}
     }
 }
 

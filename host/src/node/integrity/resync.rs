@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use instar_config::logging;
 
-use crate::apply::digests::{self, Digest, Verdict};
+use crate::apply::digests::{self, Digest, DigestComparison};
 use crate::node::Node;
 use crate::raft::RepairError;
 use crate::raft::state_machine::SnapshotData;
@@ -20,7 +20,7 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Asks all voters for their digests, and judges this member's.
-    pub async fn compare_digests(&self) -> Verdict {
+    pub async fn compare_digests(&self) -> DigestComparison {
         let membership = self.progress.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         let own = self.digests.sample();

@@ -7,10 +7,10 @@ use instar_config::limits;
 use instar_storage::Scrub;
 
 use crate::metrics::metrics;
-use crate::raft::Progress;
+use crate::raft::MemberStatus;
 
 /// Runs on raft's runtime as long as that lives. The first pass begins when the member starts.
-pub async fn run(mut scrub: Scrub, progress: Arc<Progress>) {
+pub async fn run(mut scrub: Scrub, progress: Arc<MemberStatus>) {
     let mut began = Instant::now();
     loop {
         tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
@@ -26,9 +26,9 @@ pub async fn run(mut scrub: Scrub, progress: Arc<Progress>) {
         };
         match scrubbed {
             Ok(scrubbed) => {
-                metrics().works.damage.scrub_bytes.inc_by(scrubbed.bytes);
+                metrics().maintenance.damage.scrub_bytes.inc_by(scrubbed.bytes);
                 if scrubbed.ends_pass {
-                    metrics().works.damage.scrub_passes.inc();
+                    metrics().maintenance.damage.scrub_passes.inc();
                     let rest = began.elapsed() * limits::SCRUB_REST_FACTOR;
                     tokio::time::sleep(rest.max(limits::SCRUB_MIN_REST)).await;
                     began = Instant::now();

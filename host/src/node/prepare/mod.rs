@@ -23,10 +23,10 @@ use crate::apply::machine::migration::standing;
 use crate::apply::machine::schema;
 use crate::apply::machine::upload_views::Arrivals;
 use crate::apply::stall::Retry;
-use crate::raft::error::RequestError;
+use crate::raft::error::ProposeError;
 use crate::raft::log::store::LogStore;
-use crate::raft::status::Progress;
-use crate::runtime::{Description, Machines, RuntimeError};
+use crate::raft::status::MemberStatus;
+use crate::runtime::{ComponentRegistry, Description, RuntimeError};
 
 /// How long it rests after it looked at the state.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -77,9 +77,9 @@ impl From<&str> for Refusal {
 /// The task. It runs on the raft runtime.
 pub struct MachineKeeper {
     pub own_id: u64,
-    pub machines: Arc<Machines>,
+    pub machines: Arc<ComponentRegistry>,
     pub views: Views,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     pub shard: Arc<Handle>,
     pub arrivals: Arc<Arrivals>,
     pub log: LogStore,
@@ -201,7 +201,7 @@ impl MachineKeeper {
     async fn tell(&self, ready: pb::Ready) -> bool {
         match self.shard.propose_for_host(Kind::Ready(ready)).await {
             // Out of service it does not find it in its state, but the log has it.
-            Ok(_) | Err(RequestError::OutOfService(_)) => true,
+            Ok(_) | Err(ProposeError::OutOfService(_)) => true,
             Err(error) => {
                 logging::debug!(%error, "the cluster is to be told of a machine again");
                 false
@@ -237,7 +237,7 @@ impl MachineKeeper {
         }
         let description = machine.description();
         tracing::info!(
-            machine = instar_storage::host_table::name_of(&digest),
+            machine = instar_storage::host_table::digest_name(&digest),
             version = description.version,
             "a machine is compiled"
         );

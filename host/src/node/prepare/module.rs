@@ -58,7 +58,7 @@ impl MachineKeeper {
         }
         let (name, version) =
             (module.description().name.clone(), module.description().version.clone());
-        let digest = instar_storage::host_table::name_of(&digest);
+        let digest = instar_storage::host_table::digest_name(&digest);
         tracing::info!(module = name, digest, "a module is compiled");
         Ok(pb::Ready { name, version, ..pb::Ready::default() })
     }

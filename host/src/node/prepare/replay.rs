@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 use std::{io, slice};
 
 use instar_config::limits;
-use instar_storage::{Mark, Overlay, View};
+use instar_storage::{AppliedState, Overlay, View};
 use proto::instar::log as pb;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::MachineKeeper;
 use crate::apply::command_of;
 use crate::raft::types::Entry;
-use crate::runtime::{self, Machine, UpkeepError};
+use crate::runtime::{self, Machine, StepError};
 
 impl MachineKeeper {
     /// What a machine is to apply that has arrived with this state; nothing if the log cannot be read.
@@ -47,7 +47,7 @@ impl MachineKeeper {
 /// entries. `log` gives those from an index on, up to another: one at least, if it has that one.
 pub fn last_commands(
     log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
-    mark: &Mark,
+    mark: &AppliedState,
 ) -> io::Result<Vec<runtime::Entry>> {
     let last = mark.applied_index();
     // Entry 0 is the first membership.
@@ -77,13 +77,13 @@ pub fn last_commands(
 /// each of the checks behind has as well.
 ///
 /// # Errors
-/// [`UpkeepError::Unfit`] if members that run it would come to disagree.
+/// [`StepError::Unfit`] if members that run it would come to disagree.
 pub fn replay(
     machine: &Machine,
     view: Arc<View>,
     commands: &[runtime::Entry],
     patience: Duration,
-) -> Result<Option<pb::Rehearsal>, UpkeepError> {
+) -> Result<Option<pb::Rehearsal>, StepError> {
     let began = Instant::now();
     let mut revision = view.mark().revision;
     let mut overlay = over(machine, &view);
@@ -130,14 +130,14 @@ fn check_memory(
     commands: &[runtime::Entry],
     alone: &[u128],
     patience: Duration,
-) -> Result<(), UpkeepError> {
+) -> Result<(), StepError> {
     let began = Instant::now();
     let go_on = move || began.elapsed() < patience;
     let applied = machine.apply_while(over(machine, view), view.mark().revision, commands, go_on);
     let together = applied.map_err(|error| error.failure)?.outcomes;
     match together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
         true => Ok(()),
-        false => Err(UpkeepError::Unfit(
+        false => Err(StepError::Unfit(
             "it remembers entries, and members would disagree: it makes something else of an entry that comes behind others"
                 .to_owned(),
         )),

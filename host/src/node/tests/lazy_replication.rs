@@ -8,7 +8,7 @@ const PUTS: usize = 300;
 /// The part of a log's file that they come to.
 const LOG_BYTES: usize = 512 << 10;
 
-fn with_log_on(disk: &Disk) -> Backends {
+fn with_log_on(disk: &Disk) -> FileOpener {
     let (log, others) = (disk.backends(), files());
     Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { others(path) })
 }

@@ -24,7 +24,7 @@ fn a_removed_voter_learns_of_it_at_once() {
         change_when_healthy(running(leader), change);
         let Running { node, runtime, .. } = running(removed);
         let ended = async { tokio::time::timeout(ELECTION_TIMEOUT, node.raft.ended()).await };
-        assert_eq!(runtime.block_on(ended), Ok(Ended::Removed));
+        assert_eq!(runtime.block_on(ended), Ok(ExitReason::Removed));
     }
     let last = (leader + 2) % 3;
     wait_until("the last one leads", || cluster.node(last).progress.is_leader());

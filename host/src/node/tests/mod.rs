@@ -27,19 +27,19 @@ mod snapshots;
 mod stall;
 
 use instar_storage::host_table::with_host_tables;
-use instar_storage::{Backends, DataDir, Identity, Log, State, Tables, Views, files};
+use instar_storage::{DataDir, FileOpener, Identity, Log, State, Tables, Views, files};
 
 use super::{Node, NodeOptions};
-use crate::apply::active::Replica;
-use crate::apply::digests::Verdict;
+use crate::apply::active::RecoveredState;
+use crate::apply::digests::DigestComparison;
 use crate::apply::handles::Handle;
 use crate::apply::machine::commands::MachineDigest;
-use crate::raft::error::{Ended, RequestError};
+use crate::raft::error::{ExitReason, ProposeError};
 use crate::raft::membership::{ChangePolicy, ChangeRefused, MemberRecord, MembershipChange};
 use crate::raft::reconfigure::changer::ChangeError;
-use crate::raft::transport::client::OwnIdentity;
+use crate::raft::transport::client::LocalIdentity;
 use crate::raft::types::{Member, Membership};
-use crate::runtime::{BUILT_IN, Machine, Machines, Runtime};
+use crate::runtime::{BUILT_IN, ComponentRegistry, Machine, Runtime};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -75,7 +75,7 @@ struct TestMember {
 struct Running {
     node: Arc<Node>,
     views: Views,
-    machines: Arc<Machines>,
+    machines: Arc<ComponentRegistry>,
     runtime: tokio::runtime::Runtime,
     _data: DataDir,
 }
@@ -103,7 +103,7 @@ impl TestCluster {
     }
 
     /// As many members as there are ways to the disk.
-    fn with_backends(backends: &[Backends]) -> Self {
+    fn with_backends(backends: &[FileOpener]) -> Self {
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let count = backends.len() as u64;
         let reserved: Vec<TcpListener> =
@@ -119,7 +119,11 @@ impl TestCluster {
             let directory = tempfile::tempdir().expect("a directory");
             let (initial, snapshots) = (initial.clone(), directory.path().join("member/snapshot"));
             let options = move || RaftOptions {
-                own: OwnIdentity { cluster_id: 7, member_id: id, data_incarnation: [id as u8; 16] },
+                own: LocalIdentity {
+                    cluster_id: 7,
+                    member_id: id,
+                    data_incarnation: [id as u8; 16],
+                },
                 name: format!("m{id}"),
                 client_urls: vec![format!("http://client-{id}")],
                 initial_members: initial.clone(),
@@ -133,7 +137,9 @@ impl TestCluster {
                 process_incarnation: rand::random(),
                 change_policy: ChangePolicy { strict: true, max_learners: 1 },
                 force_new_cluster: false,
-                dialler: crate::raft::Dialler::new(&Default::default(), None).unwrap().into(),
+                connector: crate::raft::PeerConnector::new(&Default::default(), None)
+                    .unwrap()
+                    .into(),
             };
             TestMember {
                 options: Box::new(options),
@@ -151,7 +157,7 @@ impl TestCluster {
         cluster
     }
 
-    fn start(&mut self, number: usize, backends: &Backends) {
+    fn start(&mut self, number: usize, backends: &FileOpener) {
         let member = &mut self.members[number];
         let options = (member.options)();
         let path = member.directory.path();
@@ -163,7 +169,7 @@ impl TestCluster {
         };
         let data = DataDir::open(path, identity).expect("the data directory is ours");
         let runtime = Runtime::new(None).expect("the engine starts");
-        let machines = Machines::new(runtime, self.machine.clone(), None);
+        let machines = ComponentRegistry::new(runtime, self.machine.clone(), None);
         *machines.forbidden.lock().expect("nobody panics") = member.forbidden;
         member.running = Some(run(machines, data, options, &member.peer_address, backends));
     }
@@ -256,11 +262,11 @@ impl TestCluster {
 }
 
 fn run(
-    machines: Arc<Machines>,
+    machines: Arc<ComponentRegistry>,
     data: DataDir,
     options: RaftOptions,
     peer_address: &str,
-    backends: &Backends,
+    backends: &FileOpener,
 ) -> Running {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -271,7 +277,8 @@ fn run(
     let log = Log::open(directory, backends).expect("the log opens");
     let tables = with_host_tables(&machines.active().description().tables);
     let state = State::open(directory, backends, &tables).expect("the state opens");
-    let replica = Replica::new(state, machines.clone()).expect("the derived tables are made");
+    let replica =
+        RecoveredState::new(state, machines.clone()).expect("the derived tables are made");
     let views = replica.views();
     let listener = crate::raft::PeerListener { socket: bind(peer_address), acceptor: None };
     let node = runtime
@@ -358,7 +365,9 @@ fn a_member_in_the_minority_finds_out_and_gets_the_leaders_state() {
         let running = cluster.running(number);
         running.runtime.block_on(running.node.compare_digests())
     };
-    wait_until("all agree", || (0..3).all(|number| verdict(&cluster, number) == Verdict::Agrees));
+    wait_until("all agree", || {
+        (0..3).all(|number| verdict(&cluster, number) == DigestComparison::Agrees)
+    });
 
     cluster.crash(wrong);
     corrupt(&cluster, wrong);
@@ -366,10 +375,10 @@ fn a_member_in_the_minority_finds_out_and_gets_the_leaders_state() {
     let leader = cluster.leader();
     cluster.propose(leader, put("a", "2"));
     wait_until("the minority knows", || {
-        matches!(verdict(&cluster, wrong), Verdict::Differs { .. })
+        matches!(verdict(&cluster, wrong), DigestComparison::Differs { .. })
     });
     for right in (0..3).filter(|number| *number != wrong) {
-        assert_eq!(verdict(&cluster, right), Verdict::Agrees);
+        assert_eq!(verdict(&cluster, right), DigestComparison::Agrees);
     }
 
     let running = cluster.running(wrong);
@@ -392,7 +401,7 @@ fn a_member_in_the_minority_finds_out_and_gets_the_leaders_state() {
     cluster.expect_equal_states();
     assert_eq!(cluster.get(wrong, "b").unwrap(), "299");
     wait_until("all agree again", || {
-        (0..3).all(|number| verdict(&cluster, number) == Verdict::Agrees)
+        (0..3).all(|number| verdict(&cluster, number) == DigestComparison::Agrees)
     });
     // What it has now, it has after a restart.
     cluster.crash(wrong);
@@ -481,9 +490,9 @@ fn a_command_for_one_term_does_nothing_in_another() {
         let outcome = shard.submit(command, term).expect("there is room");
         match running.runtime.block_on(outcome) {
             Ok(_) => Some(true),
-            Err(RequestError::TermOver) => Some(false),
+            Err(ProposeError::TermOver) => Some(false),
             Err(
-                RequestError::TimedOut | RequestError::LeaderLost | RequestError::ConnectionLost,
+                ProposeError::TimedOut | ProposeError::LeaderLost | ProposeError::ConnectionLost,
             ) => None,
             Err(error) => panic!("{error:?}"),
         }
@@ -549,7 +558,7 @@ impl Stall {
         self.changed.notify_all();
     }
 
-    fn backends(stall: &Arc<Stall>, hangs: Hangs) -> Backends {
+    fn backends(stall: &Arc<Stall>, hangs: Hangs) -> FileOpener {
         let stall = stall.clone();
         Arc::new(move |path| {
             let is_log = path.ends_with("log.wal");
@@ -643,7 +652,7 @@ fn a_leader_whose_state_is_ahead_of_its_log_restarts() {
 
 fn lose_the_end_of_a_leaders_log(hangs: Hangs) {
     let stalls: Vec<Arc<Stall>> = (0..3).map(|_| Arc::new(Stall::default())).collect();
-    let backends: Vec<Backends> =
+    let backends: Vec<FileOpener> =
         stalls.iter().map(|stall| Stall::backends(stall, hangs)).collect();
     let mut cluster = TestCluster::with_backends(&backends);
     let mut leader = cluster.leader();
@@ -693,7 +702,7 @@ fn a_member_whose_disk_fails_ends_and_the_others_go_on() {
     let running = cluster.running(0);
     let ended = running.node.raft.ended();
     let ended = running.runtime.block_on(async { tokio::time::timeout(PATIENCE, ended).await });
-    let Ok(Ended::Failed(reason)) = ended else { panic!("it has not ended: {ended:?}") };
+    let Ok(ExitReason::Failed(reason)) = ended else { panic!("it has not ended: {ended:?}") };
     assert!(reason.contains("the power is gone"), "{reason}");
     assert!(!matches!(propose(0, "c"), Ok(Ok(_))), "it acknowledges");
 
@@ -748,7 +757,7 @@ fn a_half_done_change_is_finished_by_the_next_leader() {
     let ended = running
         .runtime
         .block_on(async { tokio::time::timeout(PATIENCE, running.node.raft.ended()).await });
-    assert_eq!(ended, Ok(Ended::Removed));
+    assert_eq!(ended, Ok(ExitReason::Removed));
 }
 
 /// A leader that was elected just now has not heard of everyone yet.

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use instar_config::Environment;
-use instar_storage::Mark;
+use instar_storage::AppliedState;
 use instar_storage::host_table::HOST_TABLE;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
 use crate::apply::advance;
-use crate::apply::machine::commands::{Circumstances, carry_out};
+use crate::apply::machine::commands::{CommandContext, carry_out};
 use crate::apply::module::commands::write_rows;
 use crate::raft::types::{Entry, LeaderId, LogId};
 use crate::runtime::{self, Description, Outcome, Rejection};
@@ -46,7 +46,7 @@ fn the_hosts_own_rows_are_as_written_down() {
     let mut overlay = state.overlay();
     let (name, version) = ("kv".to_owned(), "1".to_owned());
     let description = Description { name, version, schema_version: 1, tables: Vec::new() };
-    let circumstances = Circumstances {
+    let circumstances = CommandContext {
         active: [1; 32],
         description: &description,
         voters: Vec::new(),
@@ -106,7 +106,7 @@ fn check_chain(environment: Environment, hashed: &[&[u8]]) {
         payload: EntryPayload::Blank,
     });
     let command = |index| runtime::Entry { index, time_ms: 0, command: Bytes::new() };
-    let mut mark = Mark::default();
+    let mut mark = AppliedState::default();
     advance(&mut mark, &entries, &[command(6), command(8)], &[answered, rejected]);
 
     let sum = |parts: &[&[u8]]| xxh3_128(&parts.concat()).to_le_bytes();

@@ -35,7 +35,7 @@ struct Disks {
 }
 
 impl Disks {
-    fn backends(&self) -> Backends {
+    fn backends(&self) -> FileOpener {
         let (log, state) = (self.log.backends(), self.state.backends());
         Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { state(path) })
     }

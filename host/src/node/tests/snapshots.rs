@@ -16,7 +16,7 @@ use crate::raft::transport::client::Network;
 const MISSED_PUTS: u64 = 2 * limits::LOG_PURGE_ENTRIES;
 
 /// The real files, but while the gate is held nobody gets further with a snapshot than to begin the file of the new state.
-fn behind_a_gate(gate: &Arc<Mutex<()>>) -> Backends {
+fn behind_a_gate(gate: &Arc<Mutex<()>>) -> FileOpener {
     let (gate, files) = (gate.clone(), files());
     Arc::new(move |path| {
         let file = files(path);

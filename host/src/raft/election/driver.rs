@@ -19,9 +19,9 @@ use tokio::sync::Notify;
 
 use super::timer::{ElectionTimer, Timing};
 use crate::raft::log::store::LogStore;
-use crate::raft::reconfigure::changer::MembershipKeeper;
+use crate::raft::reconfigure::changer::MembershipChanger;
 use crate::raft::state_machine::Raft;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{TypeConfig, Vote};
 
@@ -38,7 +38,7 @@ pub struct Elections {
     raft: Raft,
     log: LogStore,
     peers: Arc<Peers>,
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
     timing: Timing,
     timer: Mutex<ElectionTimer>,
     /// The vote of the newest leader that was heard from. It may not be on disk yet.
@@ -152,14 +152,14 @@ impl Elections {
     }
 
     /// Runs until raft stops; `Node::follow_metrics` reports why it did.
-    pub async fn run(self: Arc<Self>, membership: Arc<MembershipKeeper>) {
+    pub async fn run(self: Arc<Self>, membership: Arc<MembershipChanger>) {
         tokio::select! {
             _ = self.keep_time(&membership) => {}
             () = self.detect_crashes() => {}
         }
     }
 
-    async fn keep_time(&self, membership: &MembershipKeeper) -> Result<(), Stopped> {
+    async fn keep_time(&self, membership: &MembershipChanger) -> Result<(), Stopped> {
         loop {
             let vote = self.follow().await?;
             self.lead(vote, membership).await?;
@@ -201,7 +201,7 @@ impl Elections {
     }
 
     /// Sends heartbeats for as long as this member leads in one term.
-    async fn lead(&self, vote: Vote, membership: &MembershipKeeper) -> Result<(), Stopped> {
+    async fn lead(&self, vote: Vote, membership: &MembershipChanger) -> Result<(), Stopped> {
         let Timing { heartbeat_interval, election_timeout } = self.timing;
         let mut changes = self.raft.server_metrics();
         let mut acknowledged = None;
@@ -270,7 +270,7 @@ impl Elections {
     }
 
     /// This member cannot store a vote, so the others have to be a quorum without it.
-    async fn transfer_from_stalled_disk(&self, membership: &MembershipKeeper) {
+    async fn transfer_from_stalled_disk(&self, membership: &MembershipChanger) {
         if membership.others_are_a_quorum()
             && let Some(successor) = membership.successor()
         {

@@ -15,7 +15,7 @@ use crate::raft::types::{LogId, TypeConfig};
 
 /// Shared by whoever writes the log and the streams to followers.
 #[derive(Default)]
-pub struct Flushes(Mutex<Held>);
+pub struct FlushCallbacks(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
@@ -25,7 +25,7 @@ struct Held {
     acknowledged_index: u64,
 }
 
-impl Flushes {
+impl FlushCallbacks {
     /// Tells how a write has ended, behind all that is held.
     pub fn tell(&self, callbacks: Vec<IOFlushed<TypeConfig>>, failure: Option<&str>) {
         let mut held = self.held();
@@ -90,13 +90,13 @@ mod tests {
 
     #[test]
     fn entries_are_held_until_a_follower_answers_or_anything_else_is_told() {
-        let ways: [fn(&Flushes); 3] = [
+        let ways: [fn(&FlushCallbacks); 3] = [
             |flushes| flushes.acknowledged(entry(7)),
             |flushes| flushes.tell(Vec::new(), Some("a later write has failed")),
-            Flushes::release,
+            FlushCallbacks::release,
         ];
         for end_wait in ways {
-            let (flushes, (callbacks, mut told)) = (Flushes::default(), callback());
+            let (flushes, (callbacks, mut told)) = (FlushCallbacks::default(), callback());
             flushes.acknowledged(entry(6));
             flushes.tell_with_follower(callbacks, 7);
             assert_eq!(told(), None);
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn what_a_follower_had_first_is_told_at_once() {
-        let (flushes, (callbacks, mut told)) = (Flushes::default(), callback());
+        let (flushes, (callbacks, mut told)) = (FlushCallbacks::default(), callback());
         flushes.acknowledged(entry(7));
         flushes.acknowledged(entry(3));
         flushes.tell_with_follower(callbacks, 7);
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_failure_is_told_as_one() {
         let (callbacks, mut told) = callback();
-        Flushes::default().tell(callbacks, Some("no disk"));
+        FlushCallbacks::default().tell(callbacks, Some("no disk"));
         assert_eq!(told(), Some(false));
     }
 }

@@ -29,9 +29,9 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
 use super::sizes::LogSizes;
-use super::writer::{LogTask, LogThread};
+use super::writer::{LogTask, LogWriter};
 use crate::metrics::metrics;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::{self, Entry, LogId, TypeConfig, Vote};
 
 /// What the log held when it was opened.
@@ -50,12 +50,12 @@ pub struct LogStore {
 }
 
 struct Shared {
-    thread: LogThread,
+    thread: LogWriter,
     disk: LogReader,
     tail: Mutex<Tail>,
     /// Up to which index the state on disk covers the log; written by the apply thread.
     durable_applied_index: Arc<AtomicU64>,
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
 }
 
 #[derive(Default)]
@@ -88,11 +88,11 @@ enum VoteWrite {
 
 impl LogStore {
     pub fn new(
-        thread: LogThread,
+        thread: LogWriter,
         disk: LogReader,
         recovered: Recovered,
         durable_applied_index: Arc<AtomicU64>,
-        progress: Arc<Progress>,
+        progress: Arc<MemberStatus>,
     ) -> Self {
         let tail = Tail {
             vote: recovered.vote,
@@ -479,8 +479,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("the log opens");
         let disk = log.reader();
-        let progress = Arc::new(Progress::new(0));
-        let (thread, _) = LogThread::start(log, Arc::default(), Arc::default(), progress.clone())
+        let progress = Arc::new(MemberStatus::new(0));
+        let (thread, _) = LogWriter::start(log, Arc::default(), Arc::default(), progress.clone())
             .expect("a thread");
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let last = Some(LogId { leader_id, index: 7 });

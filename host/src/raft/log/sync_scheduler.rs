@@ -13,7 +13,7 @@ use instar_config::limits;
 
 /// Counts the tasks of the log thread, in the order in which they are sent.
 #[derive(Default)]
-pub struct LogPace {
+pub struct SyncScheduler {
     tasks: Mutex<Tasks>,
     hurried: Condvar,
 }
@@ -30,7 +30,7 @@ struct Tasks {
     is_lingering: bool,
 }
 
-impl LogPace {
+impl SyncScheduler {
     /// Says that the entries up to this one, which are about to be appended, may wait.
     pub fn expect_unhurried(&self, last_index: u64) {
         self.tasks().unhurried_index = Some(last_index);
@@ -108,13 +108,13 @@ impl LogPace {
 mod tests {
     use super::*;
 
-    fn is_due(pace: &LogPace) -> bool {
+    fn is_due(pace: &SyncScheduler) -> bool {
         let tasks = pace.tasks();
         tasks.due > tasks.written
     }
 
-    fn with_unhurried(appends: u64) -> LogPace {
-        let pace = LogPace::default();
+    fn with_unhurried(appends: u64) -> SyncScheduler {
+        let pace = SyncScheduler::default();
         for index in 1..=appends {
             pace.expect_unhurried(index);
             pace.send(Some(index), || ());
@@ -137,7 +137,7 @@ mod tests {
     /// openraft answers a heartbeat when all before it is on disk, also what it had not yet handed to the log when that came.
     #[test]
     fn what_was_expected_before_somebody_hurried_does_not_wait() {
-        let pace = LogPace::default();
+        let pace = SyncScheduler::default();
         pace.expect_unhurried(1);
         pace.hurry();
         pace.send(Some(1), || ());
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn the_thread_lingers_until_something_is_due_or_its_patience_ends() {
-        let ways: [fn(&LogPace); 2] = [LogPace::hurry, |pace| pace.send(None, || ())];
+        let ways: [fn(&SyncScheduler); 2] = [SyncScheduler::hurry, |pace| pace.send(None, || ())];
         for make_due in ways {
             let pace = with_unhurried(1);
             std::thread::scope(|scope| {

@@ -24,10 +24,10 @@ use instar_config::limits;
 use instar_storage::{Log, LogBatch};
 use openraft::storage::IOFlushed;
 
-use super::flush_callbacks::Flushes;
-use super::sync_scheduler::LogPace;
+use super::flush_callbacks::FlushCallbacks;
+use super::sync_scheduler::SyncScheduler;
 use crate::metrics::metrics;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::{self, Entry, TypeConfig};
 
 /// One thing to write.
@@ -55,10 +55,10 @@ pub enum LogTask {
 
 /// A handle to the thread; it ends when the last handle is gone.
 #[derive(Clone)]
-pub struct LogThread {
+pub struct LogWriter {
     // Before `tasks`: the thread is the last one to have it, and closes the file.
     writer: Arc<Mutex<Writer>>,
-    pace: Arc<LogPace>,
+    pace: Arc<SyncScheduler>,
     tasks: SyncSender<LogTask>,
     committed: Arc<Committed>,
     flushed_index: Arc<AtomicU64>,
@@ -81,13 +81,13 @@ impl Committed {
     }
 }
 
-impl LogThread {
+impl LogWriter {
     /// Starts the thread. Join the handle to be sure that the file is closed.
     pub fn start(
         log: Log,
-        pace: Arc<LogPace>,
-        flushes: Arc<Flushes>,
-        progress: Arc<Progress>,
+        pace: Arc<SyncScheduler>,
+        flushes: Arc<FlushCallbacks>,
+        progress: Arc<MemberStatus>,
     ) -> io::Result<(Self, JoinHandle<()>)> {
         let (sender, receiver) = mpsc::sync_channel(limits::LOG_TASKS);
         let flushed_index = Arc::new(AtomicU64::new(0));
@@ -157,9 +157,9 @@ impl LogThread {
 
 struct Writer {
     log: Log,
-    flushes: Arc<Flushes>,
+    flushes: Arc<FlushCallbacks>,
     /// Told when the disk has failed.
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
     committed: Arc<Committed>,
     flushed_index: Arc<AtomicU64>,
     failure: Option<String>,
@@ -177,7 +177,7 @@ struct Frame {
 }
 
 /// The thread: until nobody can send it anything any more.
-fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, pace: &LogPace) {
+fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, pace: &SyncScheduler) {
     let writer = || writer.lock().unwrap_or_else(PoisonError::into_inner);
     let mut held_back = None;
     loop {
@@ -230,7 +230,10 @@ impl Writer {
         self.progress.disk.log_writes.end();
         timer.observe_duration();
         if self.failure.is_none() {
-            metrics().works.wal_write_seconds.observe(self.log.last_write_time().as_secs_f64());
+            metrics()
+                .maintenance
+                .wal_write_seconds
+                .observe(self.log.last_write_time().as_secs_f64());
         }
         self.took = began.elapsed();
         if self.failure.is_none()
@@ -302,8 +305,8 @@ mod tests {
     use instar_storage::files;
     use instar_storage::testing::disk::{Disk, Faults};
 
-    fn progress() -> Arc<Progress> {
-        Arc::new(Progress::new(0))
+    fn progress() -> Arc<MemberStatus> {
+        Arc::new(MemberStatus::new(0))
     }
 
     fn append(index: u64) -> LogTask {
@@ -333,7 +336,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("a log");
         let (thread, handle) =
-            LogThread::start(log, Arc::default(), Arc::default(), progress()).expect("a thread");
+            LogWriter::start(log, Arc::default(), Arc::default(), progress()).expect("a thread");
         assert!(thread.carry_out(append(1)).is_err(), "nobody knows yet how quick the disk is");
         let (flushed, on_disk) = TypeConfig::oneshot();
         let vote = LogTask::Vote { row: Bytes::new(), flushed: IOFlushed::signal(flushed) };
@@ -358,7 +361,7 @@ mod tests {
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
         let progress = progress();
         let (thread, handle) =
-            LogThread::start(log, Arc::default(), Arc::default(), progress.clone())
+            LogWriter::start(log, Arc::default(), Arc::default(), progress.clone())
                 .expect("a thread");
         let purge = LogTask::Purge { through: 1, row: Bytes::new() };
         thread.send(purge).expect("a thread");

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::instar::peer as pb;
 
-use crate::raft::read::leadership_check::Confirmed;
+use crate::raft::read::leadership_check::ReadState;
 
 /// Why a handler could not respond. The peer receives it as `Unavailable`.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
@@ -24,7 +24,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn lease_times(
         &self,
         requests: Vec<pb::LeaseAsk>,
-        confirmed: Confirmed,
+        confirmed: ReadState,
     ) -> BoxFuture<'_, Option<pb::LeaseTimesResponse>>;
 
     /// What this binary supports.

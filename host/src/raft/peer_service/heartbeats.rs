@@ -11,7 +11,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::watch;
 
 use crate::raft::state_machine::Raft;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Heartbeats {
 
 impl Heartbeats {
     /// To be called on the raft runtime.
-    pub fn start(raft: Raft, progress: Arc<Progress>) -> Self {
+    pub fn start(raft: Raft, progress: Arc<MemberStatus>) -> Self {
         let (latest, news) = watch::channel(None);
         tokio::spawn(forward(news, raft, progress));
         Self { latest }
@@ -50,7 +50,7 @@ impl Heartbeats {
 async fn forward(
     mut news: watch::Receiver<Option<Heartbeat>>,
     raft: Raft,
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
 ) {
     while news.changed().await.is_ok() {
         let Some(heartbeat) = *news.borrow_and_update() else { continue };

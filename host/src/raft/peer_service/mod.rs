@@ -34,12 +34,12 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::election::driver::Elections;
-use super::log::sync_scheduler::LogPace;
-use super::read::leadership_check::{Confirmed, Confirmer};
-use super::reconfigure::changer::{Attempt, MembershipKeeper};
+use super::log::sync_scheduler::SyncScheduler;
+use super::read::leadership_check::{LeadershipCheck, ReadState};
+use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
 use super::state_machine::{Raft, snapshot_of};
-use super::status::Progress;
+use super::status::MemberStatus;
 use super::transport::client::Peers;
 use super::transport::snapshot as snapshot_stream;
 use super::types::{self, DecodeError, Proposal, TypeConfig};
@@ -50,12 +50,12 @@ pub use handler::{HandlerError, PeerHandler};
 /// What answers the peers.
 pub struct PeerService {
     pub raft: Raft,
-    pub confirmer: Arc<Confirmer>,
+    pub confirmer: Arc<LeadershipCheck>,
     pub elections: Arc<Elections>,
     pub heartbeats: Heartbeats,
-    pub progress: Arc<Progress>,
-    pub log_pace: Arc<LogPace>,
-    pub membership: Arc<MembershipKeeper>,
+    pub progress: Arc<MemberStatus>,
+    pub log_pace: Arc<SyncScheduler>,
+    pub membership: Arc<MembershipChanger>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
     pub request_timeout: Duration,
     pub views: Views,
@@ -106,7 +106,7 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
 }
 
 /// The messages of peers, and `/version`, which etcd's members have here for whoever asks.
-fn routes(server: PeerServer<PeerService>, progress: Arc<Progress>) -> Routes {
+fn routes(server: PeerServer<PeerService>, progress: Arc<MemberStatus>) -> Routes {
     let version = move || {
         let body = versions(progress.applied_index());
         async move { ([(CONTENT_TYPE, "application/json")], body) }
@@ -233,7 +233,7 @@ impl PeerService {
     }
 
     /// The same, as a quorum has confirmed it.
-    async fn confirm(&self) -> Option<Confirmed> {
+    async fn confirm(&self) -> Option<ReadState> {
         if self.serves_as_leader() { self.confirmer.confirm().await } else { None }
     }
 
@@ -324,7 +324,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::QueryResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        let Some(Confirmed { index, .. }) = self.confirm().await else {
+        let Some(ReadState { index, .. }) = self.confirm().await else {
             return Ok(Response::new(pb::QueryResponse::default()));
         };
         self.progress.wait_applied(index).await;

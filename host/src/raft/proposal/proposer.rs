@@ -18,10 +18,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::batcher::{Gathering, UnderWay};
 use super::retry_queue::Parked;
 use crate::raft::clock::ReplicatedClock;
-use crate::raft::error::RequestError;
-use crate::raft::handle::Shards;
+use crate::raft::error::ProposeError;
+use crate::raft::handle::RaftHandles;
 use crate::raft::state_machine::Raft;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{Command, Proposal, TypeConfig};
 
@@ -52,9 +52,9 @@ impl Failure {
 pub struct Proposer<R> {
     pub raft: Raft,
     pub peers: Arc<Peers>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     pub clock: Arc<ReplicatedClock>,
-    pub shards: Arc<Shards<R>>,
+    pub shards: Arc<RaftHandles<R>>,
     /// How long a leader may be silent, or a quorum if this member leads, before nothing is proposed to it any more.
     pub leader_patience: Duration,
 }
@@ -181,7 +181,7 @@ impl<R: Send + 'static> Proposer<R> {
                 Failure::Unknown(command) => unknown.push(command.origin),
             }
         }
-        self.shards.fail(unknown, RequestError::LeaderLost);
+        self.shards.fail(unknown, ProposeError::LeaderLost);
         not_taken
     }
 
@@ -194,10 +194,10 @@ impl<R: Send + 'static> Proposer<R> {
         let (of_one_term, proposals): (Vec<_>, Vec<_>) =
             proposals.into_iter().partition(|proposal| proposal.command.only_in_term != 0);
         let origins = of_one_term.iter().map(|proposal| proposal.command.origin);
-        self.shards.fail(origins, RequestError::TermOver);
+        self.shards.fail(origins, ProposeError::TermOver);
         let refused = parked.add(proposals, now);
-        self.shards.fail(refused.late, RequestError::NotProposed);
-        self.shards.fail(refused.without_room, RequestError::TooManyRequests);
+        self.shards.fail(refused.late, ProposeError::NotProposed);
+        self.shards.fail(refused.without_room, ProposeError::TooManyRequests);
     }
 }
 
@@ -220,7 +220,7 @@ async fn report_failures(
 /// Hands a batch to the leader. Proposals that it certainly did not take in are returned as failures to be retried.
 async fn forward<R: Send + 'static>(
     peers: &Peers,
-    shards: &Shards<R>,
+    shards: &RaftHandles<R>,
     leader_id: u64,
     mut batch: Vec<Proposal>,
     failures: &mpsc::UnboundedSender<Failure>,
@@ -235,7 +235,7 @@ async fn forward<R: Send + 'static>(
                 tracing::warn!(error = %error, leader = format!("{leader_id:x}"), "cannot forward proposals");
                 shards.fail(
                     batch.iter().map(|proposal| proposal.command.origin),
-                    RequestError::ConnectionLost,
+                    ProposeError::ConnectionLost,
                 );
             }
         }

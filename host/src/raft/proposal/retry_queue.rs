@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use instar_config::limits;
 
-use crate::raft::types::{Origin, Proposal};
+use crate::raft::types::{Proposal, ProposalId};
 
 /// How long they rest before they are tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -18,8 +18,8 @@ const GIVEN_UP_BEFORE: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub struct Refused {
     /// There is no time left to try them again.
-    pub late: Vec<Origin>,
-    pub without_room: Vec<Origin>,
+    pub late: Vec<ProposalId>,
+    pub without_room: Vec<ProposalId>,
 }
 
 #[derive(Default)]
@@ -76,7 +76,7 @@ mod tests {
     use crate::raft::types::Command;
 
     fn proposal(request_id: u64, request: Bytes, deadline: Instant) -> Proposal {
-        let origin = Origin { request_id, ..Origin::default() };
+        let origin = ProposalId { request_id, ..ProposalId::default() };
         Proposal { command: Command { origin, request, ..Command::default() }, deadline }
     }
 
@@ -84,7 +84,7 @@ mod tests {
         parked.take().iter().map(|proposal| proposal.command.origin.request_id).collect()
     }
 
-    fn ids(origins: &[Origin]) -> Vec<u64> {
+    fn ids(origins: &[ProposalId]) -> Vec<u64> {
         origins.iter().map(|origin| origin.request_id).collect()
     }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use instar_config::logging;
 
-use super::leadership_check::{Confirmed, Confirmer};
+use super::leadership_check::{LeadershipCheck, ReadState};
 use crate::raft::state_machine::Raft;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::{PeerError, Peers};
 
 /// How long to wait for a leader to appear before looking again.
@@ -15,19 +15,19 @@ const LEADER_POLL: Duration = Duration::from_millis(10);
 
 /// Whoever leads. To be asked on the raft runtime.
 #[derive(Clone)]
-pub struct Leader {
+pub struct LeaderClient {
     pub raft: Raft,
-    pub confirmer: Arc<Confirmer>,
+    pub confirmer: Arc<LeadershipCheck>,
     pub peers: Arc<Peers>,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
 }
 
-impl Leader {
+impl LeaderClient {
     /// Asks until there is an answer; the caller limits the time. `own` is this member's if it leads. `ask` puts the question to
     /// another one, which gives none if it could not confirm that it leads.
     pub async fn ask<Answer, Asking>(
         &self,
-        own: impl Fn(Confirmed) -> Answer,
+        own: impl Fn(ReadState) -> Answer,
         ask: impl Fn(u64) -> Asking,
     ) -> Answer
     where

@@ -16,14 +16,14 @@ use crate::raft::transport::client::Peers;
 
 /// That this member leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Confirmed {
+pub struct ReadState {
     pub term: u64,
     /// What has to be applied where a linearizable read is answered; never older than the leader's first entry.
     pub index: u64,
 }
 
 /// To be used on the raft runtime.
-pub struct Confirmer {
+pub struct LeadershipCheck {
     raft: Raft,
     peers: Arc<Peers>,
     questions: Mutex<Questions>,
@@ -31,18 +31,18 @@ pub struct Confirmer {
 
 #[derive(Default)]
 struct Questions {
-    waiting: Vec<oneshot::Sender<Option<Confirmed>>>,
+    waiting: Vec<oneshot::Sender<Option<ReadState>>>,
     /// Whether somebody sees to those that wait.
     asking: bool,
 }
 
-impl Confirmer {
+impl LeadershipCheck {
     pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
         Self { raft, peers, questions: Mutex::default() }
     }
 
     /// None if a quorum did not confirm it, in time or at all.
-    pub async fn confirm(self: &Arc<Self>) -> Option<Confirmed> {
+    pub async fn confirm(self: &Arc<Self>) -> Option<ReadState> {
         let (reply, answer) = oneshot::channel();
         let asking = {
             let mut questions = self.questions();
@@ -74,7 +74,7 @@ impl Confirmer {
         }
     }
 
-    async fn ask_once(&self) -> Option<Confirmed> {
+    async fn ask_once(&self) -> Option<ReadState> {
         // Any later heartbeat answers it too, and a leader that steps down ends the wait.
         let election_timeout = self.peers.election_timeout;
         let option =
@@ -83,7 +83,7 @@ impl Confirmer {
             Ok(linearizer) => {
                 self.peers.progress.quorum_clock.contact(Instant::now(), election_timeout);
                 let read_log_id = linearizer.read_log_id().log_id();
-                Some(Confirmed { term: read_log_id.leader_id.term, index: read_log_id.index })
+                Some(ReadState { term: read_log_id.leader_id.term, index: read_log_id.index })
             }
             Err(error) => {
                 logging::debug!(error = %error, "leadership was not confirmed");

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::leader_client::Leader;
+use super::leader_client::LeaderClient;
 use crate::metrics::metrics;
-use crate::raft::error::RequestError;
-use crate::raft::handle::ReadRound;
+use crate::raft::error::ProposeError;
+use crate::raft::handle::ReadIndexBatch;
 
 /// The task that makes the rounds, until every sender is gone. It runs on the raft runtime.
 pub async fn make_rounds(
-    leader: Leader,
+    leader: LeaderClient,
     request_timeout: Duration,
-    mut rounds: mpsc::Receiver<ReadRound>,
+    mut rounds: mpsc::Receiver<ReadIndexBatch>,
 ) {
     while let Some(first) = rounds.recv().await {
         let mut waiting = vec![first];
@@ -31,7 +31,7 @@ pub async fn make_rounds(
         };
         let result = tokio::time::timeout(request_timeout, round)
             .await
-            .map_err(|_| RequestError::TimedOut)
+            .map_err(|_| ProposeError::TimedOut)
             .inspect_err(|_| metrics().operations.slow_read_indexes.inc());
         for round in waiting {
             // A shard whose runtime has ended has no readers left.

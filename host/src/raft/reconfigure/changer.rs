@@ -17,12 +17,12 @@ use openraft::{ChangeMembers, Instant, Precondition, RaftMetrics, ServerState};
 use thiserror::Error;
 use tokio::sync::Mutex;
 
-use crate::raft::error::RequestError;
+use crate::raft::error::ProposeError;
 use crate::raft::membership::{
     ChangePolicy, ChangeRefused, MemberRecord, MembershipChange, Situation, records,
 };
 use crate::raft::state_machine::Raft;
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::{Member, MemberAttributes, StoredMembership, TypeConfig};
 
 /// How often a leader looks whether it can finish a change that is half done.
@@ -47,7 +47,7 @@ pub enum ChangeError {
     #[error(transparent)]
     Refused(#[from] ChangeRefused),
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Request(#[from] ProposeError),
 }
 
 /// What became of one attempt.
@@ -62,10 +62,10 @@ pub enum Attempt {
 }
 
 /// The one way to change the membership.
-pub struct MembershipKeeper {
+pub struct MembershipChanger {
     own_id: u64,
     raft: Raft,
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
     policy: ChangePolicy,
     /// Without a word for this long, a member counts as being down.
     contact: Duration,
@@ -75,11 +75,11 @@ pub struct MembershipKeeper {
 type Changes = ChangeMembers<u64, Member>;
 type Metrics = RaftMetrics<TypeConfig>;
 
-impl MembershipKeeper {
+impl MembershipChanger {
     pub fn new(
         own_id: u64,
         raft: Raft,
-        progress: Arc<Progress>,
+        progress: Arc<MemberStatus>,
         policy: ChangePolicy,
         contact: Duration,
     ) -> Self {

@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 pub use self::connection::Network;
 use instar_config::limits;
 
-use super::connector::{self, Dialler};
+use super::connector::{self, PeerConnector};
 use super::lazy_replication::SpareSeats;
 use super::message_age::Echoes;
 use super::peer_state::PeerState;
@@ -32,7 +32,7 @@ use super::stream_pool::Dialogues;
 use crate::raft::membership::MembershipChange;
 use crate::raft::reconfigure::changer::Attempt;
 use crate::raft::reconfigure::wire as change_messages;
-use crate::raft::status::{Expelled, Progress};
+use crate::raft::status::{EvictionReason, MemberStatus};
 use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership, TypeConfig};
 
 /// What a connection is for.
@@ -88,13 +88,13 @@ pub fn describe(status: &tonic::Status) -> String {
 
 impl PeerError {
     /// Whether the peer says that this member is none any more: `peer_service` has these codes for nothing else.
-    pub fn expulsion(&self) -> Option<Expelled> {
+    pub fn expulsion(&self) -> Option<EvictionReason> {
         match self {
             Self::Status(status) if status.code() == tonic::Code::NotFound => {
-                Some(Expelled::Removed)
+                Some(EvictionReason::Removed)
             }
             Self::Status(status) if status.code() == tonic::Code::DataLoss => {
-                Some(Expelled::LostData)
+                Some(EvictionReason::LostData)
             }
             _ => None,
         }
@@ -139,7 +139,7 @@ impl From<PeerError> for StreamingError<TypeConfig> {
 
 /// Who this member is, to its peers.
 #[derive(Debug, Clone)]
-pub struct OwnIdentity {
+pub struct LocalIdentity {
     pub cluster_id: u64,
     pub member_id: u64,
     pub data_incarnation: [u8; 16],
@@ -147,13 +147,13 @@ pub struct OwnIdentity {
 
 /// The connections to all peers.
 pub struct Peers {
-    pub own: OwnIdentity,
+    pub own: LocalIdentity,
     pub echoes: Echoes,
-    pub progress: Arc<Progress>,
+    pub progress: Arc<MemberStatus>,
     pub election_timeout: Duration,
     /// Where snapshots lie while they are sent or received.
     pub snapshot_directory: std::path::PathBuf,
-    dialler: Arc<Dialler>,
+    connector: Arc<PeerConnector>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     heartbeats: Dialogues<pb::AppendRequest, pb::AppendResponse>,
     proposals: Dialogues<pb::ProposeRequest, pb::ProposeResponse>,
@@ -164,11 +164,11 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(
-        own: OwnIdentity,
-        progress: Arc<Progress>,
+        own: LocalIdentity,
+        progress: Arc<MemberStatus>,
         election_timeout: Duration,
         snapshot_directory: std::path::PathBuf,
-        dialler: Arc<Dialler>,
+        connector: Arc<PeerConnector>,
     ) -> Self {
         Self {
             own,
@@ -177,7 +177,7 @@ impl Peers {
             progress,
             election_timeout,
             snapshot_directory,
-            dialler,
+            connector,
             channels: Mutex::default(),
             heartbeats: Dialogues::default(),
             proposals: Dialogues::default(),
@@ -398,7 +398,7 @@ impl Peers {
 
     /// A connection that is made when it is first used.
     fn connect(&self, member_id: u64, url: &str, purpose: Purpose) -> Result<Channel, PeerError> {
-        let endpoint = self.dialler.endpoint(url).map_err(|error| PeerError::BadUrl {
+        let endpoint = self.connector.endpoint(url).map_err(|error| PeerError::BadUrl {
             member_id,
             url: url.to_owned(),
             reason: error.to_string(),
@@ -417,7 +417,7 @@ impl Peers {
                 .keep_alive_while_idle(true);
         }
         Ok(match connector::is_secure(url) {
-            true => self.dialler.secured(&endpoint),
+            true => self.connector.secured(&endpoint),
             false => endpoint.connect_lazy(),
         })
     }

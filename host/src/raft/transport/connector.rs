@@ -18,14 +18,14 @@ pub fn is_secure(url: &str) -> bool {
 }
 
 /// Makes the connections to peers.
-pub struct Dialler {
+pub struct PeerConnector {
     /// For peers whose URLs are of TLS.
     connector: Connector,
     /// Where the connections come from; none: the system decides.
     local_address: Option<IpAddr>,
 }
 
-impl Dialler {
+impl PeerConnector {
     /// # Errors
     /// Certificates that cannot be used.
     pub fn new(
@@ -46,18 +46,18 @@ impl Dialler {
 
     /// A connection that is made when it is first used, each time with the certificates that there are then.
     pub fn secured(self: &Arc<Self>, endpoint: &Endpoint) -> Channel {
-        let dialler = self.clone();
+        let connector = self.clone();
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.set_keepalive(endpoint.get_tcp_keepalive());
         tcp.set_local_address(self.local_address);
         endpoint.connect_with_connector_lazy(service_fn(move |place: Uri| {
-            let (dialler, connecting) = (dialler.clone(), tcp.call(place.clone()));
+            let (connector, connecting) = (connector.clone(), tcp.call(place.clone()));
             async move {
                 // An IPv6 address stands in brackets.
                 let host = place.host().unwrap_or_default().trim_matches(['[', ']']);
                 let stream = connecting.await?.into_inner();
-                Ok::<_, BoxError>(TokioIo::new(dialler.connector.connect(host, stream).await?))
+                Ok::<_, BoxError>(TokioIo::new(connector.connector.connect(host, stream).await?))
             }
         }))
     }
@@ -76,15 +76,15 @@ mod tests {
     #[tokio::test]
     async fn connections_come_from_the_members_own_address() {
         let own = "127.0.0.7".parse().expect("an address");
-        let dialler = Dialler::new(&TransportSecurity::default(), Some(own));
-        let dialler = Arc::new(dialler.expect("it needs no files"));
+        let connector = PeerConnector::new(&TransportSecurity::default(), Some(own));
+        let connector = Arc::new(connector.expect("it needs no files"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let place = listener.local_addr().expect("it is bound");
         for scheme in ["http", "https"] {
             let url = format!("{scheme}://{place}");
-            let endpoint = dialler.endpoint(&url).expect("a URL");
+            let endpoint = connector.endpoint(&url).expect("a URL");
             let channel = match is_secure(&url) {
-                true => dialler.secured(&endpoint),
+                true => connector.secured(&endpoint),
                 false => endpoint.connect_lazy(),
             };
             let mut client = PeerClient::new(channel);

@@ -28,7 +28,7 @@ use instar_config::limits;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
 
-use crate::raft::status::Progress;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::{LogId, TypeConfig, end_of};
 
 #[cfg(test)]
@@ -174,7 +174,7 @@ impl Follower {
 
 /// As many as a quorum can do without. Two followers that have each lost a race would else wait for each other.
 pub struct SpareSeats {
-    progress: Arc<Progress>,
+    progress: Arc<MemberStatus>,
     /// Whoever is spare has a clone.
     seat: Seat,
 }
@@ -182,7 +182,7 @@ pub struct SpareSeats {
 type Seat = Arc<()>;
 
 impl SpareSeats {
-    pub fn new(progress: Arc<Progress>) -> Self {
+    pub fn new(progress: Arc<MemberStatus>) -> Self {
         Self { progress, seat: Seat::default() }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use instar_storage::{Derivation, Overlay, View};
+use instar_storage::{Overlay, Rebuild, View};
 
 use super::apply_instance::Applying;
 use super::batch::Work;
@@ -117,7 +117,7 @@ impl Machine {
 
     /// Has the instance that applied the last batch wait for the next one, if that begins with this state; or makes one
     /// ahead, for which a client that is alone would wait otherwise. To be called when there is nothing better to do.
-    pub fn stand_by(&self, spent: Spent, state: &View) {
+    pub fn stand_by(&self, spent: ReusableInstance, state: &View) {
         let mut standing_by = self.standing_by();
         if let Some(mut applying) = spent.applying.filter(Applying::may_go_on) {
             applying.left_at = Some(state.mark().digest);
@@ -143,7 +143,7 @@ impl Machine {
 /// The instance that a batch was applied in. To clear its memory takes as long as a small batch does, so it is kept until the
 /// batch is answered, at least.
 #[derive(Default)]
-pub struct Spent {
+pub struct ReusableInstance {
     applying: Option<Applying>,
 }
 
@@ -156,7 +156,7 @@ struct Batch<'a> {
     work: Work,
     /// What its instances have used.
     fuel: u64,
-    spent: Spent,
+    spent: ReusableInstance,
 }
 
 impl<'a> Batch<'a> {
@@ -169,7 +169,7 @@ impl<'a> Batch<'a> {
             overlay: Some(Box::new(overlay)),
             work: Work { entries, outcomes, revision, ..Work::default() },
             fuel: 0,
-            spent: Spent::default(),
+            spent: ReusableInstance::default(),
         }
     }
 
@@ -189,7 +189,7 @@ impl<'a> Batch<'a> {
     }
 
     fn run_in(&mut self, applying: Applying, budget: Budget) -> Result<(), CallError> {
-        self.spent = Spent::default();
+        self.spent = ReusableInstance::default();
         let overlay = self.overlay.take().ok_or(LocalFailure::Broken)?;
         let mut state = self.machine.state(Source::Writable(Writable::All(overlay)), budget);
         state.work = std::mem::take(&mut self.work);
@@ -285,7 +285,7 @@ impl HostState {
         self.yield_overlay()
     }
 
-    pub(crate) fn into_derivation(self) -> Option<Box<Derivation>> {
+    pub(crate) fn into_derivation(self) -> Option<Box<Rebuild>> {
         match self.source {
             Source::Writable(Writable::Derived(derivation)) => Some(derivation),
             _ => None,

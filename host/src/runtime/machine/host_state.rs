@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use instar_config::Environment;
 use instar_config::limits::{ENTRY_WRITE_BYTES, ENTRY_WRITES, ROW_KEY_BYTES, ROW_VALUE_BYTES};
-use instar_storage::{Derivation, Overlay, StorageError, TableId, TableKind, Tables, View};
+use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables, View};
 use wasmtime::ResourceLimiter;
 
 use super::apply_instance::Exchange;
@@ -26,7 +26,7 @@ pub(crate) enum Source {
 pub(crate) enum Writable {
     All(Box<Overlay>),
     /// In `rebuild`.
-    Derived(Box<Derivation>),
+    Derived(Box<Rebuild>),
     /// In a rehearsal of `rebuild`.
     Rehearsed(Box<Overlay>),
 }

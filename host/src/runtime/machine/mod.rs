@@ -27,13 +27,13 @@ use wasmtime::component::{Component, InstancePre, Linker};
 
 use super::engine::validate::{Exports, check_preamble};
 use super::engine::{self, Guests, cache};
-use super::module::{self, Journal, Module, ModuleState};
+use super::module::{self, Module, ModuleState, Telemetry};
 use super::{Budget, Budgets, CallError, Description, LocalFailure, RuntimeError};
 use apply_instance::Applying;
 use host_state::{HostState, Source};
 use imports::Applies;
 use instance::Instance;
-use query::Reader;
+use query::Querier;
 use wit_version::Contract;
 
 /// The engines, and what machines and modules may reach through them. One a process.
@@ -101,7 +101,7 @@ impl Runtime {
     pub fn load_module(
         &self,
         component: &[u8],
-        journal: &Arc<Journal>,
+        journal: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
         let (digest, compiled) = self.compiled(&self.module_engine, component)?;
         Module::new(&self.module_engine, &self.module_linker, digest, &compiled, journal)
@@ -246,8 +246,8 @@ impl Machine {
     }
 
     /// Makes a reader; it takes an instance with its first call.
-    pub fn reader(&self) -> Reader {
-        Reader::new(self.clone())
+    pub fn reader(&self) -> Querier {
+        Querier::new(self.clone())
     }
 
     pub(crate) fn budgets(&self) -> &Budgets {

@@ -13,8 +13,7 @@ use bytes::Bytes;
 use guest_kv::tables::Table;
 use instar_config::Environment;
 use instar_storage::{
-    Derivation, Overlay, StorageError, TableId, TableKind, TableSpec, Tables, View,
-    component_digest,
+    Overlay, Rebuild, StorageError, TableId, TableKind, TableSpec, Tables, View, component_digest,
 };
 
 use super::imports::put_varint;
@@ -22,9 +21,9 @@ use super::outcome;
 use crate::metrics::MachineFigure;
 use crate::runtime::engine::fuel::Budgets;
 use crate::runtime::{
-    Admission, Answer, Applied, ApplyError, Commit, Cost, Description, Entry, Journal,
-    LocalFailure, Migrated, Module, Outcome, QueryError, Rehearsal, Rejection, Route, RuntimeError,
-    Spent, UpkeepError,
+    Admission, Applied, ApplyError, Commit, Cost, Description, DryRun, Entry, LocalFailure,
+    Migrated, Module, Outcome, QueryError, QueryResponse, Rejection, ReusableInstance, Route,
+    RuntimeError, StepError, Telemetry,
 };
 
 /// As [`super::machine::Runtime`].
@@ -50,7 +49,7 @@ impl Runtime {
     pub fn load_module(
         &self,
         _component: &[u8],
-        _journal: &Arc<Journal>,
+        _journal: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
         let reason = "this server was built to run the machine natively, and runs no modules";
         Err(RuntimeError::Invalid(reason.to_owned()))
@@ -111,12 +110,12 @@ impl Machine {
         self.environment
     }
 
-    pub fn reader(&self) -> Reader {
-        Reader(())
+    pub fn reader(&self) -> Querier {
+        Querier(())
     }
 
     /// There are no instances here.
-    pub fn stand_by(&self, _spent: Spent, _state: &View) {}
+    pub fn stand_by(&self, _spent: ReusableInstance, _state: &View) {}
 
     pub fn apply(
         &self,
@@ -163,7 +162,7 @@ impl Machine {
             outcomes.push(outcome);
         }
         let cost = Cost { fuel: 0, time: started.elapsed() };
-        Ok(Applied { overlay, outcomes, spent: Spent::default(), cost })
+        Ok(Applied { overlay, outcomes, spent: ReusableInstance::default(), cost })
     }
 
     fn apply_entry(
@@ -192,7 +191,7 @@ impl Machine {
         ))
     }
 
-    pub fn rebuild(&self, mut tables: Derivation) -> Result<Derivation, UpkeepError> {
+    pub fn rebuild(&self, mut tables: Rebuild) -> Result<Rebuild, StepError> {
         let mut cursor = Vec::new();
         loop {
             let mut rows = Rows::new(Source::Derivation(&mut tables));
@@ -210,12 +209,12 @@ impl Machine {
         from_schema: u32,
         mut view: Arc<View>,
         commit: &mut Commit<'_>,
-    ) -> Result<(), UpkeepError> {
+    ) -> Result<(), StepError> {
         loop {
             let (mut overlay, migrated) = self.migrate_step(from_schema, &[], &view)?;
             overlay.finish_entry();
             view = commit(overlay).map_err(LocalFailure::Storage)?;
-            if migrated.map_err(UpkeepError::Refused)? == Migrated::Done {
+            if migrated.map_err(StepError::Refused)? == Migrated::Done {
                 return Ok(());
             }
         }
@@ -227,15 +226,15 @@ impl Machine {
         _from_schema: u32,
         _view: Arc<View>,
         _patience: Duration,
-    ) -> Result<Rehearsal, UpkeepError> {
-        Ok(Rehearsal { is_whole: true, ..Rehearsal::default() })
+    ) -> Result<DryRun, StepError> {
+        Ok(DryRun { is_whole: true, ..DryRun::default() })
     }
 
     pub fn rehearse_rebuild(
         &self,
         _overlay: &Overlay,
         _patience: Duration,
-    ) -> Result<(), UpkeepError> {
+    ) -> Result<(), StepError> {
         Ok(())
     }
 
@@ -255,13 +254,13 @@ impl Machine {
         Ok((overlay, migrated))
     }
 
-    pub fn check(&self, view: &Arc<View>) -> Result<(), UpkeepError> {
+    pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {
         let mut cursor = Vec::new();
         loop {
             let rows = Rows::new(Source::View(view));
             let progress = guest_kv::check(&rows, &cursor);
             rows.finish()?;
-            match progress.map_err(UpkeepError::Refused)? {
+            match progress.map_err(StepError::Refused)? {
                 guest_kv::Progress::Done => return Ok(()),
                 guest_kv::Progress::More(next) => cursor = next,
             }
@@ -269,10 +268,10 @@ impl Machine {
     }
 }
 
-/// As [`super::reader::Reader`].
-pub struct Reader(());
+/// As [`super::reader::Querier`].
+pub struct Querier(());
 
-impl Reader {
+impl Querier {
     pub fn admit(&mut self, request: &[u8], max_txn_ops: u32) -> Result<Admission, QueryError> {
         let limits = guest_kv::RequestLimits { operations: max_txn_ops };
         let admission = guest_kv::admit(request, limits).map_err(rejected)?;
@@ -284,14 +283,14 @@ impl Reader {
         Ok(Admission { route, heavy: admission.heavy })
     }
 
-    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<Answer, QueryError> {
+    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
         let rows = Rows::new(Source::View(view));
         let mut body = Body { rows: &rows, bytes: Vec::new() };
         let answered = guest_kv::query(&rows, &mut body, request);
         let body = Bytes::from(body.bytes);
         rows.finish()?;
         let guest_kv::Answered { revision, next } = answered.map_err(rejected)?;
-        Ok(Answer { revision, body, next: next.map(Bytes::from) })
+        Ok(QueryResponse { revision, body, next: next.map(Bytes::from) })
     }
 
     pub fn query_within(
@@ -299,7 +298,7 @@ impl Reader {
         view: &Arc<View>,
         request: &[u8],
         _fuel: u64,
-    ) -> Result<(Answer, u64), QueryError> {
+    ) -> Result<(QueryResponse, u64), QueryError> {
         Ok((self.query(view, request)?, 0))
     }
 
@@ -336,7 +335,7 @@ impl From<guest_kv::Rejection> for Rejection {
 enum Source<'a> {
     View(&'a View),
     Overlay(&'a mut Overlay),
-    Derivation(&'a mut Derivation),
+    Derivation(&'a mut Rebuild),
 }
 
 /// The machine's tables. It knows no errors: the first one is kept here, and what the call gives is of no use then.

@@ -19,13 +19,13 @@ use super::outcome::check_rejection;
 use super::{Machine, abi};
 use crate::metrics::MachineFigure;
 use crate::runtime::{
-    Admission, Answer, Budget, CallError, Fault, LocalFailure, QueryError, Rejection, Route,
+    Admission, Budget, CallError, Fault, LocalFailure, QueryError, QueryResponse, Rejection, Route,
 };
 
 type Replied<T> = Result<T, abi::Rejection>;
 
 /// Asks a machine; one for each thread that does so. It holds no view of the storage between calls.
-pub struct Reader {
+pub struct Querier {
     machine: Machine,
     warm: Option<Warm>,
 }
@@ -39,9 +39,9 @@ struct Warm {
     calls: u32,
 }
 
-impl Reader {
+impl Querier {
     pub(crate) fn new(machine: Machine) -> Self {
-        Reader { machine, warm: None }
+        Querier { machine, warm: None }
     }
 
     /// Asks how a request is to be served. `max_txn_ops` is the operator's limit on the operations of a transaction.
@@ -70,7 +70,7 @@ impl Reader {
     /// # Errors
     ///
     /// [`QueryError::Rejected`] if the machine refuses; nothing of what it had appended is in any answer then.
-    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<Answer, QueryError> {
+    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
         self.answer(view, request, self.machine.budgets().query)
     }
 
@@ -79,7 +79,7 @@ impl Reader {
         view: &Arc<View>,
         request: &[u8],
         budget: Budget,
-    ) -> Result<Answer, QueryError> {
+    ) -> Result<QueryResponse, QueryError> {
         let (reply, body) = self.call(Source::View(view.clone()), budget, |warm| {
             warm.instance.state().answer = Some(Vec::new());
             let (reply,) = warm.instance.call(&warm.query, (request.to_vec(),))?;
@@ -88,7 +88,7 @@ impl Reader {
         })?;
         let abi::Answered { revision, next } = accepted(reply)?;
         let next = next.map(continuation).transpose().map_err(CallError::Fault)?;
-        Ok(Answer { revision, body: Bytes::from(body), next })
+        Ok(QueryResponse { revision, body: Bytes::from(body), next })
     }
 
     /// As [`Self::query`], with no more than this fuel. Gives what it used, too.
@@ -97,7 +97,7 @@ impl Reader {
         view: &Arc<View>,
         request: &[u8],
         fuel: u64,
-    ) -> Result<(Answer, u64), QueryError> {
+    ) -> Result<(QueryResponse, u64), QueryError> {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
         let due = self.machine.budgets().query;
         let budget = Budget { fuel: fuel.min(due.fuel), ..due };

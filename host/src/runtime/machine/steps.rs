@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_config::limits::REHEARSAL_ROWS;
-use instar_storage::{Derivation, Overlay, StorageError, TableId, TableKind, Tables, View};
+use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables, View};
 use wasmtime::component::{ComponentExportIndex, ComponentNamedList, Lift, Lower};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::host_state::{HostState, Source, Writable};
 use super::query::continuation;
 use super::{Machine, abi};
-use crate::runtime::{CallError, Fault, LocalFailure, UpkeepError};
+use crate::runtime::{CallError, Fault, LocalFailure, StepError};
 
 /// Stores the writes of a step, and gives the view that the next one starts from.
 pub type Commit<'a> = dyn FnMut(Overlay) -> Result<Arc<View>, StorageError> + 'a;
 
 impl Machine {
     /// Makes the derived tables, which must be empty, from the durable ones.
-    pub fn rebuild(&self, tables: Derivation) -> Result<Derivation, UpkeepError> {
+    pub fn rebuild(&self, tables: Rebuild) -> Result<Rebuild, StepError> {
         let export = &self.exports().rebuild;
         let (mut tables, mut cursor) = (Box::new(tables), Vec::new());
         loop {
@@ -41,14 +41,14 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// [`UpkeepError::Refused`] if the machine does not know that schema. Steps before an error are committed: give it
+    /// [`StepError::Refused`] if the machine does not know that schema. Steps before an error are committed: give it
     /// a state that can be thrown away, or that is put away as a whole afterwards.
     pub fn migrate(
         &self,
         from_schema: u32,
         mut view: Arc<View>,
         commit: &mut Commit<'_>,
-    ) -> Result<(), UpkeepError> {
+    ) -> Result<(), StepError> {
         let mut cursor = Bytes::new();
         loop {
             let state = self.state(written_over(Overlay::new(view)), self.budgets().step);
@@ -77,13 +77,13 @@ impl Machine {
         let state = self.state(written_over(Overlay::new(view.clone())), self.budgets().step);
         match self.migrate_in(state, from_schema, cursor) {
             Ok((overlay, migrated)) => Ok((overlay, Ok(migrated))),
-            Err(UpkeepError::Failed(CallError::Local(failure))) => Err(failure),
-            Err(UpkeepError::Failed(CallError::Fault(fault))) => {
+            Err(StepError::Failed(CallError::Local(failure))) => Err(failure),
+            Err(StepError::Failed(CallError::Fault(fault))) => {
                 tracing::error!("the machine failed on a step of its migration: {fault}");
                 let stored = fault.stored(self.environment()).to_owned();
                 Ok((Overlay::new(view.clone()), Err(stored)))
             }
-            Err(UpkeepError::Refused(reason) | UpkeepError::Unfit(reason)) => {
+            Err(StepError::Refused(reason) | StepError::Unfit(reason)) => {
                 Ok((Overlay::new(view.clone()), Err(reason)))
             }
         }
@@ -98,11 +98,11 @@ impl Machine {
         from_schema: u32,
         view: Arc<View>,
         patience: Duration,
-    ) -> Result<Rehearsal, UpkeepError> {
+    ) -> Result<DryRun, StepError> {
         let mut overlay = Overlay::new(view);
         overlay.declare(&self.description().tables);
         let began = Instant::now();
-        let (mut rehearsal, mut cursor) = (Rehearsal::default(), Bytes::new());
+        let (mut rehearsal, mut cursor) = (DryRun::default(), Bytes::new());
         rehearsal.is_whole = from_schema == self.description().schema_version;
         let mut written_rows = Xxh3::new();
         while !rehearsal.is_whole
@@ -142,12 +142,8 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// [`UpkeepError::Unfit`] if it fails, or makes other rows.
-    pub fn rehearse_rebuild(
-        &self,
-        overlay: &Overlay,
-        patience: Duration,
-    ) -> Result<(), UpkeepError> {
+    /// [`StepError::Unfit`] if it fails, or makes other rows.
+    pub fn rehearse_rebuild(&self, overlay: &Overlay, patience: Duration) -> Result<(), StepError> {
         let Some(made) = self.rebuild_for(patience, overlay.without_derived())? else {
             let version = &self.description().version;
             tracing::info!("the rebuild of machine {version} was not rehearsed to its end");
@@ -157,7 +153,7 @@ impl Machine {
         for table in tables.filter(|table| table.kind == TableKind::Derived) {
             if digest_of(&made, table.id)? != digest_of(overlay, table.id)? {
                 let name = &table.name;
-                return Err(UpkeepError::Unfit(format!(
+                return Err(StepError::Unfit(format!(
                     "a member that restarts would have other rows than the others: `rebuild` makes other ones of table {name}"
                 )));
             }
@@ -170,7 +166,7 @@ impl Machine {
         &self,
         patience: Duration,
         mut overlay: Overlay,
-    ) -> Result<Option<Overlay>, UpkeepError> {
+    ) -> Result<Option<Overlay>, StepError> {
         let most_rows = overlay.rows_written() + REHEARSAL_ROWS;
         let (began, mut cursor) = (Instant::now(), Vec::new());
         while began.elapsed() < patience && overlay.rows_written() < most_rows {
@@ -192,14 +188,14 @@ impl Machine {
     }
 
     /// As [`Self::check`], over a state that nobody keeps, as far as it comes in this time.
-    fn check_for(&self, patience: Duration, mut overlay: Overlay) -> Result<(), UpkeepError> {
+    fn check_for(&self, patience: Duration, mut overlay: Overlay) -> Result<(), StepError> {
         let (began, mut cursor) = (Instant::now(), Vec::new());
         while began.elapsed() < patience {
             let state = self.state(written_over(overlay), self.budgets().query);
             let (export, parameters) = (&self.exports().check, (cursor.clone(),));
             let (reply, state) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
-            match reply.0.map_err(UpkeepError::Refused)? {
+            match reply.0.map_err(StepError::Refused)? {
                 abi::Progress::Done => break,
                 abi::Progress::More(next) => cursor = advanced(&cursor, next)?,
             }
@@ -213,12 +209,12 @@ impl Machine {
         state: HostState,
         from_schema: u32,
         cursor: &[u8],
-    ) -> Result<(Overlay, Migrated), UpkeepError> {
+    ) -> Result<(Overlay, Migrated), StepError> {
         let parameters = (from_schema, cursor.to_vec());
         let export = &self.exports().migrate;
         let (reply, state) =
             self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
-        let migrated = match reply.0.map_err(UpkeepError::Refused)? {
+        let migrated = match reply.0.map_err(StepError::Refused)? {
             abi::Progress::Done => Migrated::Done,
             abi::Progress::More(next) => Migrated::More(advanced(cursor, next)?.into()),
         };
@@ -229,15 +225,15 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// [`UpkeepError::Refused`] with the first one that does not hold.
-    pub fn check(&self, view: &Arc<View>) -> Result<(), UpkeepError> {
+    /// [`StepError::Refused`] with the first one that does not hold.
+    pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {
         let export = &self.exports().check;
         let mut cursor = Vec::new();
         loop {
             let state = self.state(Source::View(view.clone()), self.budgets().query);
             let (reply, _) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, (cursor.clone(),))?;
-            match reply.0.map_err(UpkeepError::Refused)? {
+            match reply.0.map_err(StepError::Refused)? {
                 abi::Progress::Done => return Ok(()),
                 abi::Progress::More(next) => cursor = advanced(&cursor, next)?,
             }
@@ -263,10 +259,10 @@ impl Machine {
 }
 
 /// What a failure of `rebuild` means to whoever is about to activate the machine.
-fn not_rebuilt(error: CallError) -> UpkeepError {
+fn not_rebuilt(error: CallError) -> StepError {
     match error {
         CallError::Local(failure) => failure.into(),
-        CallError::Fault(fault) => UpkeepError::Unfit(format!(
+        CallError::Fault(fault) => StepError::Unfit(format!(
             "a member that restarts could not go on with it: `rebuild` fails: {fault}"
         )),
     }
@@ -287,7 +283,7 @@ fn digest_of(tables: &impl Tables, table: TableId) -> Result<u128, StorageError>
 
 /// What a migration would take, but for the disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Rehearsal {
+pub struct DryRun {
     pub steps: u64,
     pub took: Duration,
     pub longest: Duration,
@@ -317,20 +313,20 @@ fn advanced(before: &[u8], next: Vec<u8>) -> Result<Vec<u8>, CallError> {
     Ok(continuation(next)?.into())
 }
 
-impl From<Fault> for UpkeepError {
+impl From<Fault> for StepError {
     fn from(fault: Fault) -> Self {
-        UpkeepError::Failed(fault.into())
+        StepError::Failed(fault.into())
     }
 }
 
-impl From<StorageError> for UpkeepError {
+impl From<StorageError> for StepError {
     fn from(error: StorageError) -> Self {
         LocalFailure::Storage(error).into()
     }
 }
 
-impl From<LocalFailure> for UpkeepError {
+impl From<LocalFailure> for StepError {
     fn from(failure: LocalFailure) -> Self {
-        UpkeepError::Failed(failure.into())
+        StepError::Failed(failure.into())
     }
 }

@@ -23,9 +23,9 @@ use wasmtime::component::{
 pub(in crate::runtime) use host_state::ModuleState;
 pub(in crate::runtime) use imports::add_to_linker;
 use telemetry::Run;
-pub use telemetry::{Export, Journal, Line, Page, Work};
+pub use telemetry::{Export, Line, Page, Telemetry, Usage};
 pub use types::{
-    Access, KeyValue, Keys, ModuleDescription, Moment, Operation, Serves, TouchedKey, Written,
+    Access, Hooks, KeyValue, Keys, ModuleDescription, Moment, Operation, TouchedKey, Written,
 };
 
 use instar_config::limits::{MACHINE_NAME_BYTES, MODULE_FUEL, MODULE_RESULT_BYTES};
@@ -57,7 +57,7 @@ struct Inner {
     exports: Exports,
     description: ModuleDescription,
     digest: [u8; 32],
-    journal: Arc<Journal>,
+    journal: Arc<Telemetry>,
 }
 
 struct Exports {
@@ -79,7 +79,7 @@ impl Module {
         linker: &Linker<ModuleState>,
         digest: [u8; 32],
         compiled: &Component,
-        journal: &Arc<Journal>,
+        journal: &Arc<Telemetry>,
     ) -> Result<Self, RuntimeError> {
         check_imports(engine, compiled)?;
         let find = |name| {
@@ -251,7 +251,7 @@ fn describe(
             return Err(RuntimeError::Description(reason));
         }
     }
-    let serves = Serves {
+    let serves = Hooks {
         call: description.serves.contains(abi::Served::CALL),
         admit: description.serves.contains(abi::Served::ADMIT),
         react: description.serves.contains(abi::Served::REACT),

@@ -34,7 +34,7 @@ impl Export {
 
 /// What the runs of one export have come to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct Usage {
     pub runs: u64,
     /// Those of them that the module failed in.
     pub failures: u64,
@@ -73,7 +73,7 @@ pub(crate) struct Run {
 
 #[derive(Default)]
 struct Record {
-    works: BTreeMap<Export, Work>,
+    maintenance: BTreeMap<Export, Usage>,
     lines: VecDeque<Line>,
     /// The number of the first line that is kept.
     first: u64,
@@ -81,18 +81,18 @@ struct Record {
 
 /// What is known of all modules, by name. As many as there are slots for: only modules that were activated run, and those
 /// that are removed are forgotten.
-pub struct Journal {
+pub struct Telemetry {
     records: Mutex<BTreeMap<String, Record>>,
     grown: watch::Sender<()>,
 }
 
-impl Default for Journal {
+impl Default for Telemetry {
     fn default() -> Self {
         Self { records: Mutex::default(), grown: watch::Sender::new(()) }
     }
 }
 
-impl Journal {
+impl Telemetry {
     pub(crate) fn record(&self, module: &str, run: Run) {
         let counters = &metrics().modules;
         let labels = [module, run.export.name()];
@@ -116,12 +116,12 @@ impl Journal {
     }
 
     /// What each export of each module has cost.
-    pub fn works(&self) -> Vec<(String, Export, Work)> {
+    pub fn maintenance(&self) -> Vec<(String, Export, Usage)> {
         let records = self.lock();
         let of = |(name, record): (&String, &Record)| {
             let name = name.clone();
-            let works = record.works.clone();
-            works.into_iter().map(move |(export, work)| (name.clone(), export, work))
+            let maintenance = record.maintenance.clone();
+            maintenance.into_iter().map(move |(export, work)| (name.clone(), export, work))
         };
         records.iter().flat_map(of).collect()
     }
@@ -180,7 +180,7 @@ impl Journal {
 
 impl Record {
     fn add(&mut self, run: Run) {
-        let work = self.works.entry(run.export).or_default();
+        let work = self.maintenance.entry(run.export).or_default();
         work.runs += 1;
         work.failures += u64::from(run.failed);
         work.fuel += run.fuel;
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_slow_reader_is_told_what_it_lost() {
-        let journal = Journal::default();
+        let journal = Telemetry::default();
         for index in 0..=MODULE_LOG_LINES as u64 {
             journal.record("m", run(index, 2));
         }
@@ -225,20 +225,20 @@ mod tests {
 
     #[test]
     fn runs_add_up() {
-        let journal = Journal::default();
+        let journal = Telemetry::default();
         (1..=4).for_each(|index| journal.record("m", run(index, 0)));
         let time = Duration::from_micros(28);
-        let work = Work { runs: 4, failures: 2, fuel: 40, time };
-        assert_eq!(journal.works(), [("m".to_owned(), Export::Call, work)]);
+        let work = Usage { runs: 4, failures: 2, fuel: 40, time };
+        assert_eq!(journal.maintenance(), [("m".to_owned(), Export::Call, work)]);
     }
 
     #[test]
     fn a_module_that_comes_back_begins_anew() {
-        let journal = Journal::default();
+        let journal = Telemetry::default();
         journal.record("back", run(1, 3));
         assert_eq!(journal.modules(), ["back"]);
         journal.forget("back");
-        assert_eq!((journal.modules().len(), journal.works().len()), (0, 0));
+        assert_eq!((journal.modules().len(), journal.maintenance().len()), (0, 0));
         let next = journal.lines("back", 3, 9).next;
         journal.record("back", run(2, 1));
         assert_eq!(journal.lines("back", next, 9).lines.len(), 1);
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn lines_are_told_and_silence_is_not() {
-        let journal = Journal::default();
+        let journal = Telemetry::default();
         let mut grown = journal.subscribe();
         journal.record("m", run(1, 0));
         assert!(!grown.has_changed().unwrap());

@@ -13,12 +13,12 @@ use crate::runtime::CallError;
 pub struct ModuleDescription {
     pub name: String,
     pub version: String,
-    pub serves: Serves,
+    pub serves: Hooks,
 }
 
 /// Which of its exports are to be called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Serves {
+pub struct Hooks {
     pub call: bool,
     pub admit: bool,
     pub react: bool,

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use instar_storage::{Mark, Overlay, State, files};
+use instar_storage::{AppliedState, Overlay, State, files};
 use prost::Message;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest, RangeRequest};
 use proto::instar::kv::Request;
@@ -92,7 +92,8 @@ macro_rules! measure {
         let mut state = State::open(directory.path(), &files(), tables).expect("a state");
         let filled = machine.apply(state.overlay(), 0, &entries(1, KEYS)).expect("a batch");
         let revision = filled.outcomes[KEYS as usize - 1].revision;
-        let view = state.commit(filled.overlay.into_writes(), Mark::default()).expect("a commit");
+        let view =
+            state.commit(filled.overlay.into_writes(), AppliedState::default()).expect("a commit");
         for count in [1, 10, 100] {
             let batch = entries(KEYS + 1, count);
             let time = timed(2_000 / count as usize, || {

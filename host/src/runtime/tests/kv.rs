@@ -6,14 +6,14 @@ use std::rc::Rc;
 
 use guest_kv::model::{self, Subject};
 use guest_kv::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits};
-use instar_storage::{Mark, TableKind};
+use instar_storage::{AppliedState, TableKind};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::bench::put_of;
 use super::{Replica, kv, runtime};
 use crate::runtime::machine::native;
-use crate::runtime::machine::query::Reader;
+use crate::runtime::machine::query::Querier;
 use crate::runtime::{self, Machine, Migrated, QueryError};
 
 /// The seed of a campaign, printed so that it can be repeated: `INSTAR_SEED`, or a new one.
@@ -40,14 +40,14 @@ type Log = Rc<RefCell<Vec<(Vec<u8>, runtime::Outcome)>>>;
 /// The component, and perhaps the linked library beside it: then both apply every command, and must agree.
 struct Component {
     replica: Replica<'static>,
-    reader: Reader,
+    reader: Querier,
     linked: Option<Library>,
     log: Log,
 }
 
 struct Library {
     machine: native::Machine,
-    reader: native::Reader,
+    reader: native::Querier,
 }
 
 impl Component {
@@ -228,7 +228,10 @@ impl Course {
                 if let Migrated::More(more) = migrated.expect("no refusal") {
                     cursor = more.to_vec();
                 }
-                replica.state.commit(overlay.into_writes(), Mark::default()).expect("a commit");
+                replica
+                    .state
+                    .commit(overlay.into_writes(), AppliedState::default())
+                    .expect("a commit");
             }
             let to =
                 (from + 1..log.len()).find(|at| self.is_behind_barrier(*at)).unwrap_or(log.len());

@@ -185,16 +185,16 @@ fn a_compiled_machine_is_kept_and_a_damaged_one_compiled_anew() {
         let runtime = Runtime::with_budgets(Some(folder.path().join("machine")), Budgets::SMALL);
         runtime.expect("an engine").load(::hostile::HOSTILE).expect("a machine")
     };
-    let works = |machine: Machine| {
+    let maintenance = |machine: Machine| {
         assert!(Replica::new(&machine).apply(&[b"pkey"])[0].response.is_ok());
     };
-    works(load());
+    maintenance(load());
     let files: Vec<_> = fs::read_dir(folder.path().join("machine")).expect("a folder").collect();
     assert_eq!(files.len(), 1, "one file, and nothing unfinished");
     let path = files[0].as_ref().expect("a file").path();
     let good = fs::read(&path).expect("the file");
 
-    works(load());
+    maintenance(load());
     assert_eq!(fs::read(&path).expect("the file"), good, "it was used as it is");
 
     let mut damaged = good.clone();
@@ -208,7 +208,7 @@ fn a_compiled_machine_is_kept_and_a_damaged_one_compiled_anew() {
     };
     for useless in [&damaged[..], &good[..middle], &good[..3], &[], &foreign] {
         fs::write(&path, useless).expect("a file");
-        works(load());
+        maintenance(load());
         let now = fs::read(&path).expect("the file");
         assert_eq!(now.len(), good.len(), "it was compiled anew");
     }

@@ -11,11 +11,11 @@ mod steps;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
-use instar_storage::{Mark, State, StorageError, Tables, View};
+use instar_storage::{AppliedState, State, StorageError, Tables, View};
 use tempfile::TempDir;
 
 use super::machine::{Machine, Runtime};
-use super::{Budgets, Entry, Outcome, UpkeepError};
+use super::{Budgets, Entry, Outcome, StepError};
 
 fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -77,7 +77,7 @@ impl<'a> Replica<'a> {
         let applied = machine.apply(overlay, self.revision, &entries).expect("no local failure");
         self.revision = applied.outcomes.last().map_or(self.revision, |outcome| outcome.revision);
         // No other state is taken for this one.
-        let mark = Mark { digest: rand::random(), ..Mark::default() };
+        let mark = AppliedState { digest: rand::random(), ..AppliedState::default() };
         self.state.commit(applied.overlay.into_writes(), mark).expect("a commit");
         machine.stand_by(applied.spent, &self.view());
         applied.outcomes
@@ -88,7 +88,7 @@ impl<'a> Replica<'a> {
     }
 
     /// Makes the derived tables, which must be empty.
-    fn rebuild(&mut self) -> Result<(), UpkeepError> {
+    fn rebuild(&mut self) -> Result<(), StepError> {
         let machine = self.machine;
         self.state.rebuild(|tables| machine.rebuild(tables))
     }

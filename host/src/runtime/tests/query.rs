@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Replica, hostile};
-use crate::runtime::{Answer, CallError, QueryError, Route};
+use crate::runtime::{CallError, QueryError, QueryResponse, Route};
 
 fn filled() -> Replica<'static> {
     let mut replica = Replica::new(hostile());
@@ -11,7 +11,7 @@ fn filled() -> Replica<'static> {
     replica
 }
 
-fn body(answer: Result<Answer, QueryError>) -> Vec<u8> {
+fn body(answer: Result<QueryResponse, QueryError>) -> Vec<u8> {
     answer.expect("an answer").body.to_vec()
 }
 

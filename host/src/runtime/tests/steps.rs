@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use instar_storage::{Mark, Overlay};
+use instar_storage::{AppliedState, Overlay};
 
 use super::{Replica, hostile, kv, runtime};
-use crate::runtime::{CallError, Migrated, UpkeepError};
+use crate::runtime::{CallError, Migrated, StepError};
 
 /// A state with rows, whose derived table is empty.
 fn unbuilt(commands: &[&[u8]]) -> Replica<'static> {
@@ -15,9 +15,9 @@ fn unbuilt(commands: &[&[u8]]) -> Replica<'static> {
     replica
 }
 
-fn fault(result: Result<(), UpkeepError>) -> String {
+fn fault(result: Result<(), StepError>) -> String {
     match result {
-        Err(UpkeepError::Failed(CallError::Fault(fault))) => fault.to_string(),
+        Err(StepError::Failed(CallError::Fault(fault))) => fault.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -32,7 +32,7 @@ fn derived_rows_are_made_from_durable_ones() {
     assert_ne!(rebuilt.rows(), applied.rows());
 
     let refused = hostile().check(&rebuilt.view());
-    assert!(matches!(refused, Err(UpkeepError::Refused(why)) if why.contains("derived table")));
+    assert!(matches!(refused, Err(StepError::Refused(why)) if why.contains("derived table")));
     rebuilt.rebuild().expect("a rebuild");
     assert_eq!(rebuilt.rows(), applied.rows());
     hostile().check(&rebuilt.view()).expect("no complaint");
@@ -69,11 +69,11 @@ fn a_migration_from_an_unknown_schema_is_refused_in_the_machines_words() {
     let mut steps = 0;
     let mut commit = |overlay: Overlay| {
         steps += 1;
-        replica.state.commit(overlay.into_writes(), Mark::default())
+        replica.state.commit(overlay.into_writes(), AppliedState::default())
     };
     hostile().migrate(1, view.clone(), &mut commit).expect("a migration");
     let refused = hostile().migrate(7, view, &mut commit);
-    assert!(matches!(refused, Err(UpkeepError::Refused(why)) if why == "schema 7 is unknown"));
+    assert!(matches!(refused, Err(StepError::Refused(why)) if why == "schema 7 is unknown"));
     assert_eq!(steps, 2);
     assert!(replica.rows().contains(&(7, b"schema".to_vec(), b"2".to_vec())));
 }
@@ -107,7 +107,7 @@ fn a_locked_table_can_be_read_and_not_written() {
         applied.outcomes.iter().map(|it| it.fault.is_some()).collect::<Vec<_>>(),
         [true, false]
     );
-    replica.state.commit(applied.overlay.into_writes(), Mark::default()).expect("a commit");
+    replica.state.commit(applied.overlay.into_writes(), AppliedState::default()).expect("a commit");
     let mut reader = locked.reader();
     assert!(reader.query(&replica.view(), b"ga").is_ok());
     assert!(reader.query(&replica.view(), b"gb").is_err());
@@ -123,7 +123,7 @@ fn a_rehearsal_leaves_nothing_behind() {
     let rehearsal = hostile().rehearse(1, replica.view(), patience).expect("a rehearsal");
     assert_eq!((rehearsal.steps, rehearsal.is_whole), (2, true));
     let refused = hostile().rehearse(7, replica.view(), patience);
-    assert!(matches!(refused, Err(UpkeepError::Refused(why)) if why == "schema 7 is unknown"));
+    assert!(matches!(refused, Err(StepError::Refused(why)) if why == "schema 7 is unknown"));
     assert_eq!(replica.rows(), before);
 
     let replica = Replica::new(kv());

@@ -261,7 +261,7 @@ mod tests {
     use instar_storage::backup::extra_buckets::{BUCKET, Manifest, pack};
     use instar_storage::host_table::{HOST_TABLE, TOKEN_KEY_ROW, with_host_tables};
     use instar_storage::initial_log;
-    use instar_storage::{Mark, State, TableKind, TableSpec, files};
+    use instar_storage::{AppliedState, State, TableKind, TableSpec, files};
 
     /// The state has always known them, and the bucket was empty.
     #[test]
@@ -271,7 +271,10 @@ mod tests {
         let begun = initial_log(&cluster, 0);
         let mut membership = StoredMembership::decode(begun.membership).expect("a membership");
         membership.removed_member_ids = vec![0xac7c, 7];
-        let mark = Mark { membership: membership.encode_to_vec().into(), ..Mark::default() };
+        let mark = AppliedState {
+            membership: membership.encode_to_vec().into(),
+            ..AppliedState::default()
+        };
         let mut state = State::open(directory.path(), &files(), &[]).expect("a state");
         let view = state.commit(state.overlay().into_writes(), mark).expect("a commit");
 
@@ -299,7 +302,7 @@ mod tests {
         {
             overlay.put(2, key.as_bytes(), b"\x01").expect("a row");
         }
-        let mark = Mark { membership, ..Mark::default() };
+        let mark = AppliedState { membership, ..AppliedState::default() };
         let view = state.commit(overlay.into_writes(), mark).expect("a commit");
 
         let file = write_backup(&view, None, directory.path()).expect("written").file;
@@ -338,7 +341,7 @@ mod tests {
             overlay.put(table, key, b"kept").expect("a row");
         }
         overlay.put(HOST_TABLE, TOKEN_KEY_ROW, b"the secret").expect("a row");
-        let mark = Mark { membership, revision: 9, time_ms: 77, ..Mark::default() };
+        let mark = AppliedState { membership, revision: 9, time_ms: 77, ..AppliedState::default() };
         let view = state.commit(overlay.into_writes(), mark).expect("a commit");
 
         let mut bytes = Vec::new();

@@ -19,7 +19,7 @@ use super::Shared;
 use crate::api::{MachineRequest, RequestError};
 use crate::apply::{self, Handle, MachineDigest};
 use crate::node::kv_requests;
-use crate::runtime::{Fault, Machines, Rejection};
+use crate::runtime::{ComponentRegistry, Fault, Rejection};
 
 /// How often it is looked whether the voters are ready.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -123,7 +123,7 @@ async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), Re
     send(shared, shard, component_digest(&component), &component, false).await
 }
 
-async fn check(machines: Arc<Machines>, component: Bytes) -> Result<(), RequestError> {
+async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(), RequestError> {
     let compiling = tokio::task::spawn_blocking(move || machines.try_out(component));
     match compiling.await {
         Ok(Ok(_)) => Ok(()),
@@ -170,7 +170,7 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
         let machines = list(shared)?;
         let component = machines.components.iter().find(|it| it.digest == digest.as_slice());
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
-            let name = instar_storage::host_table::name_of(&digest);
+            let name = instar_storage::host_table::digest_name(&digest);
             return Err(refuse(
                 NOT_FOUND,
                 format!("{name} is not there, or not whole: put it first"),

@@ -28,18 +28,18 @@ use super::backend::{
     shadow as shadow_service,
 };
 use crate::api::{
-    Answered, Coordinator, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, Proposed,
-    RequestError, SnapshotFile, Standing,
+    Backend, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus, ReadResponse,
+    RequestError, SnapshotFile, WriteResponse,
 };
 use crate::apply::{self, Handle, MachineDigest, Standby, TokenKey, WatchEvent};
-use crate::lease::Leases;
+use crate::lease::LeaseClient;
 use crate::metrics::{MachineFigure, metrics};
 use crate::node::{Node, kv_requests};
 use crate::panics;
 use crate::raft::error::MoveLeaderError;
 use crate::raft::{self, ChangeError, MembershipChange, OutOfService};
 use crate::runtime::{
-    self, ActiveReader, Admission, Answer, CallError, Journal, LocalFailure, QueryError,
+    self, ActiveQuerier, Admission, CallError, LocalFailure, QueryError, QueryResponse, Telemetry,
 };
 use crate::watch::{History, HistoryError, Hub};
 use machine::{standby, upgrade};
@@ -53,7 +53,7 @@ const FIRST_REVISION: u64 = 1;
 pub struct Shared {
     pub node: Arc<Node>,
     pub views: Views,
-    pub machines: Arc<runtime::Machines>,
+    pub machines: Arc<runtime::ComponentRegistry>,
     /// The data directory's.
     pub files: PathBuf,
     /// Where a client's snapshot lies while it is sent.
@@ -63,20 +63,20 @@ pub struct Shared {
 }
 
 /// One client runtime's way to the rest of the server.
-pub struct ClientCoordinator {
+pub struct NodeBackend {
     pub shared: Shared,
     pub shard: Arc<Handle>,
     /// A warm instance, used by this runtime's thread alone: the lock is never waited for.
-    pub reader: Mutex<ActiveReader>,
+    pub reader: Mutex<ActiveQuerier>,
     pub query_pool: QueryPool,
-    pub leases: Leases,
+    pub leases: LeaseClient,
     /// How many snapshots may be written at the same time.
     pub snapshots: Arc<Semaphore>,
     pub watches: Hub,
 }
 
-impl ClientCoordinator {
-    fn with_reader<T>(&self, work: impl FnOnce(&mut ActiveReader) -> T) -> T {
+impl NodeBackend {
+    fn with_reader<T>(&self, work: impl FnOnce(&mut ActiveQuerier) -> T) -> T {
         work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -138,19 +138,19 @@ impl ClientCoordinator {
     }
 }
 
-impl From<raft::error::RequestError> for RequestError {
-    fn from(error: raft::error::RequestError) -> Self {
+impl From<raft::error::ProposeError> for RequestError {
+    fn from(error: raft::error::ProposeError) -> Self {
         match error {
-            raft::error::RequestError::TooManyRequests => Self::TooManyRequests,
-            raft::error::RequestError::NotProposed => Self::NotProposed,
-            raft::error::RequestError::TimedOut => Self::Timeout,
-            raft::error::RequestError::LeaderLost | raft::error::RequestError::TermOver => {
+            raft::error::ProposeError::TooManyRequests => Self::TooManyRequests,
+            raft::error::ProposeError::NotProposed => Self::NotProposed,
+            raft::error::ProposeError::TimedOut => Self::Timeout,
+            raft::error::ProposeError::LeaderLost | raft::error::ProposeError::TermOver => {
                 Self::TimeoutLeaderFailed
             }
-            raft::error::RequestError::ConnectionLost => Self::TimeoutConnectionLost,
-            raft::error::RequestError::DiskStalled(reason) => Self::Unavailable(reason.to_string()),
-            raft::error::RequestError::Stopped => Self::Stopped,
-            raft::error::RequestError::OutOfService(why) => why.into(),
+            raft::error::ProposeError::ConnectionLost => Self::TimeoutConnectionLost,
+            raft::error::ProposeError::DiskStalled(reason) => Self::Unavailable(reason.to_string()),
+            raft::error::ProposeError::Stopped => Self::Stopped,
+            raft::error::ProposeError::OutOfService(why) => why.into(),
         }
     }
 }
@@ -175,8 +175,8 @@ impl Drop for Unanswered {
     }
 }
 
-fn answered(answer: Answer) -> Answered {
-    Answered { revision: answer.revision, body: answer.body, next: answer.next }
+fn answered(answer: QueryResponse) -> ReadResponse {
+    ReadResponse { revision: answer.revision, body: answer.body, next: answer.next }
 }
 
 fn info(member: raft::MemberRecord) -> MemberInfo {
@@ -189,24 +189,24 @@ fn info(member: raft::MemberRecord) -> MemberInfo {
     }
 }
 
-impl Coordinator for ClientCoordinator {
+impl Backend for NodeBackend {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
         self.with_reader(|reader| reader.admit(request, self.shared.max_txn_ops))
             .map_err(|error| self.refused(error))
     }
 
-    async fn propose(&self, request: Bytes) -> Result<Proposed, RequestError> {
+    async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
         let unanswered = Unanswered;
         let outcome = self.shard.propose(request).await?;
         std::mem::forget(unanswered);
         match outcome.response {
-            Ok(body) => Ok(Proposed { revision: outcome.revision, body }),
+            Ok(body) => Ok(WriteResponse { revision: outcome.revision, body }),
             Err(rejection) => Err(RequestError::Rejected(rejection)),
         }
     }
 
-    async fn query(&self, request: Bytes, heavy: bool) -> Result<Answered, RequestError> {
+    async fn query(&self, request: Bytes, heavy: bool) -> Result<ReadResponse, RequestError> {
         self.check_service()?;
         let view = self.shared.views.latest();
         let answer = if heavy {
@@ -271,15 +271,15 @@ impl Coordinator for ClientCoordinator {
         let first_machine = self.shared.machines.first();
         let written = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            let _timer = metrics().works.snapshot_seconds.start_timer();
+            let _timer = metrics().maintenance.snapshot_seconds.start_timer();
             database_snapshot::write_backup(&view, first_machine.as_deref(), &directory)
         });
         let written = written.await.map_err(|_| RequestError::Stopped)?;
         written.map_err(|error| RequestError::Unavailable(error.to_string()))
     }
 
-    fn standing(&self) -> Standing {
-        Standing {
+    fn standing(&self) -> RaftStatus {
+        RaftStatus {
             raft_term: self.raft_term(),
             leader: self.shared.node.raft.leader_id().unwrap_or(0),
             is_learner: self.shared.node.raft.is_learner(),
@@ -344,7 +344,7 @@ impl Coordinator for ClientCoordinator {
         };
         let etcd = InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() };
         // Whoever watches the key was permitted to.
-        let request = apply::by_host(kv::request::Kind::Etcd(etcd));
+        let request = apply::internal_request(kv::request::Kind::Etcd(etcd));
         let view = self.shared.views.latest();
         match self.with_reader(|reader| reader.query(&view, &request)) {
             Ok(answer) => {
@@ -463,7 +463,7 @@ impl Coordinator for ClientCoordinator {
         module_service::call(&self.shared, &self.shard, call).await
     }
 
-    fn module_journal(&self) -> Option<Arc<Journal>> {
+    fn module_journal(&self) -> Option<Arc<Telemetry>> {
         Some(self.shared.machines.journal())
     }
 
@@ -484,7 +484,7 @@ impl Coordinator for ClientCoordinator {
     }
 }
 
-impl History for ClientCoordinator {
+impl History for NodeBackend {
     async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
         self.check_service().map_err(|error| HistoryError(error.to_string()))?;
         let answer = self.query_pool.query(self.shared.views.latest(), request).await;

@@ -195,7 +195,7 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
         let modules = list(shared)?;
         let component = modules.components.iter().find(|it| it.digest == *digest);
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
-            let name = instar_storage::host_table::name_of(digest);
+            let name = instar_storage::host_table::digest_name(digest);
             let message = format!("the module {name} is not there, or not whole: put it first");
             return Err(refuse(NOT_FOUND, message));
         };

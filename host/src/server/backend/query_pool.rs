@@ -11,13 +11,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::metrics::metrics;
 use crate::panics;
-use crate::raft::error::RequestError;
-use crate::runtime::{ActiveReader, Answer, Machines, QueryError};
+use crate::raft::error::ProposeError;
+use crate::runtime::{ActiveQuerier, ComponentRegistry, QueryError, QueryResponse};
 
 struct Job {
     view: Arc<View>,
     request: Bytes,
-    answer: oneshot::Sender<Result<Answer, QueryError>>,
+    answer: oneshot::Sender<Result<QueryResponse, QueryError>>,
 }
 
 /// A handle to the threads, which end when the last handle is gone.
@@ -28,7 +28,7 @@ pub struct QueryPool {
 
 impl QueryPool {
     /// Starts `threads` threads, each with a warm instance of the machine.
-    pub fn start(machines: &Arc<Machines>, threads: usize) -> io::Result<Self> {
+    pub fn start(machines: &Arc<ComponentRegistry>, threads: usize) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>(limits::QUERY_POOL_JOBS);
         let queue = Arc::new(Mutex::new(queue));
         for number in 0..threads {
@@ -46,21 +46,21 @@ impl QueryPool {
         &self,
         view: Arc<View>,
         request: Bytes,
-    ) -> Result<Result<Answer, QueryError>, RequestError> {
+    ) -> Result<Result<QueryResponse, QueryError>, ProposeError> {
         let (answer, answered) = oneshot::channel();
         metrics().queued_queries.inc();
         self.jobs.try_send(Job { view, request, answer }).map_err(|error| {
             metrics().queued_queries.dec();
             match error {
-                mpsc::error::TrySendError::Full(_) => RequestError::TooManyRequests,
-                mpsc::error::TrySendError::Closed(_) => RequestError::Stopped,
+                mpsc::error::TrySendError::Full(_) => ProposeError::TooManyRequests,
+                mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
             }
         })?;
-        answered.await.map_err(|_| RequestError::Stopped)
+        answered.await.map_err(|_| ProposeError::Stopped)
     }
 }
 
-fn work(mut reader: ActiveReader, queue: &Mutex<mpsc::Receiver<Job>>) {
+fn work(mut reader: ActiveQuerier, queue: &Mutex<mpsc::Receiver<Job>>) {
     panics::contain();
     loop {
         // Whoever holds the lock waits for the next job; the others wait for the lock.

@@ -12,7 +12,7 @@ use super::machine::{
     FAILED_PRECONDITION, INVALID_ARGUMENT, LOOK_INTERVAL, broken, digest_of, refuse,
 };
 use crate::api::RequestError;
-use crate::apply::{self, Handle, Rehearsal};
+use crate::apply::{self, Handle, ShadowRun};
 
 /// How often it is told how it stands.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,7 +31,7 @@ pub async fn begin(
         return Err(refuse(INVALID_ARGUMENT, message));
     }
     shard.read_index().await?;
-    let name = instar_storage::host_table::name_of(&digest);
+    let name = instar_storage::host_table::digest_name(&digest);
     if shared.machines.active().digest() == digest {
         let message = format!("{name} is active already: there is nothing to compare it with");
         return Err(refuse(FAILED_PRECONDITION, message));
@@ -52,7 +52,7 @@ pub async fn begin(
 }
 
 async fn rehearse(
-    rehearsal: Rehearsal,
+    rehearsal: ShadowRun,
     duration: Duration,
     reports: mpsc::Sender<pb::ShadowReport>,
 ) {

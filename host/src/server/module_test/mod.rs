@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use instar_config::limits::{LOG_LINES_PER_CALL, MODULE_FUEL};
 use instar_storage::host_table::{HOST_TABLE, with_host_tables};
-use instar_storage::{Mark, State, in_memory};
+use instar_storage::{AppliedState, State, in_memory};
 use prost::Message;
 use serde::Serialize;
 use thiserror::Error;
@@ -22,8 +22,8 @@ use thiserror::Error;
 use self::wire::{Answer, Done, Export, Request};
 use crate::apply::{MachineKeys, row_prefix};
 use crate::runtime::{
-    Access, BUILT_IN, CallError, Journal, LocalFailure, Machine, Module, Runtime, RuntimeError,
-    UpkeepError, Written,
+    Access, BUILT_IN, CallError, LocalFailure, Machine, Module, Runtime, RuntimeError, StepError,
+    Telemetry, Written,
 };
 
 /// The machine's table of keys, which is etcd's bucket of that name.
@@ -31,7 +31,7 @@ const KEYS: &str = "key";
 
 /// Why a module cannot be run for its tests any further.
 #[derive(Debug, Error)]
-pub enum TrialError {
+pub enum ModuleTestError {
     #[error("cannot read {path}: {error}; `instarctl module test` makes it")]
     File { path: String, error: io::Error },
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub enum TrialError {
     )]
     Request(#[from] serde_json::Error),
     #[error("what the call is to see cannot be put in place: {0}")]
-    State(#[from] UpkeepError),
+    State(#[from] StepError),
     #[error(transparent)]
     Local(#[from] LocalFailure),
     #[error("the tests cannot be talked to: {0}")]
@@ -57,7 +57,7 @@ pub fn test_module(
     component: &Path,
     requests: impl BufRead,
     mut answers: impl Write,
-) -> Result<(), TrialError> {
+) -> Result<(), ModuleTestError> {
     let trial = Trial::new(component);
     let name = trial.as_ref().map(Trial::name).map_err(ToString::to_string);
     tell(&mut answers, &name)?;
@@ -80,19 +80,19 @@ fn tell(answers: &mut impl Write, answer: &impl Serialize) -> io::Result<()> {
 struct Trial {
     machine: Machine,
     module: Module,
-    journal: Arc<Journal>,
+    journal: Arc<Telemetry>,
 }
 
 impl Trial {
     /// What is compiled is kept beside the component: each program of tests starts a process of this one, and the machine
     /// takes a second.
-    fn new(component: &Path) -> Result<Self, TrialError> {
+    fn new(component: &Path) -> Result<Self, ModuleTestError> {
         let runtime = Runtime::new(Some(component.with_extension("compiled")))?;
         let component = fs::read(component).map_err(|error| {
             let path = component.display().to_string();
-            TrialError::File { path, error }
+            ModuleTestError::File { path, error }
         })?;
-        let journal = Arc::<Journal>::default();
+        let journal = Arc::<Telemetry>::default();
         let module = runtime.load_module(&component, &journal)?;
         let machine = runtime.load(BUILT_IN)?;
         runtime.sweep(|digest| [machine.digest(), module.digest()].contains(digest));
@@ -103,7 +103,7 @@ impl Trial {
         &self.module.description().name
     }
 
-    fn run(&self, request: Request) -> Result<Answer, TrialError> {
+    fn run(&self, request: Request) -> Result<Answer, ModuleTestError> {
         let Request { export, moment, grants, keys, rows } = request;
         let state = self.state(keys, &rows)?;
         let access = Access {
@@ -145,7 +145,7 @@ impl Trial {
         &self,
         keys: Vec<wire::KeyValue>,
         rows: &[(Vec<u8>, Vec<u8>)],
-    ) -> Result<State, UpkeepError> {
+    ) -> Result<State, StepError> {
         let tables = with_host_tables(&self.machine.description().tables);
         let mut state = State::open(Path::new(""), &in_memory(), &tables)?;
         let mut overlay = state.overlay();
@@ -160,7 +160,7 @@ impl Trial {
         for (key, row) in rows {
             overlay.put(HOST_TABLE, &[&*prefix, key].concat(), row)?;
         }
-        state.commit(overlay.into_writes(), Mark::default())?;
+        state.commit(overlay.into_writes(), AppliedState::default())?;
         state.rebuild(|tables| self.machine.rebuild(tables))?;
         Ok(state)
     }

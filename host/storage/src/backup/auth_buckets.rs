@@ -5,7 +5,7 @@
 pub const AUTH_BUCKETS: [&str; 3] = ["auth", "authRoles", "authUsers"];
 
 /// The bucket and the key of such a row; none if a row of `meta` is another one.
-pub fn place_of(meta_key: &[u8]) -> Option<(&'static str, &[u8])> {
+pub fn bucket_of(meta_key: &[u8]) -> Option<(&'static str, &[u8])> {
     let [auth, roles, users] = AUTH_BUCKETS;
     let named_in = |bucket: &str| meta_key.strip_prefix(bucket.as_bytes())?.strip_prefix(b"/");
     match meta_key {
@@ -20,7 +20,7 @@ pub fn meta_key(bucket: &str, key: &[u8]) -> Option<Vec<u8>> {
         true => key.to_vec(),
         false => [bucket.as_bytes(), b"/", key].concat(),
     };
-    let is_back = place_of(&meta_key) == Some((bucket, key));
+    let is_back = bucket_of(&meta_key) == Some((bucket, key));
     is_back.then_some(meta_key)
 }
 
@@ -40,14 +40,14 @@ mod tests {
         assert!(rows.is_sorted_by_key(|(_, _, key)| key));
         for (bucket, key, own) in rows {
             assert_eq!(meta_key(bucket, key).as_deref(), Some(own));
-            assert_eq!(place_of(own), Some((bucket, key)));
+            assert_eq!(bucket_of(own), Some((bucket, key)));
         }
         // What would be another row there is none.
         for (bucket, key) in [("auth", "authUsers/eve"), ("auth", "scheduledCompactRev")] {
             assert_eq!(meta_key(bucket, key.as_bytes()), None);
         }
         for key in ["authUsers", "scheduledCompactRev", "auth", ""] {
-            assert_eq!(place_of(key.as_bytes()), None);
+            assert_eq!(bucket_of(key.as_bytes()), None);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Which of etcd's buckets holds each row of the state machine's tables.
 
-use super::auth_buckets::place_of;
+use super::auth_buckets::bucket_of;
 
 /// Those of them that hold the rows of the machine's table with the same name.
 pub const TABLE_BUCKETS: [&str; 4] = ["key", META, "lease", "alarm"];
@@ -23,7 +23,7 @@ pub enum Place<'k> {
 }
 
 pub fn place_of_meta_row(key: &[u8]) -> Place<'_> {
-    match place_of(key) {
+    match bucket_of(key) {
         Some((bucket, key)) => Place::Etcd(bucket, key),
         None if COMPACTIONS.contains(&key) => Place::Etcd(META, key),
         None if [COMPACTION_CURSOR, TOKENS_ENDED].contains(&key) => Place::Nowhere,

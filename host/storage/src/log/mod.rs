@@ -39,7 +39,7 @@ use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_byt
 use self::record::Record;
 use self::segments::Segments;
 use crate::file::forget_cached;
-use crate::{Backends, StorageError};
+use crate::{FileOpener, StorageError};
 
 pub(super) const FILE: &str = "log.wal";
 /// What the file begins with.
@@ -110,14 +110,14 @@ impl std::fmt::Display for Gap {
 
 impl Log {
     /// Opens the log in a directory, or makes a new one. Opening writes nothing but corrections of flipped bits.
-    pub fn open(directory: &Path, backends: &Backends) -> Result<(Self, LogState), StorageError> {
+    pub fn open(directory: &Path, backends: &FileOpener) -> Result<(Self, LogState), StorageError> {
         Self::open_with_segments(directory, backends, limits::LOG_SEGMENT_BYTES)
     }
 
     /// The same, with the length that the segments of a new log have: a multiple of a sector.
     pub(super) fn open_with_segments(
         directory: &Path,
-        backends: &Backends,
+        backends: &FileOpener,
         segment_bytes: u64,
     ) -> Result<(Self, LogState), StorageError> {
         let path = directory.join(FILE);

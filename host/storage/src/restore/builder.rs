@@ -16,17 +16,17 @@ use crate::data_dir::{self, DataDirError};
 use crate::snapshot::{self, SnapshotReader};
 use crate::state_file::{FILE, fill, open_database, remove_if_there, sync_directory};
 use crate::tables::{TableId, TableSpec};
-use crate::{Log, LogBatch, Mark, StorageError, catalog, files, unsynced_files};
+use crate::{AppliedState, Log, LogBatch, StorageError, catalog, files, unsynced_files};
 
 /// What the state is made of when the directory is opened; there no longer than that takes.
 pub(crate) const RESTORED: &str = "state.restored";
 
 /// The rows and the log of a new directory while they are written.
-pub struct Restoration {
+pub struct RestoreBuilder {
     directory: PathBuf,
     log: Log,
     /// Its revision and its digest are known at the end only.
-    mark: Mark,
+    mark: AppliedState,
     tables: Vec<TableSpec>,
     rows: u64,
     last_table: TableId,
@@ -35,11 +35,11 @@ pub struct Restoration {
     writer: Option<RowWriter>,
 }
 
-impl Restoration {
+impl RestoreBuilder {
     /// `mark` is where the state will stand, but for its revision and its digest; `tables` are the durable ones.
     pub(crate) fn create(
         directory: &Path,
-        mark: Mark,
+        mark: AppliedState,
         tables: Vec<TableSpec>,
     ) -> Result<Self, StorageError> {
         let (log, _) = Log::open(directory, &files())?;
@@ -95,7 +95,7 @@ impl Restoration {
         self.end_portion()?;
         let (file, rows) = (self.written()?, self.rows);
         file.finish(|sum| {
-            let mark = Mark { revision, digest: sum.digest128(), ..self.mark };
+            let mark = AppliedState { revision, digest: sum.digest128(), ..self.mark };
             let head = snapshot::head(&mark, &self.tables);
             let end = snapshot::end(sum, &head, rows);
             (head, end)

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use instar_config::InitialCluster;
 
-use crate::{DataDir, DataDirError, Identity, Mark, Restoration, TableSpec};
+use crate::{AppliedState, DataDir, DataDirError, Identity, RestoreBuilder, TableSpec};
 
 /// Whose data directory is to be made.
 #[derive(Debug, Clone, Copy)]
@@ -22,7 +22,7 @@ pub struct NewMember<'a> {
 
 /// Where the rows come from. It hands them over, and says which revision the machine will have with them.
 pub type Source<'a> =
-    &'a mut dyn FnMut(&mut Restoration) -> Result<u64, Box<dyn std::error::Error + Send + Sync>>;
+    &'a mut dyn FnMut(&mut RestoreBuilder) -> Result<u64, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Makes the data directories of members of one cluster, each as a whole or not at all. The rows that come are of `tables`,
 /// and ascend with them. The log and replicated time continue from `index` and `time_ms`.
@@ -44,7 +44,7 @@ pub fn restore(
         incarnation: rand::random(),
     };
     let (applied, membership) = (Some(begun.applied), begun.membership);
-    let mark = Mark { applied, membership, time_ms, ..Mark::default() };
+    let mark = AppliedState { applied, membership, time_ms, ..AppliedState::default() };
     DataDir::create(first.data_dir, &identity(first), (mark, tables), |mut restoration| {
         let revision = source(&mut restoration).map_err(DataDirError::Source)?;
         Ok(restoration.finish(revision, &begun.log)?)

@@ -12,7 +12,7 @@ use std::{fmt, io};
 use rand::Rng;
 use redb::StorageBackend;
 
-use crate::Backends;
+use crate::FileOpener;
 
 pub const SECTOR: usize = 512;
 
@@ -126,7 +126,7 @@ impl Disk {
     }
 
     /// The only file there is, whatever its path.
-    pub fn backends(&self) -> Backends {
+    pub fn backends(&self) -> FileOpener {
         let disk = self.clone();
         Arc::new(move |_: &Path| Ok(Box::new(disk.clone()) as Box<dyn StorageBackend>))
     }

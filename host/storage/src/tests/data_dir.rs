@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::specs;
 use crate::{
-    DataDir, DataDirError, Identity, Log, LogBatch, Mark, State, TableKind, TableSpec, Tables,
-    files, snapshot,
+    AppliedState, DataDir, DataDirError, Identity, Log, LogBatch, State, TableKind, TableSpec,
+    Tables, files, snapshot,
 };
 
 const OURS: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1, incarnation: [9; 16] };
@@ -162,7 +162,8 @@ fn a_restored_directory_gets_its_state() {
     let tables = [(1, "key"), (2, "meta")];
     let kind = TableKind::Durable;
     let tables = tables.map(|(id, name)| TableSpec { id, name: name.to_owned(), kind });
-    let mark = Mark { membership: Bytes::from_static(b"members"), ..Mark::default() };
+    let mark =
+        AppliedState { membership: Bytes::from_static(b"members"), ..AppliedState::default() };
     let restore = || {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();

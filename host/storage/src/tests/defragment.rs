@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use super::{INDEX, OTHER, ROWS, durable_rows, mark, seed, specs};
 use crate::testing::disk::Disk;
-use crate::{Backends, State, Tables, files, snapshot};
+use crate::{FileOpener, State, Tables, files, snapshot};
 
 fn key(number: u32) -> [u8; 4] {
     number.to_be_bytes()
@@ -169,7 +169,7 @@ fn more_writes_than_can_be_noted_end_it() {
 }
 
 /// Files on two disks: the new file of a defragmentation, and the others.
-fn two_disks(old: &Disk, fresh: &Disk) -> Backends {
+fn two_disks(old: &Disk, fresh: &Disk) -> FileOpener {
     let (old, fresh) = (old.backends(), fresh.backends());
     Arc::new(move |path| {
         let is_fresh = path.extension().is_some_and(|end| end == "defragmented");

@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::testing::scratch;
-use crate::{AppliedId, Mark, TableId, TableKind, TableSpec, Tables};
+use crate::{AppliedId, AppliedState, TableId, TableKind, TableSpec, Tables};
 
 const ROWS: TableId = 1;
 const INDEX: TableId = 2;
@@ -36,8 +36,8 @@ fn specs() -> Vec<TableSpec> {
     ]
 }
 
-fn mark(index: u64) -> Mark {
-    Mark {
+fn mark(index: u64) -> AppliedState {
+    AppliedState {
         applied: Some(AppliedId { term: index / 10, leader_id: u64::MAX - index, index }),
         membership: Bytes::from(vec![index as u8; (index % 40) as usize]),
         time_ms: index * 3,

@@ -8,9 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::{INDEX, OTHER, ROWS, mark, rows_of, seed, specs};
-use crate::{
-    Derivation, Overlay, State, StorageError, TableId, TableKind, TableSpec, Tables, files,
-};
+use crate::{Overlay, Rebuild, State, StorageError, TableId, TableKind, TableSpec, Tables, files};
 
 type Model = BTreeMap<(TableId, Vec<u8>), Vec<u8>>;
 
@@ -223,7 +221,7 @@ fn half_rebuilt_tables_are_not_shown() {
     overlay.put(ROWS, b"a", b"").unwrap();
     state.commit(overlay.into_writes(), mark(1)).unwrap();
 
-    let rebuild = |mut tables: Derivation| {
+    let rebuild = |mut tables: Rebuild| {
         assert_eq!(rows_of(&tables, INDEX), []);
         for key in [b"b", b"c", b"d", b"e"] {
             tables.put(INDEX, key, b"")?;

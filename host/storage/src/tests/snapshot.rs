@@ -9,14 +9,14 @@ use super::{INDEX, OTHER, ROWS, durable_rows, mark, specs};
 use crate::chunk::{Portion, ROW_HEAD_BYTES};
 use crate::snapshot::{self, SnapshotReader};
 use crate::testing::disk::{Disk, Faults};
-use crate::{Backends, State, StorageError, TableKind, TableSpec, Tables, files};
+use crate::{FileOpener, State, StorageError, TableKind, TableSpec, Tables, files};
 
 /// A state with some rows, at the commit with this number.
 fn state(directory: &Path, number: u64) -> State {
     state_over(directory, number, &files())
 }
 
-fn state_over(directory: &Path, number: u64, backends: &Backends) -> State {
+fn state_over(directory: &Path, number: u64, backends: &FileOpener) -> State {
     let mut state = State::open(directory, backends, &specs()).unwrap();
     let mut overlay = state.overlay();
     for row in 0..number {
@@ -208,7 +208,7 @@ fn an_installation_that_fails_changes_nothing() {
     damaged[whole.len() - 20] ^= 1;
 
     let full = Disk::default();
-    let backends: Backends = {
+    let backends: FileOpener = {
         let (files, full) = (files(), full.backends());
         std::sync::Arc::new(move |path| {
             if path.extension().is_some_and(|end| end == "new") { full(path) } else { files(path) }

@@ -5,13 +5,13 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use proto::authpb::Permission;
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 
 use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
-use crate::migrating::migrate;
-use crate::restoring::{etcdctl, restored};
+use crate::migration::migrate;
+use crate::restore::{etcdctl, restored};
 
 const AS_ROOT: &str = "--user=root:root's";
 
@@ -67,14 +67,14 @@ async fn back_up_and_restore(
 
 /// With authentication on, restores etcd's backup as Instar, Instar's backup as etcd, and that
 /// cluster's backup as Instar again.
-pub async fn backups_keep_users(scene: Scene) -> Result<Verdict> {
+pub async fn backups_keep_users(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let directory = |name: &str| scene.directory.join(name);
-    let etcd = Plan::new(Program::Etcd, 1, &directory("etcd")).start().await?;
+    let directory = |name: &str| ctx.directory.join(name);
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &directory("etcd")).start().await?;
     enable_auth(&etcd.client(0)).await?;
-    let subject = back_up_and_restore(&etcd, scene.subject, 3, &directory("here"))
+    let subject = back_up_and_restore(&etcd, ctx.subject, 3, &directory("here"))
         .await
         .context("from etcd")?;
     let root = subject.client(1).as_user(ROOT.0, ROOT.1).await?;
@@ -84,7 +84,7 @@ pub async fn backups_keep_users(scene: Scene) -> Result<Verdict> {
     let back = back_up_and_restore(&subject, Program::Etcd, 1, &directory("back"))
         .await
         .context("to etcd")?;
-    back_up_and_restore(&back, scene.subject, 1, &directory("again"))
+    back_up_and_restore(&back, ctx.subject, 1, &directory("again"))
         .await
         .context("back from etcd")?;
     Ok(Verdict::Passed)
@@ -92,21 +92,21 @@ pub async fn backups_keep_users(scene: Scene) -> Result<Verdict> {
 
 /// A migration copies users. A user added during the migration is not copied, and the command warns
 /// about it.
-pub async fn a_migration_keeps_users(scene: Scene) -> Result<Verdict> {
+pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("migration creates Instar data directories".to_owned()));
     }
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     enable_auth(&etcd.client(0)).await?;
     let root = etcd.client(0).as_user(ROOT.0, ROOT.1).await?;
     let write = async || {
         root.put("k", "replayed").await?;
         Ok::<(), anyhow::Error>(())
     };
-    let destination = scene.directory.join("first");
+    let destination = ctx.directory.join("first");
     let (first, output) = migrate(&etcd, &destination, &[AS_ROOT], write).await?;
     ensure!(!output.contains("Users or roles"), "{output}");
     let client = first.client(0);
@@ -118,7 +118,7 @@ pub async fn a_migration_keeps_users(scene: Scene) -> Result<Verdict> {
         user_add(("carol", "hers")).send(&root).await?;
         Ok::<(), anyhow::Error>(())
     };
-    let destination = scene.directory.join("second");
+    let destination = ctx.directory.join("second");
     let (second, output) = migrate(&etcd, &destination, &[AS_ROOT], add).await?;
     ensure!(output.contains("Users or roles of the old cluster have changed"), "{output}");
     ensure!(second.client(0).authenticate("carol", "hers").await.is_err(), "carol was migrated");

@@ -2,10 +2,10 @@
 //! etcdctl and instarctl against Instar.
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 
 use crate::ctl::runner::{Side, sides_with};
-use crate::ctl::scenes::{interrupt, next_lines, printed, text};
+use crate::ctl::scenarios::{interrupt, next_lines, printed, text};
 
 const AS_ROOT: &str = "--user=root:secret";
 const AS_ALICE: &str = "--user=alice:hers";
@@ -105,8 +105,8 @@ async fn run_all(side: &Side) -> Result<Vec<String>> {
     Ok(all)
 }
 
-pub async fn what_users_do_prints_the_same(scene: Scene) -> Result<Verdict> {
-    let [etcd, subject, ours] = match sides_with(scene.subject, &scene.directory).await? {
+pub async fn cli_output_with_auth_matches_etcd(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, subject, ours] = match sides_with(ctx.subject, &ctx.directory).await? {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 
 use super::{ALICE, ENABLE, change_password, grant_role, plan, user_add};
 use crate::raw::http_with;
@@ -31,12 +31,12 @@ fn find_secrets(directory: &Path, secrets: &[&str], into: &mut Vec<String>) -> R
     Ok(())
 }
 
-pub async fn secrets_are_in_no_file(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn secrets_are_never_written_to_disk(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("only Instar guarantees this".into()));
     }
     let [first, root, second, wrong] = PASSWORDS;
-    let mut cluster = plan(&scene, 3).flag("log-level", "debug").start().await?;
+    let mut cluster = plan(&ctx, 3).flag("log-level", "debug").start().await?;
     let client = cluster.client(0);
     for call in
         [user_add(("root", root)), grant_role("root", "root"), user_add((ALICE.0, first)), ENABLE]
@@ -76,8 +76,8 @@ pub async fn secrets_are_in_no_file(scene: Scene) -> Result<Verdict> {
     let mut secrets: Vec<&str> = PASSWORDS.to_vec();
     secrets.extend(tokens.iter().map(String::as_str));
     let (mut leaks, mut controls) = (Vec::new(), Vec::new());
-    find_secrets(&scene.directory, &secrets, &mut leaks)?;
-    find_secrets(&scene.directory, &[VALUE], &mut controls)?;
+    find_secrets(&ctx.directory, &secrets, &mut leaks)?;
+    find_secrets(&ctx.directory, &[VALUE], &mut controls)?;
     ensure!(leaks.is_empty(), "secrets on disk: {}", leaks.join(", "));
     ensure!(controls.len() >= cluster.members.len(), "too few control values found: {controls:?}");
     Ok(Verdict::Passed)

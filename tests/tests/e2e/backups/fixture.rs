@@ -16,7 +16,7 @@ use tests::cluster::{Cluster, Member};
 use tonic::{Code, Status};
 
 use super::operator::{Ctl, ROOT, Services};
-use crate::restoring::{Content, compact, delete};
+use crate::restore::{Content, compact, delete};
 
 /// May read and write under `alice/`.
 pub const ALICE: (&str, &str) = ("alice", "hers");
@@ -89,7 +89,7 @@ async fn write_history(client: &Client) -> Result<()> {
 pub async fn log_in(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.client(0).without_token();
     let logged_in = async || client.authenticate(ROOT.0, ROOT.1).await;
-    let token = cluster.members[0].wait_answer(logged_in).await?;
+    let token = cluster.members[0].retry_until_ok(logged_in).await?;
     for member in &mut cluster.members {
         member.token = Some(token.clone());
     }

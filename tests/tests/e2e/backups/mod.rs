@@ -10,14 +10,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use instar_storage::OfflineState;
 use serde_json::json;
-use tests::case::{Case, Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs, instarctl};
+use tests::case::{Case, TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs, instarctl};
 use tonic::Code;
 
 use self::fixture::{CLAIM_MS, Contents, OVER_QUOTA, Populated, QUEUE};
 use self::operator::{Ctl, Services, text};
 use crate::backups;
-use crate::restoring::{Content, restored};
+use crate::restore::{Content, restored};
 
 pub const CASES: &[Case] = &tests::cases![
     backups::restored_cluster_behaves_like_the_original,
@@ -28,41 +28,41 @@ pub const CASES: &[Case] = &tests::cases![
 
 const NOT_FOR_ETCD: &str = "etcd has no modules or replaceable state machines";
 
-fn plan(scene: &Scene, members: usize, name: &str) -> Plan {
-    let plan = Plan::new(Program::Instar, members, &scene.directory.join(name));
+fn plan(ctx: &TestContext, members: usize, name: &str) -> ClusterSpec {
+    let plan = ClusterSpec::new(Program::Instar, members, &ctx.directory.join(name));
     // These tests wait only for the first election and do not retry after a later one, so a long
     // timeout is safer.
     plan.flag("bcrypt-cost", 4).flag("election-timeout", 2000)
 }
 
 /// Writes this build's components to files and returns their directory.
-fn components(scene: &Scene) -> Result<&Path> {
+fn components(ctx: &TestContext) -> Result<&Path> {
     for (name, component) in [
         ("kv-1.1.0", machines::KV_1_1),
         ("prefix-quota", ::modules::PREFIX_QUOTA),
         (QUEUE, ::modules::FENCED_QUEUE),
     ] {
-        fs::write(scene.directory.join(format!("{name}.wasm")), component)?;
+        fs::write(ctx.directory.join(format!("{name}.wasm")), component)?;
     }
-    Ok(&scene.directory)
+    Ok(&ctx.directory)
 }
 
-async fn save(scene: &Scene, cluster: &Cluster, name: &str) -> Result<PathBuf> {
-    let backup = scene.directory.join(format!("{name}.db"));
+async fn save(ctx: &TestContext, cluster: &Cluster, name: &str) -> Result<PathBuf> {
+    let backup = ctx.directory.join(format!("{name}.db"));
     Ctl::of(&instarctl()?, &cluster.members[0]).save(&backup).await?;
     Ok(backup)
 }
 
 /// Starts and populates a single-member cluster, and saves a backup of it.
-async fn original(scene: &Scene) -> Result<(Cluster, Populated, PathBuf)> {
-    let mut cluster = plan(scene, 1, "original").start().await?;
-    let populated = fixture::populate(&mut cluster, &instarctl()?, components(scene)?).await?;
-    let backup = save(scene, &cluster, "original").await?;
+async fn original(ctx: &TestContext) -> Result<(Cluster, Populated, PathBuf)> {
+    let mut cluster = plan(ctx, 1, "original").start().await?;
+    let populated = fixture::populate(&mut cluster, &instarctl()?, components(ctx)?).await?;
+    let backup = save(ctx, &cluster, "original").await?;
     Ok((cluster, populated, backup))
 }
 
 /// Restores and starts a cluster. Also returns the log of the restore.
-async fn restore(plan: Plan, backup: &Path, flags: &[&str]) -> Result<(Cluster, String)> {
+async fn restore(plan: ClusterSpec, backup: &Path, flags: &[&str]) -> Result<(Cluster, String)> {
     let mut cluster = plan.prepare()?;
     let log = Ctl::offline(&instarctl()?).restore(&cluster, backup, flags).await?;
     cluster.start_all().await?;
@@ -76,11 +76,11 @@ async fn listing(backup: &Path) -> Result<serde_json::Value> {
 
 /// Three restored members and a fourth that joins have the modules, rows and state machine. Old
 /// tokens are invalid.
-async fn restored_cluster_behaves_like_the_original(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+async fn restored_cluster_behaves_like_the_original(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
-    let (mut original, populated, backup) = original(&scene).await?;
+    let (mut original, populated, backup) = original(&ctx).await?;
     let expected = Contents::of(&original.members[0]).await?;
     let old_token = original.members[0].token.clone().context("no token")?;
     original.members[0].terminate().await?;
@@ -88,7 +88,7 @@ async fn restored_cluster_behaves_like_the_original(scene: Scene) -> Result<Verd
     let key = host::apply::token_key(&*state.view())?.context("no token key")?;
     ensure!(!fs::read(&backup)?.windows(key.len()).any(|it| it == key), "the key is in the backup");
 
-    let (mut cluster, log) = restore(plan(&scene, 3, "restored"), &backup, &[]).await?;
+    let (mut cluster, log) = restore(plan(&ctx, 3, "restored"), &backup, &[]).await?;
     ensure!(log.contains("fenced-queue,prefix-quota") && !log.contains("warn"), "{log}");
     fixture::log_in(&mut cluster).await?;
     let with_old_token = cluster.client(0).with_token(&old_token).get("leased").await;
@@ -103,13 +103,13 @@ async fn restored_cluster_behaves_like_the_original(scene: Scene) -> Result<Verd
 
 /// An expired claim stays expired and a live claim stays live. A revision bump skips past every
 /// token and claim issued after the backup.
-async fn log_index_and_time_continue_after_restore(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
-    let original = plan(&scene, 1, "original").start().await?;
+    let original = plan(&ctx, 1, "original").start().await?;
     let ctl = Ctl::of(&instarctl()?, &original.members[0]);
-    ctl.activate_module(components(&scene)?, QUEUE, "/queue/").await?;
+    ctl.activate_module(components(&ctx)?, QUEUE, "/queue/").await?;
     let services = Services::of(&original.members[0])?;
     for item in ["held", "expired"] {
         services.call(QUEUE, "push", json!({ "queue": "q", "item": item })).await?;
@@ -117,23 +117,23 @@ async fn log_index_and_time_continue_after_restore(scene: Scene) -> Result<Verdi
     fixture::take(&services, "q").await?;
     // Restore once with a bump, so that the time in the next backup is far from a new cluster's
     // start time.
-    let first = save(&scene, &original, "first").await?;
+    let first = save(&ctx, &original, "first").await?;
     let half = format!("--bump-revision={}", CLAIM_MS / 2);
     let (second, _) =
-        restore(plan(&scene, 1, "second"), &first, &[&half, "--mark-compacted"]).await?;
+        restore(plan(&ctx, 1, "second"), &first, &[&half, "--mark-compacted"]).await?;
     let services = Services::of(&second.members[0])?;
     let taken = services.call(QUEUE, "take", json!({ "queue": "q", "for_ms": 1 })).await?;
     let token = taken["token"].as_u64().context("no token")?;
     ensure!(taken["item"] == "expired" && token > CLAIM_MS / 2, "after a bump: {taken}");
     tokio::time::sleep(Duration::from_millis(10)).await;
     second.client(0).put("later", "").await?;
-    let backup = save(&scene, &second, "second").await?;
+    let backup = save(&ctx, &second, "second").await?;
 
-    let (same, _) = restore(plan(&scene, 1, "same"), &backup, &[]).await?;
+    let (same, _) = restore(plan(&ctx, 1, "same"), &backup, &[]).await?;
     let (id, next) = fixture::take(&Services::of(&same.members[0])?, "q").await?;
     ensure!(id == 2 && next > token, "item {id} with token {next} after token {token}");
     let (bumped, _) =
-        restore(plan(&scene, 1, "bumped"), &backup, &[&half, "--mark-compacted"]).await?;
+        restore(plan(&ctx, 1, "bumped"), &backup, &[&half, "--mark-compacted"]).await?;
     let (id, next) = fixture::take(&Services::of(&bumped.members[0])?, "q").await?;
     ensure!(id == 1 && next > token + CLAIM_MS / 2, "item {id} with token {next} after {token}");
     Ok(Verdict::Passed)
@@ -141,15 +141,15 @@ async fn log_index_and_time_continue_after_restore(scene: Scene) -> Result<Verdi
 
 /// etcd restores the file and keeps the extra buckets. They become stale once etcd changes a key,
 /// and are then restored only with `--extra-buckets`.
-async fn etcd_preserves_extra_buckets(scene: Scene) -> Result<Verdict> {
+async fn etcd_preserves_extra_buckets(ctx: TestContext) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
-    let (original, populated, backup) = original(&scene).await?;
+    let (original, populated, backup) = original(&ctx).await?;
     let expected = Contents::of(&original.members[0]).await?;
     let status = ["snapshot", "status", &text(&backup)];
     let (ours, etcds) = (Ctl::offline(&instarctl()?), Ctl::offline(&programs.etcdutl));
@@ -159,30 +159,30 @@ async fn etcd_preserves_extra_buckets(scene: Scene) -> Result<Verdict> {
     ensure!(tables == ["meta", "lease_grant", "directory", "instar-machines"], "{listed}");
     ensure!(listed["stale"] == false && listed["modules"][0]["name"] == QUEUE, "{listed}");
 
-    let mut etcd = restored(Program::Etcd, 1, &scene.directory.join("etcd"), &backup, &[]).await?;
+    let mut etcd = restored(Program::Etcd, 1, &ctx.directory.join("etcd"), &backup, &[]).await?;
     fixture::log_in(&mut etcd).await?;
     Content::of(&etcd.client(0), fixture::PAST).await?.must_equal(&expected.keys)?;
     Ctl::of(&programs.etcdctl, &etcd.members[0]).succeeds(&["defrag"]).await?;
-    let untouched = save(&scene, &etcd, "untouched").await?;
-    let (mut back, _) = restore(plan(&scene, 1, "back"), &untouched, &[]).await?;
+    let untouched = save(&ctx, &etcd, "untouched").await?;
+    let (mut back, _) = restore(plan(&ctx, 1, "back"), &untouched, &[]).await?;
     fixture::log_in(&mut back).await?;
     expected.must_be_in(&back).await?;
     fixture::must_behave(&back.members[0], populated).await?;
 
     etcd.client(0).put("written by etcd", "").await?;
-    let stale = save(&scene, &etcd, "stale").await?;
+    let stale = save(&ctx, &etcd, "stale").await?;
     let (output, _) =
         ours.succeeds(&["snapshot", "status", &text(&stale), "--list-extra-buckets"]).await?;
     ensure!(
         output.contains("stale: the keys are at") && output.contains("module fenced-queue"),
         "{output}"
     );
-    stale_buckets_need_a_flag(&scene, &stale, &expected, populated).await?;
+    stale_buckets_need_a_flag(&ctx, &stale, &expected, populated).await?;
     Ok(Verdict::Passed)
 }
 
 async fn stale_buckets_need_a_flag(
-    scene: &Scene,
+    ctx: &TestContext,
     stale: &Path,
     saved: &Contents,
     populated: Populated,
@@ -194,7 +194,7 @@ async fn stale_buckets_need_a_flag(
         ("all", true, true, "restored stale modules and machines"),
     ] {
         let flag = format!("--extra-buckets={wanted}");
-        let (mut cluster, log) = restore(plan(scene, 1, wanted), stale, &[&flag]).await?;
+        let (mut cluster, log) = restore(plan(ctx, 1, wanted), stale, &[&flag]).await?;
         ensure!(log.contains(warning), "{wanted}: {log}");
         fixture::log_in(&mut cluster).await?;
         let found = Contents::of(&cluster.members[0]).await?;
@@ -211,22 +211,22 @@ async fn stale_buckets_need_a_flag(
 
 /// A restore keeps the cluster's first state machine even if the server has a different built-in
 /// one. A state machine on probation can still be rolled back.
-async fn restore_keeps_active_and_previous_machine(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+async fn restore_keeps_active_and_previous_machine(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
     }
     let machines = async |cluster: &Cluster| {
         let machines = Services::of(&cluster.members[0])?.machines().await?;
         anyhow::Ok((machines.active, machines.previous, machines.on_probation))
     };
-    let mut original = plan(&scene, 1, "original").start().await?;
+    let mut original = plan(&ctx, 1, "original").start().await?;
     original.client(0).put("dir/key", "").await?;
     let built_in = machines(&original).await?.0;
     let ctl = Ctl::of(&instarctl()?, &original.members[0]);
-    ctl.activate_machine(&components(&scene)?.join("kv-1.1.0.wasm")).await?;
+    ctl.activate_machine(&components(&ctx)?.join("kv-1.1.0.wasm")).await?;
     let on_probation = machines(&original).await?;
-    let backup = save(&scene, &original, "on-probation").await?;
-    let (cluster, _) = restore(plan(&scene, 1, "on-probation"), &backup, &[]).await?;
+    let backup = save(&ctx, &original, "on-probation").await?;
+    let (cluster, _) = restore(plan(&ctx, 1, "on-probation"), &backup, &[]).await?;
     ensure!(on_probation.2 && machines(&cluster).await? == on_probation, "wrong slots");
     Ctl::of(&instarctl()?, &cluster.members[0]).succeeds(&["machine", "rollback"]).await?;
     ensure!(machines(&cluster).await?.0 == built_in, "wrong machine after rollback");
@@ -236,7 +236,8 @@ async fn restore_keeps_active_and_previous_machine(scene: Scene) -> Result<Verdi
     // would.
     let member = &mut original.members[0];
     member.terminate().await?;
-    let placeholder = instar_storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
+    let placeholder =
+        instar_storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
     let identity = *instar_storage::DataDir::open(&member.data_directory, placeholder)?.identity();
     fs::remove_dir_all(&member.data_directory)?;
     drop(instar_storage::DataDir::begin(
@@ -247,8 +248,8 @@ async fn restore_keeps_active_and_previous_machine(scene: Scene) -> Result<Verdi
     member.start().await?;
     original.client(0).put("key", "").await?;
     let first = machines(&original).await?.0;
-    let backup = save(&scene, &original, "first").await?;
-    let (cluster, _) = restore(plan(&scene, 1, "first"), &backup, &[]).await?;
+    let backup = save(&ctx, &original, "first").await?;
+    let (cluster, _) = restore(plan(&ctx, 1, "first"), &backup, &[]).await?;
     cluster.client(0).put("key", "again").await?;
     ensure!(first != built_in && machines(&cluster).await?.0 == first, "wrong active machine");
     Ok(Verdict::Passed)

@@ -82,7 +82,7 @@ impl Ctl {
     pub async fn restore(&self, cluster: &Cluster, backup: &Path, more: &[&str]) -> Result<String> {
         let mut log = String::new();
         for member in &cluster.members {
-            let args = crate::restoring::restore_arguments(member, backup, more);
+            let args = crate::restore::restore_arguments(member, backup, more);
             (_, log) = self.succeeds(&args.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         }
         Ok(log)

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::prefix;
-use tests::cluster::{Plan, instarctl};
+use tests::cluster::{ClusterSpec, instarctl};
 
 use crate::terminal::Terminal;
 
@@ -16,13 +16,13 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// `check datascale` writes its keys and reports their memory use. `check perf` would run for a
 /// minute, so it is interrupted once its progress bar appears; a unit test covers its final report.
 /// Neither leaves keys behind.
-pub async fn checks_in_a_terminal(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn check_commands_work_in_a_terminal(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let program = instarctl()?;
     let address = &cluster.members[0].address;
     // A dumb terminal gets no progress bars.
     let check = format!("TERM=xterm {} --endpoints={address} check", program.display());
-    let mut terminal = Terminal::open("", &scene.directory).await?;
+    let mut terminal = Terminal::open("", &ctx.directory).await?;
     terminal.enter(&format!("{check} datascale --auto-compact --auto-defrag")).await?;
     let (printed, exit) = terminal.read_until(OUTPUT_TIMEOUT, |_, exit| exit.is_some()).await?;
     let expected = ["10000/10000", "Compacted with revision", "Defragmented", "PASS: Approximate"];

@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Plan, free_port, instarctl};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, free_port, instarctl};
 use tokio::process::Command;
 
 /// For endpoints that do not respond.
@@ -20,19 +20,19 @@ async fn doctor(address: &str, timeout: &str) -> Result<String> {
 
 /// Covers a free port, a port held by another process, a healthy server (clock and disk), a member
 /// that never started, and a stopped member.
-pub async fn the_doctor_looks(scene: Scene) -> Result<Verdict> {
+pub async fn doctor_diagnoses_common_problems(ctx: TestContext) -> Result<Verdict> {
     let free = doctor(&format!("127.0.0.1:{}", free_port()), SHORT_TIMEOUT).await?;
     ensure!(free.contains("its port is free: start the server"), "{free}");
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let taken = doctor(&silent.local_addr()?.to_string(), SHORT_TIMEOUT).await?;
     let own = format!("(process {})", std::process::id());
     ensure!(taken.contains("the port belongs to") && taken.contains(&own), "{taken}");
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = cluster.members[0].address.clone();
     let serves = doctor(&address, LONG_TIMEOUT).await?;
     ensure!(serves.contains(&format!("{address} has the time of this machine")), "{serves}");
     let disk_space = format!("{address}: its disk has ");
-    ensure!(serves.contains(&disk_space) || !scene.is_instar(), "{serves}");
+    ensure!(serves.contains(&disk_space) || !ctx.is_instar(), "{serves}");
     let new_member = cluster.add(0, true).await?;
     let missing = doctor(&address, LONG_TIMEOUT).await?;
     ensure!(missing.contains("was never started"), "{missing}");

@@ -1,7 +1,7 @@
 //! Files that a release ships with its binaries: shell completions and man pages.
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::cluster::instarctl;
 use tokio::process::Command;
 
@@ -21,7 +21,7 @@ async fn printed(program: &str, args: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-pub async fn completions_and_pages(_: Scene) -> Result<Verdict> {
+pub async fn completions_and_man_pages_are_generated(_: TestContext) -> Result<Verdict> {
     for (program, subcommand) in PROGRAMS {
         for shell in SHELLS {
             let script = printed(program, &["completion", shell]).await?;

@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, etcd_programs, free_port, instarctl};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{
+    Cluster, ClusterSpec, POLL_INTERVAL, Program, etcd_programs, free_port, instarctl,
+};
 use tokio::io::{AsyncBufReadExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Child;
 use tokio::task::JoinSet;
 
 use super::runner::{finish, prepared};
-use super::scenes::{next_lines, printed};
+use super::scenarios::{next_lines, printed};
 use crate::raw::http;
-use crate::restoring::{AS_ROOT, etcdctl, protect};
+use crate::restore::{AS_ROOT, enable_auth, etcdctl};
 
 /// The timeout for giving up a lock whose TTL is two seconds.
 const LOCK_LOSS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,8 +52,8 @@ impl Proxy {
 
 /// Regression test: if the server was lost before the first event, `instarctl watch` resumed at the
 /// latest revision and missed the writes in between.
-pub async fn a_watch_misses_nothing(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn watch_resumes_without_missing_events(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let server = cluster.members[0].address.clone();
     let mut proxy = Proxy { address: format!("127.0.0.1:{}", free_port()), task: JoinSet::new() };
     proxy.open(&server).await?;
@@ -63,7 +65,7 @@ pub async fn a_watch_misses_nothing(scene: Scene) -> Result<Verdict> {
     let one_watcher = "\netcd_debugging_mvcc_watcher_total 1\n";
     while !http(&server, "GET", "/metrics").await?.body.contains(one_watcher) {
         ensure!(watch.try_wait()?.is_none(), "the watch exited");
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Disconnect before the first event (graceful shutdown) and after it (kill).
     for (round, value) in ["first", "second"].into_iter().enumerate() {
@@ -76,7 +78,7 @@ pub async fn a_watch_misses_nothing(scene: Scene) -> Result<Verdict> {
         }
         cluster.members[0].start().await?;
         let client = cluster.client(0);
-        cluster.members[0].wait_answer(async || client.get("w").await).await?;
+        cluster.members[0].retry_until_ok(async || client.get("w").await).await?;
         client.put("w", value).await?;
         proxy.open(&server).await?;
         let event = next_lines(&mut lines, 3).await?;
@@ -88,8 +90,8 @@ pub async fn a_watch_misses_nothing(scene: Scene) -> Result<Verdict> {
 
 /// Regression test: while no server responded, `instarctl lock` kept acting as the holder long
 /// after its lease had expired and another client could take the lock.
-pub async fn a_lock_ends_with_its_lease(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn lock_exits_when_its_lease_expires(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let mut command = tokio::process::Command::new(instarctl()?);
     command.args(["lock", "door", "--ttl=2", "--endpoints", &cluster.members[0].address]);
     let mut lock = prepared(command).spawn().context("start instarctl")?;
@@ -106,8 +108,8 @@ pub async fn a_lock_ends_with_its_lease(scene: Scene) -> Result<Verdict> {
 
 /// Regression test: `instarctl` failed intermittently if one endpoint was a learner. etcdctl
 /// retries on another endpoint.
-pub async fn a_learner_is_passed_by(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn learner_endpoint_is_skipped(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let learner = cluster.grow(0, true).await?;
     let [voter, learner] = [0, learner].map(|at| cluster.members[at].address.clone());
     let put = async |endpoints: &str| {
@@ -129,7 +131,7 @@ pub async fn a_learner_is_passed_by(scene: Scene) -> Result<Verdict> {
 /// Regression test: with a client certificate and no password there is no token to renew, and
 /// `instarctl` failed if users changed while its request was in flight. etcd's own test hits this
 /// only occasionally; this mock server always returns the error once.
-pub async fn a_change_of_users_is_survived(_: Scene) -> Result<Verdict> {
+pub async fn old_auth_revision_is_retried(_: TestContext) -> Result<Verdict> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
     let mut server = JoinSet::new();
@@ -161,14 +163,14 @@ pub async fn a_change_of_users_is_survived(_: Scene) -> Result<Verdict> {
 
 /// Regression test: `instarctl make-mirror` exited if the destination was restarting during a
 /// write, and never renewed an invalid token.
-pub async fn a_mirror_goes_on(scene: Scene) -> Result<Verdict> {
+pub async fn mirror_survives_restarts_and_token_loss(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let etcd = |name: &str| Plan::new(Program::Etcd, 1, &scene.directory.join(name)).start();
+    let etcd = |name: &str| ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join(name)).start();
     let (mut source, mut target) = tokio::try_join!(etcd("source"), etcd("target"))?;
     for cluster in [&source, &target] {
-        protect(cluster).await?;
+        enable_auth(cluster).await?;
     }
     let mut command = tokio::process::Command::new(instarctl()?);
     command.args(["make-mirror", &target.members[0].address, "--dest-user=root:secret", AS_ROOT]);
@@ -204,14 +206,14 @@ async fn wait_mirrored(mirror: &mut Child, target: &Cluster, value: &str) -> Res
     let get = ["get", "mirrored", "--print-value-only", AS_ROOT];
     while etcdctl(target, &get).await?.trim_end() != value {
         ensure!(mirror.try_wait()?.is_none(), "the mirror exited before it copied {value}");
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Regression test: commands without a timeout waited silently for an unreachable server.
-pub async fn a_server_that_is_missing_is_told_of(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
+pub async fn unreachable_server_is_reported(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let address = cluster.members[0].address.clone();
     let mut command = tokio::process::Command::new(instarctl()?);
     command.args(["lease", "list", "--dial-timeout=300ms", "--endpoints", &address]);

@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs, instarctl};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
@@ -131,7 +131,7 @@ async fn with_servers(
 }
 
 async fn server(program: Program, directory: PathBuf) -> Result<Cluster> {
-    let plan = Plan::new(program, 1, &directory);
+    let plan = ClusterSpec::new(program, 1, &directory);
     let plan = plan.flag("initial-advertise-peer-urls", PEER);
     plan.flag("initial-cluster", format!("m0={PEER}")).start().await
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 
 use super::runner::{Side, finish, sides, sides_with};
 
@@ -205,8 +205,8 @@ fn shape(text: &str) -> String {
 }
 
 /// Every line of the script produces the same output on both sides.
-pub async fn command_lines_print_the_same(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = match sides(&scene.directory).await? {
+pub async fn output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = match sides(&ctx.directory).await? {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
@@ -222,15 +222,15 @@ pub async fn command_lines_print_the_same(scene: Scene) -> Result<Verdict> {
             different.push(format!("{text}\n  etcd: {expected:#?}\n  ours: {printed:#?}"));
         }
     }
-    scene.note(format!("{} command lines", lines.len()));
+    ctx.note(format!("{} command lines", lines.len()));
     ensure!(different.is_empty(), "{} differ:\n{}", different.len(), different.join("\n"));
     Ok(Verdict::Passed)
 }
 
 /// The authentication section produces the same output against Instar, with etcdctl and with
 /// instarctl.
-pub async fn users_print_the_same(scene: Scene) -> Result<Verdict> {
-    let sides = match sides_with(scene.subject, &scene.directory).await? {
+pub async fn auth_output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
+    let sides = match sides_with(ctx.subject, &ctx.directory).await? {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::everything;
-use tests::cluster::{Flip, Member, Plan};
+use tests::cluster::{ClusterSpec, Flip, Member};
 
 use super::{alarms, expect_exit_with};
 
@@ -19,7 +19,7 @@ async fn write(member: &Member, keys: &mut Keys, random: &mut StdRng) -> Result<
         // Each key is written once, so a put that timed out and arrives late changes nothing.
         let key = format!("key/{}", keys.len());
         let value = format!("{:x}", random.random::<u64>()).repeat(random.random_range(1..40));
-        member.wait_answer(async || client.put(&key, &value).await).await?;
+        member.retry_until_ok(async || client.put(&key, &value).await).await?;
         keys.insert(key, value);
     }
     Ok(())
@@ -28,7 +28,7 @@ async fn write(member: &Member, keys: &mut Keys, random: &mut StdRng) -> Result<
 /// Checks that the member's first successful response contains exactly the acknowledged keys.
 async fn check_keys(member: &Member, keys: &Keys) -> Result<()> {
     let client = member.client();
-    let found = member.wait_answer(async || client.range(everything()).await).await?.kvs;
+    let found = member.retry_until_ok(async || client.range(everything()).await).await?.kvs;
     let found = found.iter().map(|kv| (&kv.key[..], &kv.value[..]));
     ensure!(
         found.eq(keys.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))),
@@ -51,9 +51,9 @@ async fn start(member: &mut Member, flip: &Flip) -> Result<&'static str> {
     Ok("refused")
 }
 
-pub async fn random_bit_flips_are_never_served(scene: Scene) -> Result<Verdict> {
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 30);
+pub async fn random_bit_flips_are_never_served(ctx: TestContext) -> Result<Verdict> {
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 30);
     let mut cluster = plan.start().await?;
     let [damaged, healthy, _] = &mut cluster.members[..] else {
         unreachable!("the cluster has three members")
@@ -63,7 +63,7 @@ pub async fn random_bit_flips_are_never_served(scene: Scene) -> Result<Verdict> 
     damaged.flags.push("--machine-cache-dir=".to_owned());
     damaged.start().await?;
     let (mut keys, mut counts) = (Keys::new(), BTreeMap::<String, u32>::new());
-    for round in 0..2 * scene.campaign {
+    for round in 0..2 * ctx.scale {
         for path in damaged.files()? {
             let is_running = round % 2 == 0;
             write(healthy, &mut keys, &mut random).await?;
@@ -91,6 +91,6 @@ pub async fn random_bit_flips_are_never_served(scene: Scene) -> Result<Verdict> 
     }
     ensure!(alarms(healthy).await?.is_empty(), "an alarm was raised");
     cluster.wait_equal().await?;
-    scene.note(format!("{counts:?}"));
+    ctx.note(format!("{counts:?}"));
     Ok(Verdict::Passed)
 }

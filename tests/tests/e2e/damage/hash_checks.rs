@@ -5,15 +5,15 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec};
 
 use super::{KEY, VALUE, alarms, check_healthy, expect_exit_with, file, wait_until};
 use crate::maintenance::corrupt;
 
 /// Returns a cluster with a stopped follower whose rows were altered, and that follower's index and
 /// ID.
-async fn with_wrong_rows(plan: Plan) -> Result<(Cluster, usize, u64)> {
+async fn with_wrong_rows(plan: ClusterSpec) -> Result<(Cluster, usize, u64)> {
     let mut cluster = plan.start().await?;
     let leader = cluster.leader().await?;
     cluster.client(leader).put(KEY, VALUE).await?;
@@ -38,8 +38,8 @@ async fn wait_for_alarm(cluster: &Cluster, wrong: usize, member_id: u64) -> Resu
     wait_until("the alarm is raised", async || Ok(alarms(other).await? == expected)).await
 }
 
-pub async fn initial_check_stops_diverged_member(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory);
+pub async fn initial_check_stops_diverged_member(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
     let (mut cluster, wrong, _) =
         with_wrong_rows(plan.flag("feature-gates", "InitialCorruptCheck=true")).await?;
     cluster.members[wrong].spawn()?;
@@ -51,16 +51,16 @@ pub async fn initial_check_stops_diverged_member(scene: Scene) -> Result<Verdict
     Ok(Verdict::Passed)
 }
 
-pub async fn periodic_check_raises_alarm(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("corrupt-check-time", "200ms");
+pub async fn periodic_check_raises_alarm(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("corrupt-check-time", "200ms");
     let (mut cluster, wrong, id) = with_wrong_rows(plan).await?;
     cluster.members[wrong].start().await?;
     wait_for_alarm(&cluster, wrong, id).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn compact_hash_check_raises_alarm(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory)
+pub async fn compact_hash_check_raises_alarm(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .flag("feature-gates", "CompactHashCheck=true")
         .flag("compact-hash-check-time", "200ms");
     let (mut cluster, wrong, id) = with_wrong_rows(plan).await?;

@@ -1,13 +1,13 @@
 //! A flipped bit in the last frame of `log.wal`, which holds an acknowledged write.
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 
 use super::{KEY, VALUE, check_value, expect_exit_with, file, flip_value};
 
-pub async fn last_log_frame_is_corrected_or_rejected(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn last_log_frame_is_corrected_or_rejected(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let member = &mut cluster.members[0];
     let path = file(member, "log.wal");
     member.client().put(KEY, VALUE).await?;

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::Case;
 use tests::cases;
-use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
+use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
 
 use self::flips::random_bit_flips_are_never_served;
 use self::hash_checks::{
@@ -74,8 +74,8 @@ fn flip_value(path: &Path) -> Result<()> {
 async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let started = Instant::now();
     while !condition().await? {
-        ensure!(started.elapsed() < READY_WITHIN, "timed out waiting until {what}");
-        tokio::time::sleep(5 * POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "timed out waiting until {what}");
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -83,7 +83,7 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>
 /// Checks that the member's first successful response has the correct value.
 async fn check_value(member: &Member) -> Result<()> {
     let client = member.client();
-    let read = member.wait_answer(async || client.get(KEY).await).await?;
+    let read = member.retry_until_ok(async || client.get(KEY).await).await?;
     let value = &read.kvs.first().context("the key is lost")?.value;
     ensure!(value == VALUE, "{} serves {value:?}", member.name);
     Ok(())
@@ -92,7 +92,7 @@ async fn check_value(member: &Member) -> Result<()> {
 async fn alarms(member: &Member) -> Result<Vec<pb::AlarmMember>> {
     let client = member.client();
     let list = async || client.maintenance.clone().alarm(pb::AlarmRequest::default()).await;
-    Ok(member.wait_answer(list).await?.into_inner().alarms)
+    Ok(member.retry_until_ok(list).await?.into_inner().alarms)
 }
 
 /// Checks that all members serve the value, have the same keys, and report no alarm.
@@ -108,7 +108,7 @@ async fn check_healthy(cluster: &Cluster) -> Result<()> {
 /// Waits for the member to exit with status 1, and checks that its last log line contains all
 /// `fragments`.
 async fn expect_exit_with(member: &mut Member, fragments: &[&str]) -> Result<()> {
-    let exit = member.wait_exit(READY_WITHIN).await?;
+    let exit = member.wait_exit(READY_TIMEOUT).await?;
     ensure!(exit.status.code() == Some(1), "unexpected exit: {}", exit.status);
     let log = member.log();
     let last = log.lines().last().unwrap_or_default();

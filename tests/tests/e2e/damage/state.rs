@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Member, Plan};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Member};
 
 use super::{
     KEY, REPAIRED, VALUE, check_healthy, check_value, expect_exit_with, file, flip, flip_value,
@@ -17,8 +17,8 @@ const STATE: &str = "state.redb";
 
 /// Starts a cluster with a short log. Every state file holds the value, on a page that later writes
 /// do not touch.
-async fn filled(scene: &Scene, members: usize) -> Result<Cluster> {
-    let plan = Plan::new(scene.subject, members, &scene.directory);
+async fn filled(ctx: &TestContext, members: usize) -> Result<Cluster> {
+    let plan = ClusterSpec::new(ctx.subject, members, &ctx.directory);
     let cluster = plan.flag("snapshot-count", 20).start().await?;
     let client = cluster.client(0);
     client.put(KEY, VALUE).await?;
@@ -50,8 +50,8 @@ async fn check_repair_metrics(member: &Member, repairs: u32) -> Result<()> {
 }
 
 /// No request reads the damaged page from disk. The other members accept writes throughout.
-pub async fn scrub_detects_damage_and_leader_is_repaired(scene: Scene) -> Result<Verdict> {
-    let mut cluster = filled(&scene, 3).await?;
+pub async fn scrub_detects_damage_and_leader_is_repaired(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = filled(&ctx, 3).await?;
     let leader = cluster.leader().await?;
     let (damaged, healthy) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
     flip_value(&file(damaged, STATE))?;
@@ -59,7 +59,7 @@ pub async fn scrub_detects_damage_and_leader_is_repaired(scene: Scene) -> Result
     wait_until("the member is repaired", async || {
         written += 1;
         let key = format!("written/{written}");
-        healthy.wait_answer(async || client.put(&key, "v").await).await?;
+        healthy.retry_until_ok(async || client.put(&key, "v").await).await?;
         Ok(damaged.log().contains(REPAIRED))
     })
     .await?;
@@ -94,8 +94,8 @@ async fn sends_a_backup(member: &Member) -> Result<bool> {
 }
 
 /// Defragmentation empties the member's page cache, which simulates a state too large to cache.
-pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<Verdict> {
-    let cluster = filled(&scene, 3).await?;
+pub async fn damage_is_not_served_applied_or_backed_up(ctx: TestContext) -> Result<Verdict> {
+    let cluster = filled(&ctx, 3).await?;
     let (damaged, healthy) = (&cluster.members[0], &cluster.members[1]);
     for (repairs, reader) in (1..).zip(["a client", "a backup", "an entry"]) {
         damaged.client().maintenance.defragment(pb::DefragmentRequest {}).await?;
@@ -111,9 +111,9 @@ pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<V
                 let again =
                     pb::PutRequest { key: KEY.into(), ignore_value: true, ..Default::default() };
                 let client = healthy.client();
-                healthy.wait_answer(async || client.kv.clone().put(again.clone()).await).await?;
+                healthy.retry_until_ok(async || client.kv.clone().put(again.clone()).await).await?;
                 for _ in 0..50 {
-                    healthy.wait_answer(async || client.put("meanwhile", "v").await).await?;
+                    healthy.retry_until_ok(async || client.put("meanwhile", "v").await).await?;
                 }
             }
         }
@@ -127,8 +127,8 @@ pub async fn damage_is_not_served_applied_or_backed_up(scene: Scene) -> Result<V
 
 /// The log is purged, so only the state file or the flags name the peers. The cluster keeps writing
 /// while the member is down.
-pub async fn damage_at_startup_is_repaired_from_peer(scene: Scene) -> Result<Verdict> {
-    let mut cluster = filled(&scene, 3).await?;
+pub async fn damage_at_startup_is_repaired_from_peer(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = filled(&ctx, 3).await?;
     let flags = cluster.members[0].flags.clone();
     for (number, damage) in ["a row", "the header", "no file"].into_iter().enumerate() {
         let member = &mut cluster.members[0];
@@ -147,7 +147,7 @@ pub async fn damage_at_startup_is_repaired_from_peer(scene: Scene) -> Result<Ver
         }
         let (other, client) = (&cluster.members[1], cluster.client(1));
         for _ in 0..number * 10 {
-            other.wait_answer(async || client.put("meanwhile", damage).await).await?;
+            other.retry_until_ok(async || client.put("meanwhile", damage).await).await?;
         }
         cluster.members[0].start().await?;
         check_healthy(&cluster).await?;
@@ -157,12 +157,12 @@ pub async fn damage_at_startup_is_repaired_from_peer(scene: Scene) -> Result<Ver
     // The repaired member counts towards the quorum again.
     cluster.members[1].kill();
     let client = cluster.client(0);
-    cluster.members[0].wait_answer(async || client.put("afterwards", "v").await).await?;
+    cluster.members[0].retry_until_ok(async || client.put("afterwards", "v").await).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn two_damaged_members_are_repaired_from_third(scene: Scene) -> Result<Verdict> {
-    let cluster = filled(&scene, 3).await?;
+pub async fn two_damaged_members_are_repaired_from_third(ctx: TestContext) -> Result<Verdict> {
+    let cluster = filled(&ctx, 3).await?;
     let leader = cluster.leader().await?;
     let damaged = [&cluster.members[leader], &cluster.members[(leader + 1) % 3]];
     damaged.iter().try_for_each(|member| flip_value(&file(member, STATE)))?;
@@ -172,8 +172,8 @@ pub async fn two_damaged_members_are_repaired_from_third(scene: Scene) -> Result
     Ok(Verdict::Passed)
 }
 
-pub async fn single_member_exits_with_recovery_advice(scene: Scene) -> Result<Verdict> {
-    let mut cluster = filled(&scene, 1).await?;
+pub async fn single_member_exits_with_recovery_advice(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = filled(&ctx, 1).await?;
     let member = &mut cluster.members[0];
     flip_value(&file(member, STATE))?;
     let fragments = ["state.redb is damaged", "restore a backup"];

@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Fsync, Plan, Program, Shape};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, Fsync, Program, Shape};
 
 const DELAY: Duration = Duration::from_millis(100);
 
 /// Asserts only lower bounds on durations, which also hold on a busy host.
-pub async fn disk_and_link_faults_take_effect(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(Program::Instar, 2, &scene.directory).flag("election-timeout", 1_000);
+pub async fn disk_and_link_faults_take_effect(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(Program::Instar, 2, &ctx.directory).flag("election-timeout", 1_000);
     let mut cluster = plan.with_links().with_disks().start().await?;
     let client = cluster.client(0);
     let put = async |member: &tests::cluster::Member| {
         let started = Instant::now();
-        member.wait_answer(async || client.put("key", "value").await).await?;
+        member.retry_until_ok(async || client.put("key", "value").await).await?;
         anyhow::Ok(started.elapsed())
     };
     put(&cluster.members[0]).await?;

@@ -8,10 +8,10 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::check::leases::{Health, LeaseHistory, Seen, What, judge};
+use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
 use tests::cluster::Cluster;
-use tests::watching::{Told, Watching, channel};
+use tests::watching::{WatchStream, WatchUpdate, channel};
 use tokio::task::JoinSet;
 use tonic::Code;
 
@@ -48,7 +48,7 @@ impl Holders {
                 epoch,
             };
             let member = &cluster.members[0];
-            member.wait_answer(async || holder.grant(&member.client()).await).await?;
+            member.retry_until_ok(async || holder.grant(&member.client()).await).await?;
             holders.spawn(holder.run(length.mul_f64(random.random())));
         }
         Ok(Self(holders))
@@ -61,7 +61,7 @@ impl Holders {
         for mut history in histories.context("a lease did not expire")? {
             history.keys = keys_by_revision(address, history.id).await?;
             let health = Health { since: healed, extension: EXTENSION };
-            judge(&history, health).map_err(anyhow::Error::msg)?;
+            check_lease(&history, health).map_err(anyhow::Error::msg)?;
         }
         Ok(())
     }
@@ -73,13 +73,13 @@ async fn keys_by_revision(address: &str, id: i64) -> Result<Vec<(i64, usize)>> {
     let pb::RangeRequest { key, range_end, .. } = prefix(&directory(id));
     let request =
         pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
-    let watching = Watching::open(channel(address), request).await?;
+    let watching = WatchStream::open(channel(address), request).await?;
     watching
         .wait("the deletion of a lease's keys", |log| log.events(0) >= 2 * KEYS_PER_LEASE)
         .await?;
     let (mut keys, mut count) = (Vec::new(), 0_usize);
-    for told in watching.log(|log| log.told.remove(&0)).unwrap_or_default() {
-        let Told::Event { event, .. } = told else { continue };
+    for told in watching.log(|log| log.updates.remove(&0)).unwrap_or_default() {
+        let WatchUpdate::Event { event, .. } = told else { continue };
         count = if event.r#type() == EventType::Put { count + 1 } else { count.saturating_sub(1) };
         let revision = event.kv.unwrap_or_default().mod_revision;
         keys.pop_if(|(last, _)| *last == revision);
@@ -100,7 +100,7 @@ impl Holder {
     async fn grant(&mut self, client: &Client) -> Result<(), tonic::Status> {
         let (id, sent) = (self.history.id, self.epoch.elapsed());
         match client.grant(id, self.history.ttl.as_secs() as i64).await {
-            Ok(_) => self.note(sent, What::Renewed),
+            Ok(_) => self.note(sent, LeaseState::Renewed),
             // An earlier attempt already granted it.
             Err(status) if status.code() == Code::FailedPrecondition => {}
             Err(status) => return Err(status),
@@ -120,8 +120,8 @@ impl Holder {
         Ok(())
     }
 
-    fn note(&mut self, sent: Duration, what: What) {
-        self.history.seen.push(Seen { sent, answered: self.epoch.elapsed(), what });
+    fn note(&mut self, sent: Duration, what: LeaseState) {
+        self.history.seen.push(LeaseObservation { sent, answered: self.epoch.elapsed(), what });
     }
 
     /// Renews the lease or reads its keys through a random member. Returns true if the response
@@ -131,15 +131,17 @@ impl Holder {
         let (id, sent) = (self.history.id, self.epoch.elapsed());
         let request = async {
             Ok(match renews {
-                true if client.keep_alive(id).await?.ttl > 0 => What::Renewed,
-                false if client.range(prefix(&directory(id))).await?.count > 0 => What::Present,
-                _ => What::Gone,
+                true if client.keep_alive(id).await?.ttl > 0 => LeaseState::Renewed,
+                false if client.range(prefix(&directory(id))).await?.count > 0 => {
+                    LeaseState::Present
+                }
+                _ => LeaseState::Gone,
             })
         };
         // A request without a response proves nothing.
         let Ok(what) = within(REQUEST_TIMEOUT, request).await else { return false };
         self.note(sent, what);
-        what == What::Gone
+        what == LeaseState::Gone
     }
 
     async fn run(mut self, renewed_for: Duration) -> LeaseHistory {

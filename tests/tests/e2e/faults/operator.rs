@@ -161,7 +161,7 @@ impl<'r> Operator<'r> {
         let member = &mut self.cluster.members[at];
         // Keep the damaged directory for debugging.
         std::fs::rename(&member.data_directory, member.data_directory.with_extension("damaged"))?;
-        member.joins(members);
+        member.set_initial_cluster(members);
         member.spawn()?;
         (self.members[at].is_replaced, self.members[at].is_being_replaced) = (true, false);
         self.replaced += 1;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::check::{History, check_among_other_writes};
 use tests::client::Client;
-use tests::cluster::{Plan, Program};
+use tests::cluster::{ClusterSpec, Program};
 use tests::load::Recorder;
 
 use super::injector::inject;
@@ -34,33 +34,33 @@ const WATCH_LOAD: Intensity = Intensity {
     large_value_bytes: 50_000,
 };
 
-pub async fn on_three_members(scene: Scene) -> Result<Verdict> {
-    run(&scene, 3).await
+pub async fn on_three_members(ctx: TestContext) -> Result<Verdict> {
+    run(&ctx, 3).await
 }
 
-pub async fn on_five_members(scene: Scene) -> Result<Verdict> {
-    run(&scene, 5).await
+pub async fn on_five_members(ctx: TestContext) -> Result<Verdict> {
+    run(&ctx, 5).await
 }
 
-async fn run(scene: &Scene, size: usize) -> Result<Verdict> {
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    let length = LENGTH * u32::try_from(scene.campaign)?;
+async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let length = LENGTH * u32::try_from(ctx.scale)?;
     let faults = schedule::draw(&mut random, size, length);
     let count = faults.len();
     // A member that misses a second of writes needs a snapshot.
-    let plan = Plan::new(Program::Instar, size, &scene.directory)
+    let plan = ClusterSpec::new(Program::Instar, size, &ctx.directory)
         .flag("snapshot-count", 100)
         .flag("snapshot-catchup-entries", 100);
     let mut cluster = plan.with_links().with_disks().start().await?;
-    let journal = Journal::create(&scene.directory)?;
+    let journal = Journal::create(&ctx.directory)?;
     let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
     let mut ids = Vec::new();
     for at in 0..size {
         ids.push(cluster.id(0, at).await?);
     }
 
-    let recorder = Recorder::start(&addresses, RECORDED_CLIENTS, scene.seed).await?;
-    let watches = WatchLoad::start(&addresses, WATCH_LOAD, scene.seed);
+    let recorder = Recorder::start(&addresses, RECORDED_CLIENTS, ctx.seed).await?;
+    let watches = WatchLoad::start(&addresses, WATCH_LOAD, ctx.seed);
     recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
     let holders = Holders::start(&cluster, journal.epoch, length, &mut random).await?;
     let is_damaged = inject(&mut cluster, faults, &mut random, &journal).await?;
@@ -77,14 +77,14 @@ async fn run(scene: &Scene, size: usize) -> Result<Verdict> {
     recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
     let client = Client::new(intact);
     let (history, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
-    check_history(scene, &history)?;
+    check_history(ctx, &history)?;
     holders.finish(intact, in_service).await?;
     // A member may detect its damage only now, when its whole state is read.
     operator.check_equal().await?;
     operator.wait_full_service().await?;
-    scene.note(format!(
+    ctx.note(format!(
         "seed {}, {count} faults, full service after {recovered_in:.1?}, {} replaced, {} operations, {} events",
-        scene.seed,
+        ctx.seed,
         operator.replaced,
         history.operations.len(),
         watched.changes,
@@ -92,9 +92,9 @@ async fn run(scene: &Scene, size: usize) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-fn check_history(scene: &Scene, history: &History) -> Result<()> {
+fn check_history(ctx: &TestContext, history: &History) -> Result<()> {
     let Err(violation) = check_among_other_writes(history) else { return Ok(()) };
     let lines = history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}\n"));
-    std::fs::write(scene.directory.join("history.txt"), lines.collect::<String>())?;
+    std::fs::write(ctx.directory.join("history.txt"), lines.collect::<String>())?;
     Err(violation).context("the history is not linearizable; see history.txt")
 }

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{POLL_EVERY, Plan, instarctl};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, POLL_INTERVAL, instarctl};
 use tokio::process::Command;
 
-use super::{Answers, write};
+use super::{Timings, write};
 
 /// The limit on the wall-clock time of the whole command.
 const MAX_ROLLBACK_TIME: Duration = Duration::from_secs(1);
@@ -58,23 +58,23 @@ impl Machine {
 }
 
 /// Goes from `list` to `finalise`, after which rollback is impossible, while a client writes.
-pub async fn by_command_line(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn upgrade_with_instarctl(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let machine = Machine { endpoints: format!("--endpoints={}", cluster.members[1].address) };
     let value = machine.json(&["list"]).await?;
     let old = value["active"].as_str().context("no machine is active")?;
     let output = machine.text(&["list"]).await?;
     ensure!(output == format!("kv 1.0.0  {old}  active on 3 of 3\nprevious: none\n"), "{output}");
-    check_errors(&machine, &scene.directory).await?;
+    check_errors(&machine, &ctx.directory).await?;
 
     let stop = Arc::new(AtomicBool::new(false));
-    let writer = tokio::spawn(write(cluster.client(0), 0, stop.clone(), Answers::default()));
-    let new = put_and_prepare(&machine, &scene.directory, old).await?;
+    let writer = tokio::spawn(write(cluster.client(0), 0, stop.clone(), Timings::default()));
+    let new = put_and_prepare(&machine, &ctx.directory, old).await?;
     let fastest = activate_and_roll_back(&machine, old, &new).await?;
-    scene.note(format!("the fastest of {ROLLBACKS} rollbacks took {fastest:?}"));
+    ctx.note(format!("the fastest of {ROLLBACKS} rollbacks took {fastest:?}"));
     // Use the fastest rollback: other tests run in parallel, so a slow one may have waited for a
     // CPU.
     ensure!(fastest < MAX_ROLLBACK_TIME, "no rollback was faster than {fastest:?}");
@@ -104,7 +104,7 @@ async fn wait_removed(machine: &Machine, old: &str) -> Result<()> {
     let started = Instant::now();
     while machine.text(&["list"]).await?.contains(old) {
         ensure!(started.elapsed() < REMOVAL_TIMEOUT, "{old} was not removed");
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -9,12 +9,12 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::instar::v1 as machine_pb;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, Plan, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, instarctl};
 use tokio::process::Command;
 
-use super::{machines_of, put};
+use super::{machine_service, put};
 
 const WRITERS: usize = 6;
 /// Keys written beforehand, enough for the migration to take several steps.
@@ -103,7 +103,7 @@ async fn seed(client: &Client) -> Result<()> {
 }
 
 async fn listed(cluster: &Cluster, at: usize) -> Result<machine_pb::Machines> {
-    Ok(machines_of(cluster, at).await?.list(machine_pb::ListRequest {}).await?.into_inner())
+    Ok(machine_service(cluster, at).await?.list(machine_pb::ListRequest {}).await?.into_inner())
 }
 
 /// Waits until `condition` returns true.
@@ -122,7 +122,7 @@ async fn wait<F: Future<Output = Result<bool>>>(
 /// Upgrades, rolls back, upgrades again, and restarts a member. Returns the digest of the new state
 /// machine.
 async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
-    let mut client = machines_of(cluster, 0).await?;
+    let mut client = machine_service(cluster, 0).await?;
     let digest = put(&mut client, &Bytes::from_static(machines::KV_1_1)).await?.digest;
     let request = machine_pb::PrepareRequest { digest: digest.clone() };
     let before = client.prepare(request).await?.into_inner();
@@ -213,11 +213,11 @@ async fn compare_members(cluster: &Cluster) -> Result<i64> {
     Ok(revision)
 }
 
-pub async fn a_schema_is_raised(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn schema_migrates_under_load(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 500);
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
     seed(&cluster.client(0)).await?;
     let load = Arc::new(Load::default());
@@ -239,14 +239,14 @@ pub async fn a_schema_is_raised(scene: Scene) -> Result<Verdict> {
     let revision = compare_members(&cluster).await?;
     let (writes, counts) =
         (load.writes.load(Ordering::Relaxed), load.counts.load(Ordering::Relaxed));
-    scene.note(format!("{writes} writes, {counts} counts, equal at {revision}"));
+    ctx.note(format!("{writes} writes, {counts} counts, equal at {revision}"));
     let leader_killed = match steps {
         u64::MAX => "after the last step".to_owned(),
         steps => format!("after step {steps}"),
     };
-    scene.note(format!("migrated in {took:?}, with the leader killed {leader_killed}"));
+    ctx.note(format!("migrated in {took:?}, with the leader killed {leader_killed}"));
 
-    let mut client = machines_of(&cluster, 1).await?;
+    let mut client = machine_service(&cluster, 1).await?;
     let rejected = client.rollback(machine_pb::RollbackRequest::default()).await;
     let status = rejected.expect_err("rollback must fail after finalise");
     ensure!(status.message().contains("no previous machine"), "{status}");

@@ -10,11 +10,11 @@ use instar_storage::{DataDir, Identity};
 use proto::etcdserverpb::{AlarmMember, AlarmRequest};
 use proto::instar::v1 as pb;
 use sha2::{Digest, Sha256};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Member, Plan};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Member};
 use tonic::{Code, Status};
 
-use super::{machines_of, put, twin};
+use super::{machine_service, put, twin};
 
 /// The number of the alarm that a member raises when it cannot run the cluster's state machine.
 const STALLED: i32 = 1_000;
@@ -35,7 +35,8 @@ fn init_data_dirs(members: &[Member], machine: &[u8]) -> Result<()> {
 async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
     let wanted = Sha256::digest(machine);
     for at in 0..cluster.members.len() {
-        let listed = machines_of(cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
+        let listed =
+            machine_service(cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
         ensure!(listed.active == wanted.as_slice(), "member {at} runs the wrong machine");
     }
     cluster.wait_equal().await?;
@@ -45,11 +46,11 @@ async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
 /// All members, including new ones, run the cluster's state machine until the operator activates
 /// the built-in one. Regression test: a newer version silently ran its own state machine on an
 /// older version's log.
-pub async fn another_built_in(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).prepare()?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     init_data_dirs(&cluster.members, &twin())?;
     cluster.start_all().await?;
     cluster.client(0).put("versions/a", "1").await?;
@@ -67,7 +68,7 @@ pub async fn another_built_in(scene: Scene) -> Result<Verdict> {
     );
 
     // An empty upload selects the server's built-in state machine.
-    let mut client = machines_of(&cluster, 1).await?;
+    let mut client = machine_service(&cluster, 1).await?;
     let digest = put(&mut client, &Bytes::new()).await?.digest;
     client.prepare(pb::PrepareRequest { digest: digest.clone() }).await?;
     client.activate(pb::ActivateRequest { digest, ..Default::default() }).await?;
@@ -87,12 +88,12 @@ async fn wait_alarms(member: &Member, expected: &[AlarmMember]) -> Result<()> {
             false => Err(Status::failed_precondition(format!("unexpected alarms: {alarms:?}"))),
         }
     };
-    member.wait_answer(check).await
+    member.retry_until_ok(check).await
 }
 
 /// Returns the number of members that run the active state machine, according to member 0.
 async fn count_running(cluster: &Cluster) -> Result<usize> {
-    let listed = machines_of(cluster, 0).await?.list(pb::ListRequest {}).await?.into_inner();
+    let listed = machine_service(cluster, 0).await?.list(pb::ListRequest {}).await?.into_inner();
     let active = listed.components.iter().find(|it| it.digest == listed.active);
     let active = active.context("the active machine is not listed")?;
     ensure!(active.name == "kv" && !active.version.is_empty(), "{active:?}");
@@ -101,11 +102,11 @@ async fn count_running(cluster: &Cluster) -> Result<usize> {
 
 /// A member that has lost its cluster's state machine keeps replicating the log, serves no
 /// requests, and raises an alarm. It clears the alarm once the state machine is back.
-pub async fn a_lost_machine(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn missing_machine_stalls_the_member(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 2, &scene.directory).prepare()?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 2, &ctx.directory).prepare()?;
     init_data_dirs(&cluster.members, &twin())?;
     cluster.start_all().await?;
     cluster.client(0).put("versions/a", "1").await?;
@@ -113,7 +114,7 @@ pub async fn a_lost_machine(scene: Scene) -> Result<Verdict> {
     let id = cluster.id(0, 1).await?;
     cluster.members[1].terminate().await?;
     let first_machine = cluster.members[1].data_directory.join("member/first-machine");
-    let elsewhere = scene.directory.join("first-machine");
+    let elsewhere = ctx.directory.join("first-machine");
     fs::rename(&first_machine, &elsewhere)?;
     cluster.members[1].spawn()?;
     wait_alarms(&cluster.members[0], &[AlarmMember { member_id: id, alarm: STALLED }]).await?;

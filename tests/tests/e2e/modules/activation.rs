@@ -1,18 +1,18 @@
 //! Activating a module while a member is down.
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 
 use super::{Modules, module_command};
 
 /// Activation waits until all voters have compiled the module. `instarctl` names the member that it
 /// is waiting for.
-pub async fn activation_waits_for_all_voters(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn activation_waits_for_all_voters(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let leader = cluster.leader().await?;
     cluster.members[if leader == 0 { 2 } else { 0 }].kill();
     Modules::of(&cluster, 1).await?.put(::modules::FENCED_QUEUE).await?;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Plan, instarctl};
+use tests::cluster::{ClusterSpec, instarctl};
 use tokio::process::Command;
 use tonic::Code;
 
@@ -101,21 +101,21 @@ async fn expect_rejected(
 
 /// Follows the guide from an empty directory to a serving module, edits and redeploys it, and then
 /// deploys each template unchanged.
-pub async fn guide_works_in_rust(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn guide_works_in_rust(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let cli = Cli { endpoint: &cluster.members[0].address };
     // Share one target directory, so that dependencies are built once.
-    let built = scene.directory.join("target");
+    let built = ctx.directory.join("target");
     std::fs::create_dir(&built)?;
-    deploy_counter(&scene, &cli, &built).await?;
-    deploy_templates(&scene, &cli, &built).await?;
-    check_static_state_is_detected(&scene, &cli, &built).await?;
+    deploy_counter(&ctx, &cli, &built).await?;
+    deploy_templates(&ctx, &cli, &built).await?;
+    check_static_state_is_detected(&ctx, &cli, &built).await?;
 
     let client = cluster.client(2);
-    ensure!(cli.module(&scene.directory, &["call", "call", "add", "5"]).await? == "5");
+    ensure!(cli.module(&ctx.directory, &["call", "call", "add", "5"]).await? == "5");
     ensure!(value(&client, "/call/count").await?.as_deref() == Some("5"));
     client.put("/admit/a", "7").await?;
     let reason = "/admit/a takes numbers only";
@@ -129,10 +129,10 @@ pub async fn guide_works_in_rust(scene: Scene) -> Result<Verdict> {
 }
 
 /// Builds the guide's counter without Instar's sources, which a user of the binary does not have.
-async fn deploy_counter(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<()> {
+async fn deploy_counter(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Result<()> {
     let started = Instant::now();
-    cli.module(&scene.directory, &["new", "counter", "--template", "call"]).await?;
-    let directory = scene.directory.join("counter");
+    cli.module(&ctx.directory, &["new", "counter", "--template", "call"]).await?;
+    let directory = ctx.directory.join("counter");
     std::os::unix::fs::symlink(built, directory.join("target"))?;
     let tested = cli.module(&directory, &["test"]).await?;
     ensure!(tested.contains("1 passed"), "{tested}");
@@ -143,11 +143,11 @@ async fn deploy_counter(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<()
         ["bench", "--call", "add", "--argument", "1", "--prefix", "/counter/", "--time", "300ms"];
     let measured = cli.module(&directory, &load).await?;
     ensure!(measured.contains("calls of add") && !measured.contains("failed:"), "{measured}");
-    scene.note(measured);
+    ctx.note(measured);
     cli.module(&directory, &["put", "counter.wasm", "--grant", "/counter/"]).await?;
     cli.module(&directory, &["activate", "counter"]).await?;
     ensure!(cli.module(&directory, &["call", "counter", "add", "2"]).await? == "2");
-    scene.note(format!("first deployment: {:?}", started.elapsed()));
+    ctx.note(format!("first deployment: {:?}", started.elapsed()));
     ensure!(
         started.elapsed() < FIRST_DEPLOY_LIMIT,
         "the first deployment took {:?}",
@@ -164,7 +164,7 @@ async fn deploy_counter(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<()
     // The module keeps its grants.
     cli.module(&directory, &["activate", "counter"]).await?;
     ensure!(cli.module(&directory, &["call", "counter", "add", "3"]).await? == "32");
-    scene.note(format!("redeployment: {:?}", started.elapsed()));
+    ctx.note(format!("redeployment: {:?}", started.elapsed()));
     ensure!(started.elapsed() < REDEPLOY_LIMIT, "the redeployment took {:?}", started.elapsed());
 
     // Roll back to the previous version, which is already uploaded.
@@ -175,7 +175,7 @@ async fn deploy_counter(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<()
 }
 
 /// Each template passes its own tests and can be deployed unchanged.
-async fn deploy_templates(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<()> {
+async fn deploy_templates(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Result<()> {
     for (template, grants) in [
         ("call", &["--grant", "/call/"][..]),
         ("admit", &["--grant", "/admit/"]),
@@ -183,8 +183,8 @@ async fn deploy_templates(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<
     ] {
         let started = Instant::now();
         let new = ["new", template, "--template", template, "--sdk", &sdk()?];
-        cli.module(&scene.directory, &new).await?;
-        let directory = scene.directory.join(template);
+        cli.module(&ctx.directory, &new).await?;
+        let directory = ctx.directory.join(template);
         std::os::unix::fs::symlink(built, directory.join("target"))?;
         let tested = cli.module(&directory, &["test"]).await?;
         ensure!(tested.contains("1 passed"), "{tested}");
@@ -198,7 +198,7 @@ async fn deploy_templates(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<
         }
         cli.module(&directory, &["put", &format!("{template}.wasm")]).await?;
         cli.module(&directory, &[&["activate", template], grants].concat()).await?;
-        scene.note(format!(
+        ctx.note(format!(
             "{template}: created, tested, built and deployed in {:?}",
             started.elapsed()
         ));
@@ -208,9 +208,13 @@ async fn deploy_templates(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<
 
 /// `module test` detects a module that keeps state in a `static`. Native tests share one process,
 /// so the value survives between calls there, but not on a cluster.
-async fn check_static_state_is_detected(scene: &Scene, cli: &Cli<'_>, built: &Path) -> Result<()> {
-    cli.module(&scene.directory, &["new", "forgetful", "--sdk", &sdk()?]).await?;
-    let directory = scene.directory.join("forgetful");
+async fn check_static_state_is_detected(
+    ctx: &TestContext,
+    cli: &Cli<'_>,
+    built: &Path,
+) -> Result<()> {
+    cli.module(&ctx.directory, &["new", "forgetful", "--sdk", &sdk()?]).await?;
+    let directory = ctx.directory.join("forgetful");
     std::os::unix::fs::symlink(built, directory.join("target"))?;
     std::fs::write(directory.join("src/lib.rs"), FORGETFUL)?;
     let tested = cli.module(&directory, &["test"]).await;
@@ -222,13 +226,13 @@ async fn check_static_state_is_detected(scene: &Scene, cli: &Cli<'_>, built: &Pa
 
 /// A module written in C works, because the interface is WIT. Its tests need only `cc`. The
 /// component is built if clang is installed; otherwise the checked-in component is used.
-pub async fn guide_works_in_c(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let cli = Cli { endpoint: &cluster.members[0].address };
-    let directory = scene.directory.join("json-shape");
+    let directory = ctx.directory.join("json-shape");
     std::fs::create_dir(&directory)?;
     for file in std::fs::read_dir(root().join("examples/json-shape"))? {
         let path = file?.path();
@@ -243,9 +247,9 @@ pub async fn guide_works_in_c(scene: Scene) -> Result<Verdict> {
         (Ok(_), Ok(_)) => {
             std::fs::remove_file(directory.join("json-shape.wasm"))?;
             cli.module(&directory, &["build"]).await?;
-            scene.note("tested with cc, built with clang");
+            ctx.note("tested with cc, built with clang");
         }
-        _ => scene.note("tested with cc; clang not found, using the checked-in json-shape.wasm"),
+        _ => ctx.note("tested with cc; clang not found, using the checked-in json-shape.wasm"),
     }
     cli.module(&directory, &["put", "json-shape.wasm"]).await?;
     cli.module(&directory, &["activate", "json-shape", "--grant", "/config/"]).await?;

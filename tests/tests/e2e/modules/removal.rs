@@ -1,19 +1,19 @@
 //! Removing a module.
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 
 use super::{Modules, cluster_with, module_command, module_pb};
 
 const PUSH: [&str; 4] = ["call", "fenced-queue", "push", r#"{"queue":"q","item":"work"}"#];
 
 /// A removed module leaves no state on any member, and a new module of the same name starts empty.
-pub async fn removal_deletes_all_state(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn removal_deletes_all_state(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let queue = ::modules::FENCED_QUEUE;
-    let (mut cluster, _) = cluster_with(&scene, queue, "fenced-queue", &["/queue/"]).await?;
+    let (mut cluster, _) = cluster_with(&ctx, queue, "fenced-queue", &["/queue/"]).await?;
     let first = module_command(&cluster, &PUSH).await?;
     let (removed, _, stderr) = module_command(&cluster, &["remove", "fenced-queue"]).await?;
     ensure!(!removed && stderr.contains("`instarctl module disable fenced-queue`"), "{stderr}");

@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use host::runtime::BUILT_IN;
 use instar_config::limits::COMPONENT_BYTES;
 use proto::instar::v1 as module_pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 use tonic::Code;
 
 use super::Modules;
@@ -35,11 +35,11 @@ fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 6] {
 }
 
 /// An invalid component is rejected with an explanation, and leaves nothing in the cluster.
-pub async fn invalid_components_are_rejected(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn invalid_components_are_rejected(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let mut modules = Modules::of(&cluster, 0).await?;
     for (what, component, part) in invalid_components() {
         let status = modules.put(&component).await.err();

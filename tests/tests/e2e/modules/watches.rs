@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
-use tests::case::{Scene, Verdict};
-use tests::watching::{Watching, channel};
+use tests::case::{TestContext, Verdict};
+use tests::watching::{WatchStream, channel};
 
 use super::cluster_with;
 
@@ -13,13 +13,13 @@ type Change = (i64, String, bool);
 
 /// A prefix watch receives a call's writes, and those that another module adds, in one response and
 /// one revision. The same holds for a client's put.
-pub async fn writes_reach_watchers(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn writes_reach_watchers(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
     }
     let grants = ["/users/", "/users-by-email/"];
     let (cluster, mut modules) =
-        cluster_with(&scene, ::modules::SECONDARY_INDEX, "secondary-index", &grants).await?;
+        cluster_with(&ctx, ::modules::SECONDARY_INDEX, "secondary-index", &grants).await?;
     modules.put(::modules::HOSTILE).await?;
     modules.activate("hostile", &["/users/"]).await?;
     let users = pb::WatchCreateRequest {
@@ -28,7 +28,7 @@ pub async fn writes_reach_watchers(scene: Scene) -> Result<Verdict> {
         ..Default::default()
     };
     let channel = channel(&cluster.members[2].address);
-    let watching = Watching::open_with(channel, users, true, false).await?;
+    let watching = WatchStream::open_with(channel, users, true, false).await?;
 
     let email = r#"{"email":"a@b"}"#;
     let revision = modules.call("hostile", "put-users", email).await?.revision;
@@ -56,7 +56,7 @@ pub async fn writes_reach_watchers(scene: Scene) -> Result<Verdict> {
 }
 
 /// The changes in the next response, sorted by key.
-async fn next_changes(watching: &Watching) -> Result<Vec<Change>> {
+async fn next_changes(watching: &WatchStream) -> Result<Vec<Change>> {
     watching.wait("a change", |log| log.events(0) > 0).await?;
     let log = watching.log(std::mem::take);
     let mut responses = log.responses.into_iter().filter(|response| !response.events.is_empty());

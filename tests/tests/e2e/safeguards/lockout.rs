@@ -1,14 +1,14 @@
 //! State machines whose permission rules would lock out root.
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 
 use super::{Ctl, component_file, only_instar};
 
 /// Uploads and prepares one mode of the hostile KV state machine, and returns its digest.
-async fn prepared(scene: &Scene, ctl: &Ctl, mode: &str) -> Result<String> {
-    let file = component_file(&scene.directory, mode, &hostile::kv(mode))?;
+async fn prepared(ctx: &TestContext, ctl: &Ctl, mode: &str) -> Result<String> {
+    let file = component_file(&ctx.directory, mode, &hostile::kv(mode))?;
     let printed = ctl.succeeds(&["machine", "put", &file]).await?;
     let digest = printed.split_whitespace().find(|word| word.starts_with("sha256:"));
     let digest = digest.with_context(|| format!("no digest in: {printed}"))?;
@@ -19,19 +19,19 @@ async fn prepared(scene: &Scene, ctl: &Ctl, mode: &str) -> Result<String> {
 /// While authentication is enabled, such a state machine cannot be activated. If it was activated
 /// earlier, only root can roll it back, even though the state machine itself would reject root's
 /// login.
-pub async fn root_is_never_locked_out(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn root_is_never_locked_out(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return only_instar();
     }
-    let plan = Plan::new(scene.subject, 1, &scene.directory).flag("bcrypt-cost", 4);
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("bcrypt-cost", 4);
     let mut cluster = plan.start().await?;
     let anonymous = Ctl::of(&cluster.members[0]);
     let (root, app) = (anonymous.as_user("root:r"), anonymous.as_user("app:a"));
     anonymous.succeeds(&["user", "add", "app:a"]).await?;
     anonymous.succeeds(&["user", "add", "root:r"]).await?;
     anonymous.succeeds(&["user", "grant-role", "root", "root"]).await?;
-    let no_admin = prepared(&scene, &anonymous, "no-admin").await?;
-    let no_users = prepared(&scene, &anonymous, "no-users").await?;
+    let no_admin = prepared(&ctx, &anonymous, "no-admin").await?;
+    let no_users = prepared(&ctx, &anonymous, "no-users").await?;
 
     anonymous.succeeds(&["machine", "activate", &no_users]).await?;
     anonymous.succeeds(&["auth", "enable"]).await?;

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use tests::case::{Case, Verdict};
-use tests::cluster::{Member, POLL_EVERY, READY_WITHIN, instarctl};
+use tests::cluster::{Member, POLL_INTERVAL, READY_TIMEOUT, instarctl};
 use tokio::process::Command;
 
 use self::lockout::root_is_never_locked_out;
@@ -85,8 +85,8 @@ fn component_file(directory: &Path, name: &str, component: &[u8]) -> Result<Stri
 async fn wait_for_log(member: &Member, part: &str) -> Result<()> {
     let started = Instant::now();
     while !member.log().contains(part) {
-        ensure!(started.elapsed() < READY_WITHIN, "{} does not log {part:?}", member.name);
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "{} does not log {part:?}", member.name);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -2,15 +2,15 @@
 
 use anyhow::{Result, ensure};
 use instar_config::limits::MODULE_FAILURES;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec};
 
 use super::{Ctl, component_file, only_instar, wait_for_log};
 use crate::metrics::metric;
 
 const KEY: &str = "/hostile/key";
 
-async fn with_hostile_module(plan: Plan) -> Result<(Cluster, Ctl)> {
+async fn with_hostile_module(plan: ClusterSpec) -> Result<(Cluster, Ctl)> {
     let module = component_file(&plan.directory, "hostile", ::modules::HOSTILE)?;
     let cluster = plan.start().await?;
     let ctl = Ctl::of(&cluster.members[0]);
@@ -26,12 +26,12 @@ async fn gauges(cluster: &Cluster) -> Result<(f64, f64)> {
     Ok((enabled, metric(address, "instar_module_consecutive_failures").await?))
 }
 
-pub async fn failing_module_stays_active_and_is_reported(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn failing_module_stays_active_and_is_reported(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return only_instar();
     }
     let (mut cluster, ctl) =
-        with_hostile_module(Plan::new(scene.subject, 1, &scene.directory)).await?;
+        with_hostile_module(ClusterSpec::new(ctx.subject, 1, &ctx.directory)).await?;
     let client = cluster.client(0);
     for _ in 0..=MODULE_FAILURES {
         ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was bypassed");
@@ -59,11 +59,11 @@ pub async fn failing_module_stays_active_and_is_reported(scene: Scene) -> Result
     Ok(Verdict::Passed)
 }
 
-pub async fn module_cannot_forge_log_lines(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn module_cannot_forge_log_lines(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return only_instar();
     }
-    let plan = Plan::new(scene.subject, 1, &scene.directory);
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory);
     let plan = plan.flag("log-format", "console").flag("log-level", "debug");
     let (cluster, ctl) = with_hostile_module(plan).await?;
     ctl.succeeds(&["module", "call", "hostile", "log", "a\nERROR forged\r\u{1b}[2J"]).await?;

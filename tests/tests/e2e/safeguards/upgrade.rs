@@ -4,19 +4,19 @@ use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 
 use super::{Ctl, component_file, only_instar, wait_for_log};
 use crate::metrics::metric;
 
 /// A majority of a new cluster finalises before it serves its first client. The last member catches
 /// up later.
-pub async fn new_cluster_starts_finalised(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn new_cluster_starts_finalised(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return only_instar();
     }
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).prepare()?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
     for member in &mut cluster.members[..2] {
         member.spawn()?;
     }
@@ -42,20 +42,20 @@ pub async fn new_cluster_starts_finalised(scene: Scene) -> Result<Verdict> {
 /// counts as public but is unreachable from other hosts.
 const MAPPED_LOOPBACK: &str = "[::ffff:127.0.0.1]";
 
-pub async fn loopback_member_does_not_enable_uploads(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn loopback_member_does_not_enable_uploads(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return only_instar();
     }
     if let Err(error) = TcpListener::bind(format!("{MAPPED_LOOPBACK}:0")) {
         return Ok(Verdict::Skipped(format!("IPv6 is not available: {error}")));
     }
-    let mut cluster = Plan::new(scene.subject, 2, &scene.directory).prepare()?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 2, &ctx.directory).prepare()?;
     let listens = |flag: &&mut String| flag.starts_with("--listen-client-urls=");
     for flag in cluster.members[1].flags.iter_mut().filter(listens) {
         *flag = flag.replace("127.0.0.1", MAPPED_LOOPBACK);
     }
     cluster.start_all().await?;
-    let module = component_file(&scene.directory, "hostile", ::modules::HOSTILE)?;
+    let module = component_file(&ctx.directory, "hostile", ::modules::HOSTILE)?;
     let ctl = Ctl::of(&cluster.members[0]);
     ctl.fails(&["module", "put", &module], "denied by m1").await?;
     ctl.fails(&["machine", "put", "--built-in"], "denied by m1").await?;

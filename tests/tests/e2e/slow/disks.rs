@@ -4,16 +4,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Fsync, READY_WITHIN};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Fsync, READY_TIMEOUT};
 use tonic::Code;
 
 use super::{plan, roles, until, with_short_log, write_until_purged};
 use crate::metrics::metric;
 use crate::raw::http;
 
-pub async fn slow_disks_elect_a_leader(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).with_disks().start().await?;
+pub async fn slow_disks_elect_a_leader(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).with_disks().start().await?;
     let [leader, survivor, _] = roles(&cluster).await?;
     let client = cluster.client(survivor);
     let term = client.status().await?.raft_term;
@@ -26,13 +26,13 @@ pub async fn slow_disks_elect_a_leader(scene: Scene) -> Result<Verdict> {
 
     cluster.members[leader].kill();
     cluster.leader().await?;
-    cluster.members[survivor].wait_answer(async || client.get("before").await).await?;
+    cluster.members[survivor].retry_until_ok(async || client.get("before").await).await?;
     client.put("after", "v").await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn leader_with_hung_disk_steps_down(scene: Scene) -> Result<Verdict> {
-    let cluster = plan(&scene).with_disks().start().await?;
+pub async fn leader_with_hung_disk_steps_down(ctx: TestContext) -> Result<Verdict> {
+    let cluster = plan(&ctx).with_disks().start().await?;
     let [hung, other, _] = roles(&cluster).await?;
     let (member, client) = (&cluster.members[hung], cluster.client(other));
     let hung_id = client.status().await?.leader;
@@ -60,15 +60,15 @@ pub async fn leader_with_hung_disk_steps_down(scene: Scene) -> Result<Verdict> {
     );
 
     member.set_fsync(Fsync::Normal)?;
-    let read = member.wait_answer(async || member.client().get("key").await).await?;
+    let read = member.retry_until_ok(async || member.client().get("key").await).await?;
     ensure!(read.kvs[0].value == "last");
     ensure!(http(&member.address, "GET", "/readyz").await?.status.contains("200"));
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn hung_follower_does_not_block_log_purge(scene: Scene) -> Result<Verdict> {
-    let cluster = with_short_log(&scene).with_disks().start().await?;
+pub async fn hung_follower_does_not_block_log_purge(ctx: TestContext) -> Result<Verdict> {
+    let cluster = with_short_log(&ctx).with_disks().start().await?;
     let [leader, hung, _] = roles(&cluster).await?;
     cluster.members[hung].set_fsync(Fsync::Hung)?;
     let index = cluster.client(leader).status().await?.raft_index;
@@ -82,10 +82,10 @@ pub async fn hung_follower_does_not_block_log_purge(scene: Scene) -> Result<Verd
 
 /// A leader can commit on its followers' fsyncs alone, so after a crash its state may be ahead of
 /// its own log.
-pub async fn force_new_cluster_accepts_state_ahead_of_log(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).start().await?;
+pub async fn force_new_cluster_accepts_state_ahead_of_log(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).start().await?;
     let log = cluster.members[0].data_directory.join("member/log.wal");
-    let earlier_log = scene.directory.join("log.wal");
+    let earlier_log = ctx.directory.join("log.wal");
     cluster.members[0].terminate().await?;
     std::fs::copy(&log, &earlier_log)?;
     cluster.members[0].start().await?;
@@ -101,11 +101,11 @@ pub async fn force_new_cluster_accepts_state_ahead_of_log(scene: Scene) -> Resul
     Ok(Verdict::Passed)
 }
 
-pub async fn stale_data_directory_is_rejected(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).start().await?;
+pub async fn stale_data_directory_is_rejected(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).start().await?;
     let [leader, follower, other] = roles(&cluster).await?;
     let (data, copy) =
-        (cluster.members[follower].data_directory.clone(), scene.directory.join("copy"));
+        (cluster.members[follower].data_directory.clone(), ctx.directory.join("copy"));
     cluster.members[follower].terminate().await?;
     ensure!(Command::new("cp").arg("-a").arg(&data).arg(&copy).status()?.success());
     cluster.members[follower].start().await?;
@@ -119,7 +119,7 @@ pub async fn stale_data_directory_is_rejected(scene: Scene) -> Result<Verdict> {
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&copy, &data)?;
     member.spawn()?;
-    ensure!(!member.wait_exit(READY_WITHIN).await?.status.success());
+    ensure!(!member.wait_exit(READY_TIMEOUT).await?.status.success());
     let log = member.log();
     ensure!(log.contains("older copy") && log.contains("replace this member"), "{log}");
     cluster.client(other).put("key", "later").await?;

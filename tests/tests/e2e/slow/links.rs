@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::cluster::Shape;
 
 use super::{plan, roles};
@@ -11,8 +11,8 @@ use super::{plan, roles};
 /// The first exceeds the heartbeat interval, the second half of the election timeout.
 const ROUND_TRIPS_MS: [u64; 2] = [120, 600];
 
-pub async fn high_latency_causes_no_election(scene: Scene) -> Result<Verdict> {
-    let cluster = plan(&scene).with_links().start().await?;
+pub async fn high_latency_causes_no_election(ctx: TestContext) -> Result<Verdict> {
+    let cluster = plan(&ctx).with_links().start().await?;
     let [leader, follower, _] = roles(&cluster).await?;
     let term = cluster.client(leader).status().await?.raft_term;
     let (leader, follower) = (cluster.client(leader), cluster.client(follower));

@@ -9,8 +9,8 @@ mod snapshots;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use tests::case::{Case, Scene};
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, READY_WITHIN};
+use tests::case::{Case, TestContext};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT};
 use tokio::task::JoinSet;
 
 use crate::metrics::metric;
@@ -30,15 +30,15 @@ pub const CASES: &[Case] = &tests::cases![
     outages::forwarded_puts_survive_leader_shutdown: alone,
 ];
 
-fn plan(scene: &Scene) -> Plan {
-    Plan::new(Program::Instar, 3, &scene.directory)
+fn plan(ctx: &TestContext) -> ClusterSpec {
+    ClusterSpec::new(Program::Instar, 3, &ctx.directory)
         .flag("heartbeat-interval", 100)
         .flag("election-timeout", 1_000)
 }
 
 /// Like `plan`, with a log that is purged every thousand entries.
-fn with_short_log(scene: &Scene) -> Plan {
-    plan(scene).flag("snapshot-count", 100).flag("snapshot-catchup-entries", 100)
+fn with_short_log(ctx: &TestContext) -> ClusterSpec {
+    plan(ctx).flag("snapshot-count", 100).flag("snapshot-catchup-entries", 100)
 }
 
 /// The leader and the two followers.
@@ -48,10 +48,10 @@ async fn roles(cluster: &Cluster) -> Result<[usize; 3]> {
 }
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + READY_WITHIN;
+    let deadline = Instant::now() + READY_TIMEOUT;
     while !condition().await? {
         ensure!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::within;
 use tests::cluster::Cluster;
 use tokio::task::JoinSet;
@@ -17,11 +17,11 @@ const TTL: Duration = Duration::from_secs(3);
 
 async fn has_key(cluster: &Cluster, at: usize, key: &str) -> Result<bool> {
     let client = cluster.client(at);
-    Ok(cluster.members[at].wait_answer(async || client.get(key).await).await?.count == 1)
+    Ok(cluster.members[at].retry_until_ok(async || client.get(key).await).await?.count == 1)
 }
 
-pub async fn leases_outlive_a_lost_quorum(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).start().await?;
+pub async fn leases_outlive_a_lost_quorum(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).start().await?;
     let [leader, first, second] = roles(&cluster).await?;
     let client = cluster.client(leader);
     client.grant(1, TTL.as_secs() as i64).await?;
@@ -40,15 +40,16 @@ pub async fn leases_outlive_a_lost_quorum(scene: Scene) -> Result<Verdict> {
     ensure!(lines.iter().all(|line| line.len() < 400), "no debug dumps: {lines:#?}");
 
     cluster.members[first].spawn()?;
-    let renewed = cluster.members[leader].wait_answer(async || client.keep_alive(1).await).await?;
+    let renewed =
+        cluster.members[leader].retry_until_ok(async || client.keep_alive(1).await).await?;
     ensure!(renewed.ttl > 0 && has_key(&cluster, leader, "key").await?, "the lease is gone");
     until("the lease expires", async || Ok(!has_key(&cluster, leader, "key").await?)).await?;
     Ok(Verdict::Passed)
 }
 
-pub async fn lease_expires_across_leader_changes(scene: Scene) -> Result<Verdict> {
+pub async fn lease_expires_across_leader_changes(ctx: TestContext) -> Result<Verdict> {
     let ttl = Duration::from_secs(6);
-    let cluster = plan(&scene).start().await?;
+    let cluster = plan(&ctx).start().await?;
     let granted = Instant::now();
     cluster.client(0).grant(1, ttl.as_secs() as i64).await?;
     cluster.client(0).put_leased("key", 1).await?;
@@ -70,8 +71,8 @@ pub async fn lease_expires_across_leader_changes(scene: Scene) -> Result<Verdict
     Ok(Verdict::Passed)
 }
 
-pub async fn cancelled_put_is_not_applied(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).start().await?;
+pub async fn cancelled_put_is_not_applied(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).start().await?;
     let [leader, first, second] = roles(&cluster).await?;
     let client = cluster.client(leader);
     cluster.members[first].pause()?;
@@ -82,14 +83,16 @@ pub async fn cancelled_put_is_not_applied(scene: Scene) -> Result<Verdict> {
     client.status().await?;
     cluster.members[first].resume()?;
     cluster.members[second].resume()?;
-    cluster.members[leader].wait_answer(async || client.put("later", "v").await).await?;
+    cluster.members[leader].retry_until_ok(async || client.put("later", "v").await).await?;
     ensure!(!has_key(&cluster, leader, "abandoned").await?, "the abandoned put was applied");
     Ok(Verdict::Passed)
 }
 
 /// The election timeout is twice the read's timeout, so the failover cannot rely on it.
-pub async fn crashed_leader_is_replaced_before_election_timeout(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).start().await?;
+pub async fn crashed_leader_is_replaced_before_election_timeout(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).start().await?;
     for at in 0..3 {
         let member = &mut cluster.members[at];
         member.terminate().await?;
@@ -108,8 +111,8 @@ pub async fn crashed_leader_is_replaced_before_election_timeout(scene: Scene) ->
 
 /// During the leadership transfer, forwarded puts reach a leader that rejects them and is about to
 /// exit. They must still succeed.
-pub async fn forwarded_puts_survive_leader_shutdown(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene).start().await?;
+pub async fn forwarded_puts_survive_leader_shutdown(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx).start().await?;
     for _ in 0..3 {
         let [leader, follower, _] = roles(&cluster).await?;
         let stop = Arc::new(AtomicBool::new(false));

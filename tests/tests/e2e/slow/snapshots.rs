@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use rand::distr::{Alphanumeric, SampleString};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::within;
-use tests::cluster::{POLL_EVERY, Shape};
+use tests::cluster::{POLL_INTERVAL, Shape};
 
 use super::{burst, roles, until, with_short_log, write_until_purged};
 use crate::metrics::metric;
@@ -13,8 +13,8 @@ const STATE_MEGABYTES: usize = 6;
 /// Slow enough that a ping queues behind the data for several election timeouts.
 const LINK_BYTES_PER_SECOND: u64 = 800_000;
 
-pub async fn one_snapshot_suffices_on_slow_link(scene: Scene) -> Result<Verdict> {
-    let mut cluster = with_short_log(&scene).with_links().start().await?;
+pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = with_short_log(&ctx).with_links().start().await?;
     let [leader, behind, _] = roles(&cluster).await?;
     cluster.members[behind].kill();
     let client = cluster.client(leader);
@@ -36,7 +36,7 @@ pub async fn one_snapshot_suffices_on_slow_link(scene: Scene) -> Result<Verdict>
     let reader = receiver.client();
     until("the receiver serves reads", async || {
         client.put("key", "v").await?;
-        Ok(within(POLL_EVERY * 50, reader.get("key")).await.is_ok())
+        Ok(within(POLL_INTERVAL * 50, reader.get("key")).await.is_ok())
     })
     .await?;
 

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{POLL_EVERY, Program, READY_WITHIN, etcd_programs, instarctl};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, instarctl};
 
 use super::page::{self, Action, Mode};
 use super::servers::{Ports, Servers};
@@ -54,32 +54,32 @@ const DEFAULT_ENDPOINT: &str = r#"instarctl() {
 }"#;
 
 /// Every command of the README and of the operator's pages gives the result that the page shows.
-pub async fn manual_commands_run(scene: Scene) -> Result<Verdict> {
+pub async fn manual_commands_run(ctx: TestContext) -> Result<Verdict> {
     for (tool, argument) in [("curl", "--version"), ("openssl", "version")] {
         if tokio::process::Command::new(tool).arg(argument).output().await.is_err() {
             return Ok(Verdict::Skipped(format!("{tool} is not installed")));
         }
     }
-    run_pages(&scene, &PAGES, &[]).await
+    run_pages(&ctx, &PAGES, &[]).await
 }
 
 /// The same for the migration page, which needs the real etcd.
-pub async fn migration_commands_run(scene: Scene) -> Result<Verdict> {
+pub async fn migration_commands_run(ctx: TestContext) -> Result<Verdict> {
     match etcd_programs() {
         Ok(etcd) => {
             let programs = [("etcd", etcd.server.clone()), ("etcdutl", etcd.etcdutl.clone())];
-            run_pages(&scene, &[MIGRATION_PAGE], &programs).await
+            run_pages(&ctx, &[MIGRATION_PAGE], &programs).await
         }
         Err(reason) => Ok(Verdict::Skipped(reason)),
     }
 }
 
 async fn run_pages(
-    scene: &Scene,
+    ctx: &TestContext,
     pages: &[(&str, &str)],
     extra_programs: &[(&str, PathBuf)],
 ) -> Result<Verdict> {
-    let bin = scene.directory.join("bin");
+    let bin = ctx.directory.join("bin");
     fs::create_dir_all(&bin)?;
     let programs = [("instar", Program::Instar.binary()?), ("instarctl", instarctl()?)];
     for (name, path) in programs.iter().chain(extra_programs) {
@@ -89,11 +89,11 @@ async fn run_pages(
         let started = Instant::now();
         let steps = page::parse(text).context(path.to_string())?;
         ensure!(!steps.is_empty(), "{path} has no commands");
-        let mut runner = Runner::new(&scene.directory, &path.replace('/', "-")).await?;
+        let mut runner = Runner::new(&ctx.directory, &path.replace('/', "-")).await?;
         for step in &steps {
             runner.step(&step.action).await.with_context(|| format!("{path}:{}", step.line))?;
         }
-        scene.note(format!("{path}: {:.1} s", started.elapsed().as_secs_f64()));
+        ctx.note(format!("{path}: {:.1} s", started.elapsed().as_secs_f64()));
     }
     Ok(Verdict::Passed)
 }
@@ -168,13 +168,13 @@ impl Runner {
             "until" => self.run(argument, "", Mode::Retry).await?,
             "await" => {
                 let terminal = self.background.as_mut().context("no background command")?;
-                terminal.read_until(READY_WITHIN, |output, _| output.contains(argument)).await?;
+                terminal.read_until(READY_TIMEOUT, |output, _| output.contains(argument)).await?;
             }
             "interrupt" => {
                 let mut terminal = self.background.take().context("no background command")?;
                 terminal.type_in(INTERRUPT).await?;
                 let (output, exit) =
-                    terminal.read_until(READY_WITHIN, |_, exit| exit.is_some()).await?;
+                    terminal.read_until(READY_TIMEOUT, |_, exit| exit.is_some()).await?;
                 ensure!(exit == Some(0), "the background command exited with {exit:?}:\n{output}");
             }
             _ => bail!("unknown directive {verb:?}"),
@@ -207,7 +207,7 @@ impl Runner {
         loop {
             self.terminal.enter(&local_command).await?;
             let (output, exit) =
-                self.terminal.read_until(READY_WITHIN, |_, exit| exit.is_some()).await?;
+                self.terminal.read_until(READY_TIMEOUT, |_, exit| exit.is_some()).await?;
             let output = self.ports.to_page(&output);
             let is_noise =
                 |line: &str| line.starts_with(JSON_LOG_PREFIX) || line.starts_with(HINT_PREFIX);
@@ -218,10 +218,10 @@ impl Runner {
                 return Ok(());
             }
             ensure!(
-                mode == Mode::Retry && started.elapsed() < READY_WITHIN,
+                mode == Mode::Retry && started.elapsed() < READY_TIMEOUT,
                 "`{command}` exited with {exit:?} and printed:\n{output}the page has:\n{expected}"
             );
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

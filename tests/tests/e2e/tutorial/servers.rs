@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tests::cluster::{POLL_EVERY, READY_WITHIN, free_port};
+use tests::cluster::{POLL_INTERVAL, READY_TIMEOUT, free_port};
 use tokio::process::{Child, Command};
 
 /// The line that Instar and etcd log once they serve.
@@ -104,7 +104,7 @@ impl Servers {
         if let Some(pid) = process.id() {
             kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGTERM)?;
         }
-        let exit = tokio::time::timeout(READY_WITHIN, process.wait()).await;
+        let exit = tokio::time::timeout(READY_TIMEOUT, process.wait()).await;
         exit.with_context(|| format!("{name} did not exit"))??;
         Ok(())
     }
@@ -118,8 +118,8 @@ impl Servers {
                 if let Some(status) = process.try_wait()? {
                     bail!("{name} exited before it was ready: {status}");
                 }
-                ensure!(started.elapsed() < READY_WITHIN, "{name} did not become ready");
-                tokio::time::sleep(POLL_EVERY).await;
+                ensure!(started.elapsed() < READY_TIMEOUT, "{name} did not become ready");
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::cluster::Member;
 use tonic::Code;
 
@@ -30,8 +30,8 @@ const COMMANDS: [&[&str]; 10] = [
 const EXAMPLES: [(&str, &str); 3] =
     [("rate-limit", "/limits/"), ("secondary-index", "/users"), ("json-shape", "/config/")];
 
-pub async fn released_clients_and_components_work(scene: Scene) -> Result<Verdict> {
-    let mut cluster = plan(&scene, 1, "cluster").start().await?;
+pub async fn released_clients_and_components_work(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = plan(&ctx, 1, "cluster").start().await?;
     ensure!(is_finalised(&cluster.members[0]).await?, "a new cluster is not finalised");
     let populated = fixture::populate(&mut cluster, &Released.instarctl()?, &released()?).await?;
     let member = &cluster.members[0];

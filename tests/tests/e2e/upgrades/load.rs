@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, Member, POLL_EVERY};
+use tests::cluster::{Cluster, Member, POLL_INTERVAL};
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use super::version::{HOSTILE, Version};
 use crate::backups::fixture::{self, ALICE, LEASE, OVER_QUOTA, QUEUE, must_fail};
 use crate::backups::operator::Services;
-use crate::restoring::delete;
+use crate::restore::delete;
 
 /// The pause between a client's rounds, which leaves CPU time for starting members.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -95,7 +95,7 @@ impl Load {
                 ended??;
                 bail!("a client exited early");
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

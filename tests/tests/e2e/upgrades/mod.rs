@@ -14,9 +14,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Case, Scene, Verdict};
+use tests::case::{Case, TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Member, POLL_EVERY, READY_WITHIN};
+use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
 use tokio::task::JoinSet;
 
 use self::clients::released_clients_and_components_work;
@@ -25,8 +25,8 @@ use self::version::Version::{self, Current, Released};
 use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan};
 use crate::backups::fixture::{self, Contents};
 use crate::backups::operator::Ctl;
-use crate::membership::{got_snapshot, until_left_behind};
-use crate::restoring::Content;
+use crate::membership::{got_snapshot, wait_until_purged};
+use crate::restore::Content;
 use crate::upgrades;
 
 pub const CASES: &[Case] = &tests::cases![
@@ -39,13 +39,13 @@ pub const CASES: &[Case] = &tests::cases![
 
 /// Upgrades, rolls back, upgrades again and finalises under load. No request fails, no alarm is
 /// raised, and the digests match.
-async fn rolling_upgrade_under_load(scene: Scene) -> Result<Verdict> {
+async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     let (mut cluster, populated) =
-        version::released_cluster(&scene, &plan(&scene, 3, "cluster")).await?;
+        version::released_cluster(&ctx, &plan(&ctx, 3, "cluster")).await?;
     let mut load = Load::start(&cluster).await?;
-    load.progress(scene.campaign).await?;
+    load.progress(ctx.scale).await?;
     for (step, version) in [("upgrade", Current), ("rollback", Released), ("again", Current)] {
-        roll(&scene, &mut cluster, &mut load, version).await.context(step)?;
+        roll(&ctx, &mut cluster, &mut load, version).await.context(step)?;
     }
     let ctl = Current.ctl(&cluster.members[0])?;
     let doctor = async || anyhow::Ok(String::from_utf8(ctl.run(&["doctor"]).await?.stdout)?);
@@ -53,7 +53,7 @@ async fn rolling_upgrade_under_load(scene: Scene) -> Result<Verdict> {
     ensure!(output.contains("upgrade finalise"), "doctor does not suggest finalising: {output}");
     ensure!(!is_finalised(&cluster.members[0]).await?, "the upgrade was finalised automatically");
     ctl.succeeds(&["upgrade", "finalise"]).await?;
-    load.progress(scene.campaign).await.context("finalised")?;
+    load.progress(ctx.scale).await.context("finalised")?;
     let output = doctor().await?;
     ensure!(!output.contains("upgrade finalise"), "doctor still suggests finalising: {output}");
     // Finalisation must survive a restart.
@@ -63,8 +63,8 @@ async fn rolling_upgrade_under_load(scene: Scene) -> Result<Verdict> {
         is_finalised(&cluster.members[follower]).await?,
         "finalisation was lost in the restart"
     );
-    load.progress(scene.campaign).await?;
-    scene.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
+    load.progress(ctx.scale).await?;
+    ctx.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
     fixture::must_behave(&cluster.members[2], populated).await?;
     must_end_equal(&mut cluster).await?;
     must_not_serve_as_released(&mut cluster).await?;
@@ -74,19 +74,24 @@ async fn rolling_upgrade_under_load(scene: Scene) -> Result<Verdict> {
 /// Restarts all members with version `to`, so that each version leads the mixed cluster for a
 /// while. Leadership is transferred before the leader stops, because a stopping leader can drop
 /// requests that followers have just forwarded.
-async fn roll(scene: &Scene, cluster: &mut Cluster, load: &mut Load, to: Version) -> Result<()> {
+async fn roll(
+    ctx: &TestContext,
+    cluster: &mut Cluster,
+    load: &mut Load,
+    to: Version,
+) -> Result<()> {
     let leader = cluster.leader().await?;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     load.restart(cluster, first, to).await?;
-    load.progress(scene.campaign).await.context("one member replaced")?;
+    load.progress(ctx.scale).await.context("one member replaced")?;
     let current = if to == Current { first } else { second };
     let early = Current.ctl(&cluster.members[current])?.run(&["upgrade", "finalise"]).await?;
     ensure!(!early.status.success(), "an upgrade was finalised with a released member");
     make_leader(cluster, first).await?;
-    load.progress(scene.campaign).await.context("the replaced member leads")?;
+    load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {
         load.restart(cluster, at, to).await?;
-        load.progress(scene.campaign).await.with_context(|| format!("member {at} replaced"))?;
+        load.progress(ctx.scale).await.with_context(|| format!("member {at} replaced"))?;
         must_be_healthy(cluster).await?;
     }
     Ok(())
@@ -100,8 +105,8 @@ async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     member.spawn()?;
     let started = Instant::now();
     while !member.log().contains("execution environment") && member.ended()?.is_none() {
-        ensure!(started.elapsed() < READY_WITHIN, "the released binary runs on finalised data");
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "the released binary runs on finalised data");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     member.kill();
     Current.install(member)?;
@@ -112,16 +117,16 @@ async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
 /// A released cluster crashes with entries that are only in its log. The current version opens the
 /// data, replays the entries to the same digest, and writes nothing that the released binary cannot
 /// open.
-async fn released_data_opens_without_loss(scene: Scene) -> Result<Verdict> {
+async fn released_data_opens_without_loss(ctx: TestContext) -> Result<Verdict> {
     let (mut cluster, populated) =
-        version::released_cluster(&scene, &plan(&scene, 3, "cluster")).await?;
-    let earlier = scene.directory.join("earlier.redb");
+        version::released_cluster(&ctx, &plan(&ctx, 3, "cluster")).await?;
+    let earlier = ctx.directory.join("earlier.redb");
     let state_file = |member: &Member| member.data_directory.join("member/state.redb");
     cluster.members[1].terminate().await?;
     fs::copy(state_file(&cluster.members[1]), &earlier)?;
     cluster.members[1].start().await?;
     let mut load = Load::start(&cluster).await?;
-    load.progress(2 * scene.campaign).await?;
+    load.progress(2 * ctx.scale).await?;
     load.stop(&cluster.client(0)).await?;
     cluster.wait_equal().await?;
     let expected = Contents::of(&cluster.members[0]).await?;
@@ -134,7 +139,7 @@ async fn released_data_opens_without_loss(scene: Scene) -> Result<Verdict> {
     let applied = version::mark_on_disk(&cluster.members[0]).await?.applied_index();
     let tail = applied - version::mark_on_disk(&cluster.members[1]).await?.applied_index();
     ensure!(tail > 100, "only {tail} entries are left to apply");
-    scene.note(format!("{tail} entries to replay"));
+    ctx.note(format!("{tail} entries to replay"));
     keep_compiled_with_data(&mut cluster.members[0]).await?;
 
     start_all_as(&mut cluster, Current).await?;
@@ -169,10 +174,10 @@ async fn start_all_as(cluster: &mut Cluster, version: Version) -> Result<()> {
 }
 
 /// A lagging member and a new member each receive a snapshot from a leader of the other version.
-async fn snapshots_and_joins_work_across_versions(scene: Scene) -> Result<Verdict> {
-    let plan = plan(&scene, 3, "cluster");
+async fn snapshots_and_joins_work_across_versions(ctx: TestContext) -> Result<Verdict> {
+    let plan = plan(&ctx, 3, "cluster");
     let plan = plan.flag("snapshot-count", 50).flag("snapshot-catchup-entries", 10);
-    let (mut cluster, populated) = version::released_cluster(&scene, &plan).await?;
+    let (mut cluster, populated) = version::released_cluster(&ctx, &plan).await?;
     // Member 1 is upgraded under the released leader 0, and then leads the released member 2.
     for (leader, behind, version) in [(0, 1, Current), (1, 2, Released)] {
         make_leader(&cluster, leader).await?;
@@ -205,17 +210,17 @@ async fn leave_behind(cluster: &Cluster, leader: usize, behind: usize) -> Result
     };
     tokio::select! {
         failed = write() => failed,
-        purged = until_left_behind(cluster, behind, last_index) => purged,
+        purged = wait_until_purged(cluster, behind, last_index) => purged,
     }
 }
 
 /// Released backups restore with the current version. Until finalisation, current backups also
 /// restore with the released binaries.
-async fn backups_restore_across_versions(scene: Scene) -> Result<Verdict> {
+async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
     let (mut cluster, populated) =
-        version::released_cluster(&scene, &plan(&scene, 1, "cluster")).await?;
+        version::released_cluster(&ctx, &plan(&ctx, 1, "cluster")).await?;
     let expected = Contents::of(&cluster.members[0]).await?;
-    let (old, new) = (scene.directory.join("old.db"), scene.directory.join("new.db"));
+    let (old, new) = (ctx.directory.join("old.db"), ctx.directory.join("new.db"));
     Released.ctl(&cluster.members[0])?.save(&old).await?;
     Current.restart(&mut cluster.members[0]).await?;
     Released.ctl(&cluster.members[0])?.save(&new).await?;
@@ -223,7 +228,7 @@ async fn backups_restore_across_versions(scene: Scene) -> Result<Verdict> {
     let restore = async |backup: &Path, ctl: Version, server: Version| {
         let name =
             format!("{}-{ctl:?}-{server:?}", backup.file_stem().unwrap_or_default().display());
-        let mut cluster = server.prepare(&plan(&scene, 1, &name))?;
+        let mut cluster = server.prepare(&plan(&ctx, 1, &name))?;
         Ctl::offline(&ctl.instarctl()?).restore(&cluster, backup, &[]).await?;
         cluster.start_all().await.with_context(|| name.clone())?;
         fixture::log_in(&mut cluster).await?;

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use instar_storage::{Mark, OfflineState};
+use instar_storage::{AppliedState, OfflineState};
 use proto::etcdserverpb as pb;
-use tests::case::Scene;
-use tests::cluster::{Cluster, Member, Plan, Program, instarctl};
+use tests::case::TestContext;
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, instarctl};
 use tokio::sync::OnceCell;
 
 use crate::backups::fixture::{self, Populated};
@@ -67,7 +67,7 @@ impl Version {
     }
 
     /// Prepares members of this version without starting them.
-    pub fn prepare(self, plan: &Plan) -> Result<Cluster> {
+    pub fn prepare(self, plan: &ClusterSpec) -> Result<Cluster> {
         let mut cluster = plan.prepare()?;
         cluster.members.iter_mut().try_for_each(|member| self.install(member))?;
         Ok(cluster)
@@ -83,26 +83,29 @@ impl Version {
 
 /// Uses long timeouts: no case tolerates a failed request, so a busy host must not cause an
 /// election.
-pub fn plan(scene: &Scene, members: usize, name: &str) -> Plan {
-    let plan = Plan::new(Program::Instar, members, &scene.directory.join(name));
+pub fn plan(ctx: &TestContext, members: usize, name: &str) -> ClusterSpec {
+    let plan = ClusterSpec::new(Program::Instar, members, &ctx.directory.join(name));
     plan.flag("bcrypt-cost", 4).flag("heartbeat-interval", 200).flag("election-timeout", 4000)
 }
 
 /// Starts a released cluster, and loads the fixture and the hostile module with the released
 /// `instarctl`.
-pub async fn released_cluster(scene: &Scene, plan: &Plan) -> Result<(Cluster, Populated)> {
+pub async fn released_cluster(
+    ctx: &TestContext,
+    plan: &ClusterSpec,
+) -> Result<(Cluster, Populated)> {
     static COMPILED: OnceCell<()> = OnceCell::const_new();
     // Fill the caches of both versions with one member first. Many members compiling at once would
     // time out on a busy host.
     let compile = async || {
-        let (mut alone, _) = start_released(&self::plan(scene, 1, "compiler")).await?;
+        let (mut alone, _) = start_released(&self::plan(ctx, 1, "compiler")).await?;
         Version::Current.restart(&mut alone.members[0]).await
     };
     COMPILED.get_or_try_init(compile).await?;
     start_released(plan).await
 }
 
-async fn start_released(plan: &Plan) -> Result<(Cluster, Populated)> {
+async fn start_released(plan: &ClusterSpec) -> Result<(Cluster, Populated)> {
     let (mut cluster, components) = (Version::Released.prepare(plan)?, released()?);
     cluster.start_all().await?;
     let ctl = Version::Released.ctl(&cluster.members[0])?;
@@ -136,7 +139,7 @@ pub async fn must_be_healthy(cluster: &Cluster) -> Result<()> {
 
 /// Reads the applied state of a stopped member from disk. It opens a copy, so that the current code
 /// cannot modify the original.
-pub async fn mark_on_disk(member: &Member) -> Result<Mark> {
+pub async fn mark_on_disk(member: &Member) -> Result<AppliedState> {
     let copy = member.data_directory.with_extension("copy");
     copy_directory(&member.data_directory, &copy).await?;
     let mark = OfflineState::open(&copy, &[])?.view().mark().clone();
@@ -145,7 +148,7 @@ pub async fn mark_on_disk(member: &Member) -> Result<Mark> {
 }
 
 pub async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
-    crate::restoring::run_checked(Path::new("cp"), &["-R".to_owned(), text(from), text(to)]).await
+    crate::restore::run_checked(Path::new("cp"), &["-R".to_owned(), text(from), text(to)]).await
 }
 
 /// Stops an idle cluster and compares the digests on disk. The digest is chained over all entries,

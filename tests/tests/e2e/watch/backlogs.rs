@@ -10,10 +10,10 @@ use proto::mvccpb::{Event, KeyValue};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
-use tests::cluster::Plan;
-use tests::watching::{Log, Told, Watching, channel};
+use tests::cluster::ClusterSpec;
+use tests::watching::{Log, WatchStream, WatchUpdate, channel};
 
 const ROUNDS: u64 = 12;
 const STREAMS: usize = 3;
@@ -21,16 +21,16 @@ const STREAMS: usize = 3;
 const BACKLOGS: [(usize, usize); 5] =
     [(3, 1_000_000), (8, 200_000), (60, 20_000), (600, 2_000), (1_500, 10)];
 
-pub async fn backlogs_arrive_on_an_idle_store(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
+pub async fn backlogs_arrive_on_an_idle_store(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
         let other = pb::WatchCreateRequest { key: "other".into(), ..Default::default() };
-        streams.push(Watching::open(channel(&cluster.members[0].address), other).await?);
+        streams.push(WatchStream::open(channel(&cluster.members[0].address), other).await?);
     }
     let mut last_id = 0;
-    for round in 0..ROUNDS * scene.campaign {
+    for round in 0..ROUNDS * ctx.scale {
         let directory = format!("{round}/");
         let backlog = write_backlog(&cluster.client(0), &directory, &mut random).await?;
         let stream = streams.choose(&mut random).context("a stream")?;
@@ -56,7 +56,7 @@ pub async fn backlogs_arrive_on_an_idle_store(scene: Scene) -> Result<Verdict> {
             .await
             .with_context(|| format!("round {round}"))?;
     }
-    scene.note(format!("seed {}, {last_id} watches", scene.seed));
+    ctx.note(format!("seed {}, {last_id} watches", ctx.seed));
     Ok(Verdict::Passed)
 }
 
@@ -87,7 +87,7 @@ async fn write_backlog(
 /// Waits until each watch has received its events, and checks them. A progress response must come
 /// after all of them.
 async fn check(
-    stream: &Watching,
+    stream: &WatchStream,
     watches: &[(i64, &[KeyValue])],
     requests_progress: bool,
 ) -> Result<()> {
@@ -113,11 +113,12 @@ async fn check(
     for (id, expected) in watches {
         // Responses keep their order, so after this one no progress response is still in flight.
         stream.cancel(*id).await?;
-        let is_canceled = |log: &Log| matches!(log.told[id].last(), Some(Told::Canceled { .. }));
+        let is_canceled =
+            |log: &Log| matches!(log.updates[id].last(), Some(WatchUpdate::Canceled { .. }));
         stream.wait("the cancellation", is_canceled).await?;
-        let told = stream.log(|log| log.told.remove(id)).unwrap_or_default();
+        let told = stream.log(|log| log.updates.remove(id)).unwrap_or_default();
         let kvs = told.iter().filter_map(|told| match told {
-            Told::Event { event: Event { kv, .. }, .. } => kv.as_ref(),
+            WatchUpdate::Event { event: Event { kv, .. }, .. } => kv.as_ref(),
             _ => None,
         });
         ensure!(kvs.eq(*expected), "watch {id} received different events than were written");

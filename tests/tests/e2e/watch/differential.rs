@@ -14,10 +14,10 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
-use tests::watching::{Log, Told, Watching, channel};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::watching::{Log, WatchStream, WatchUpdate, channel};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
@@ -42,7 +42,7 @@ struct Side {
     _cluster: Cluster,
     client: Client,
     channel: Channel,
-    streams: Vec<Watching>,
+    streams: Vec<WatchStream>,
 }
 
 /// The model of a watcher.
@@ -91,11 +91,11 @@ struct Test {
 }
 
 /// Whether watcher `id` received something that satisfies `predicate`.
-fn has_received(log: &Log, id: i64, predicate: impl Fn(&Told) -> bool) -> bool {
-    log.told.get(&id).into_iter().flatten().any(predicate)
+fn has_received(log: &Log, id: i64, predicate: impl Fn(&WatchUpdate) -> bool) -> bool {
+    log.updates.get(&id).into_iter().flatten().any(predicate)
 }
 
-pub async fn random_streams_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn random_streams_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
@@ -103,9 +103,9 @@ pub async fn random_streams_match_etcd(scene: Scene) -> Result<Verdict> {
     // watchers.
     let mut runs = JoinSet::new();
     for number in 0..PARALLEL_RUNS {
-        let directory = scene.directory.join(number.to_string());
-        let seed = scene.seed.wrapping_add(number);
-        runs.spawn(run(Scene { directory, seed, ..scene.clone() }));
+        let directory = ctx.directory.join(number.to_string());
+        let seed = ctx.seed.wrapping_add(number);
+        runs.spawn(run(TestContext { directory, seed, ..ctx.clone() }));
     }
     while let Some(ended) = runs.join_next().await {
         ended??;
@@ -113,28 +113,28 @@ pub async fn random_streams_match_etcd(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-async fn run(scene: Scene) -> Result<()> {
-    std::fs::create_dir(&scene.directory)?;
-    let mut test = Test::start(&scene).await?;
-    while test.operations < OPERATIONS / PARALLEL_RUNS * scene.campaign {
-        test.step().await.map_err(|error| error.context(format!("seed {}", scene.seed)))?;
+async fn run(ctx: TestContext) -> Result<()> {
+    std::fs::create_dir(&ctx.directory)?;
+    let mut test = Test::start(&ctx).await?;
+    while test.operations < OPERATIONS / PARALLEL_RUNS * ctx.scale {
+        test.step().await.map_err(|error| error.context(format!("seed {}", ctx.seed)))?;
     }
     let Test { operations, revision, .. } = test;
-    scene.note(format!("{operations} operations, seed {}, revision {revision}", scene.seed));
+    ctx.note(format!("{operations} operations, seed {}, revision {revision}", ctx.seed));
     Ok(())
 }
 
 impl Test {
-    async fn start(scene: &Scene) -> Result<Self> {
+    async fn start(ctx: &TestContext) -> Result<Self> {
         let side = async |program, name: &str| -> Result<Side> {
-            let cluster = Plan::new(program, 1, &scene.directory.join(name)).start().await?;
+            let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
             let channel = channel(&cluster.members[0].address);
             let client = cluster.client(0);
             Ok(Side { _cluster: cluster, client, channel, streams: Vec::new() })
         };
-        let sides = [side(Program::Etcd, "etcd").await?, side(scene.subject, "subject").await?];
+        let sides = [side(Program::Etcd, "etcd").await?, side(ctx.subject, "subject").await?];
         let mut test = Test {
-            random: StdRng::seed_from_u64(scene.seed),
+            random: StdRng::seed_from_u64(ctx.seed),
             sides,
             watchers: (0..STREAMS).map(|_| BTreeMap::new()).collect(),
             events: Vec::new(),
@@ -170,7 +170,7 @@ impl Test {
         self.compare_streams().await?;
         let request = pb::WatchCreateRequest { key: "k0".into(), ..Default::default() };
         for side in &mut self.sides {
-            let stream = Watching::open(side.channel.clone(), request.clone()).await?;
+            let stream = WatchStream::open(side.channel.clone(), request.clone()).await?;
             stream.wait("the first watcher", |log| log.created.len() == 1).await?;
             match at < side.streams.len() {
                 true => side.streams[at] = stream,
@@ -282,7 +282,7 @@ impl Test {
             let past = self.events.iter().filter(|event| watcher.wants(event)).count();
             self.expected[at].insert(id, past);
             if watcher.is_compacted {
-                let predicate = |told: &Told| matches!(told, Told::Compacted { .. });
+                let predicate = |told: &WatchUpdate| matches!(told, WatchUpdate::Compacted { .. });
                 for side in &self.sides {
                     let stream = &side.streams[at];
                     stream
@@ -379,7 +379,7 @@ impl Test {
         self.compare_streams().await?;
         let exists = self.watchers[at].remove(&id).is_some();
         self.expected[at].remove(&id);
-        let predicate = |told: &Told| matches!(told, Told::Canceled { .. });
+        let predicate = |told: &WatchUpdate| matches!(told, WatchUpdate::Canceled { .. });
         for side in &self.sides {
             let stream = &side.streams[at];
             stream.cancel(id).await?;
@@ -462,7 +462,7 @@ impl Test {
                 let is_complete =
                     |log: &Log| expected.iter().all(|(id, count)| log.events(*id) >= *count);
                 side.streams[at].wait(&format!("all of {expected:?}"), is_complete).await?;
-                let told = side.streams[at].log(|log| std::mem::take(&mut log.told));
+                let told = side.streams[at].log(|log| std::mem::take(&mut log.updates));
                 let told = told.into_iter().filter(|(_, told)| !told.is_empty());
                 logs.push(told.collect::<BTreeMap<_, _>>());
             }
@@ -473,7 +473,7 @@ impl Test {
             );
             for (id, count) in expected {
                 let told = etcd.get(&id).into_iter().flatten();
-                let events = told.filter(|told| matches!(told, Told::Event { .. })).count();
+                let events = told.filter(|told| matches!(told, WatchUpdate::Event { .. })).count();
                 ensure!(events == count, "watcher {id} received {events} events, expected {count}");
             }
         }

@@ -5,15 +5,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::Plan;
-use tests::watching::{Log, Told, Watching, channel};
+use tests::cluster::ClusterSpec;
+use tests::watching::{Log, WatchStream, WatchUpdate, channel};
 use tonic::Code;
 use tonic::transport::Channel;
 
-pub async fn known_etcd_bugs_are_absent(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn known_etcd_bugs_are_absent(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (client, channel) = (cluster.client(0), channel(&cluster.members[0].address));
     progress_follows_events_15220(&client, &channel).await?;
     no_progress_before_start_revision_20221(&client, &channel).await?;
@@ -43,17 +43,18 @@ async fn compact(client: &Client, revision: i64) -> Result<()> {
 }
 
 fn revisions(log: &Log) -> Vec<i64> {
-    let revision = |told: &Told| match told {
-        Told::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
+    let revision = |told: &WatchUpdate| match told {
+        WatchUpdate::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
         _ => None,
     };
-    log.told.values().flatten().filter_map(revision).collect()
+    log.updates.values().flatten().filter_map(revision).collect()
 }
 
 /// Under concurrent puts, a progress response comes after all events up to its revision.
 async fn progress_follows_events_15220(client: &Client, channel: &Channel) -> Result<()> {
     const PUTS: usize = 2_000;
-    let stream = Watching::open_with(channel.clone(), watch_request("p", 0), true, false).await?;
+    let stream =
+        WatchStream::open_with(channel.clone(), watch_request("p", 0), true, false).await?;
     let writer = client.clone();
     let writing = tokio::spawn(async move {
         let mut revision = 0;
@@ -93,7 +94,7 @@ async fn no_progress_before_start_revision_20221(client: &Client, channel: &Chan
     let revision = put(client, "f").await?;
     let request =
         pb::WatchCreateRequest { progress_notify: true, ..watch_request("f", revision + 3) };
-    let stream = Watching::open(channel.clone(), request).await?;
+    let stream = WatchStream::open(channel.clone(), request).await?;
     stream.request_progress().await?;
     for _ in 0..4 {
         put(client, "f").await?;
@@ -116,13 +117,13 @@ async fn delete_at_compacted_revision_is_delivered_19179(
     put(client, "d").await?;
     let deleted = delete(client, "d").await?;
     compact(client, deleted).await?;
-    let stream = Watching::open(channel.clone(), watch_request("d", deleted)).await?;
+    let stream = WatchStream::open(channel.clone(), watch_request("d", deleted)).await?;
     stream.wait("the deletion", |log| log.events(0) == 1).await?;
-    let is_delete = |told: &Told| match told {
-        Told::Event { event, .. } => event.r#type() == EventType::Delete,
+    let is_delete = |told: &WatchUpdate| match told {
+        WatchUpdate::Event { event, .. } => event.r#type() == EventType::Delete,
         _ => false,
     };
-    ensure!(stream.log(|log| log.told.values().flatten().any(is_delete)), "no deletion");
+    ensure!(stream.log(|log| log.updates.values().flatten().any(is_delete)), "no deletion");
     ensure!(stream.log(|log| revisions(log)) == [deleted], "unexpected revision");
     Ok(())
 }
@@ -136,7 +137,7 @@ async fn compaction_loses_no_delete_18089(client: &Client, channel: &Channel) ->
         let fourth = delete(client, "c").await?;
         for start in [first, second] {
             compact(client, start).await?;
-            let stream = Watching::open(channel.clone(), watch_request("c", start)).await?;
+            let stream = WatchStream::open(channel.clone(), watch_request("c", start)).await?;
             let expected: Vec<i64> = (start..=fourth).collect();
             stream
                 .wait("all events since the compaction", |log| log.events(0) == expected.len())
@@ -149,23 +150,23 @@ async fn compaction_loses_no_delete_18089(client: &Client, channel: &Channel) ->
 }
 
 /// A stream that requires a leader ends when the leader is lost. Other streams keep waiting.
-pub async fn leader_loss_ends_require_leader_stream(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn leader_loss_ends_require_leader_stream(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let channel = channel(&cluster.members[0].address);
     let requires_leader =
-        Watching::open_with(channel.clone(), watch_request("k", 0), false, true).await?;
-    let plain = Watching::open(channel.clone(), watch_request("k", 0)).await?;
+        WatchStream::open_with(channel.clone(), watch_request("k", 0), false, true).await?;
+    let plain = WatchStream::open(channel.clone(), watch_request("k", 0)).await?;
     cluster.members[1].kill();
     cluster.members[2].kill();
     let end = requires_leader.ended().await?;
     ensure!(end.code() == Code::Unavailable && end.message() == "etcdserver: no leader", "{end}");
-    let rejected = Watching::open_with(channel, watch_request("k", 0), false, true).await;
+    let rejected = WatchStream::open_with(channel, watch_request("k", 0), false, true).await;
     let rejected = rejected.err().context("a stream was opened without a leader")?;
     ensure!(rejected.message() == "etcdserver: no leader", "{rejected}");
 
     cluster.members[1].start().await?;
     let client = cluster.client(0);
-    cluster.members[0].wait_answer(async || client.put("k", "v").await).await?;
+    cluster.members[0].retry_until_ok(async || client.put("k", "v").await).await?;
     plain.wait("the put", |log| log.events(0) >= 1).await?;
     Ok(Verdict::Passed)
 }

@@ -11,10 +11,10 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::Event;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::check::{Session, Sight, Truth, check_watch};
+use tests::check::{GroundTruth, Observation, Session, check_watch};
 use tests::client::{Client, prefix, within};
-use tests::cluster::POLL_EVERY;
-use tests::watching::{Watching, channel};
+use tests::cluster::POLL_INTERVAL;
+use tests::watching::{WatchStream, channel};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -100,7 +100,7 @@ impl WatchLoad {
         let goal = self.shared.written.load(Ordering::SeqCst) + more;
         let waited = async {
             while self.shared.written.load(Ordering::SeqCst) < goal {
-                tokio::time::sleep(POLL_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         timeout(PROGRESS_TIMEOUT, waited).await.context("the writers are stuck")
@@ -118,14 +118,14 @@ impl WatchLoad {
         self.shared.last_revision.store(last_revision, Ordering::SeqCst);
         let all = timeout(PROGRESS_TIMEOUT, self.watchers.join_all()).await;
         let all = all.context("a watcher did not receive the last event")?;
-        check_histories(Truth { events, compacted }, &all, last_revision)
+        check_histories(GroundTruth { events, compacted }, &all, last_revision)
     }
 }
 
-fn check_histories(truth: Truth, all: &[Watched], last_revision: i64) -> Result<Checked> {
+fn check_histories(truth: GroundTruth, all: &[Watched], last_revision: i64) -> Result<Checked> {
     let without_previous = |event: &Event| Event { prev_kv: None, ..event.clone() };
     let events = truth.events.iter().map(without_previous).collect();
-    let truths = [Truth { events, ..truth }, truth];
+    let truths = [GroundTruth { events, ..truth }, truth];
     for (wants_previous, sessions) in all {
         let truth = &truths[usize::from(*wants_previous)];
         let checked = check_watch(truth, sessions, Some(last_revision));
@@ -134,8 +134,9 @@ fn check_histories(truth: Truth, all: &[Watched], last_revision: i64) -> Result<
         })?;
     }
     let sessions = all.iter().flat_map(|(_, sessions)| sessions);
-    let sights = sessions.clone().flat_map(|session| &session.sights);
-    let progress_responses = sights.filter(|sight| matches!(sight, Sight::Progress(_))).count();
+    let observations = sessions.clone().flat_map(|session| &session.observations);
+    let progress_responses =
+        observations.filter(|observation| matches!(observation, Observation::Progress(_))).count();
     Ok(Checked { changes: truths[0].events.len(), sessions: sessions.count(), progress_responses })
 }
 
@@ -181,12 +182,12 @@ async fn watch(
             ..Default::default()
         };
         let channel = channels[attempt % channels.len()].clone();
-        let opened = within(REQUEST_TIMEOUT, Watching::open_with(channel, request, true, true));
+        let opened = within(REQUEST_TIMEOUT, WatchStream::open_with(channel, request, true, true));
         let Ok(stream) = opened.await else {
             tokio::time::sleep(poll_every).await;
             continue;
         };
-        let mut session = Session { start: next, sights: Vec::new() };
+        let mut session = Session { start: next, observations: Vec::new() };
         for _ in 0..random.random_range(20..200) {
             if requests_progress {
                 // A failure means that the stream has ended, which its log records too.
@@ -201,7 +202,9 @@ async fn watch(
                 sessions.push(session);
                 return (wants_previous, sessions);
             }
-            if end.is_some() || matches!(session.sights.last(), Some(Sight::Compacted(_))) {
+            if end.is_some()
+                || matches!(session.observations.last(), Some(Observation::Compacted(_)))
+            {
                 break;
             }
         }
@@ -219,21 +222,21 @@ fn record(
 ) -> i64 {
     for response in responses.into_iter().filter(|response| !response.created) {
         let last = response.events.last().and_then(|event| event.kv.as_ref());
-        let (resume_at, sight) = match last.map(|kv| kv.mod_revision) {
+        let (resume_at, observation) = match last.map(|kv| kv.mod_revision) {
             Some(revision) => {
                 let events = response.events.into_iter().map(|event| shared.intern(event));
-                (revision + 1, Sight::Changes(events.collect()))
+                (revision + 1, Observation::Changes(events.collect()))
             }
             None if response.canceled => {
-                (response.compact_revision, Sight::Compacted(response.compact_revision))
+                (response.compact_revision, Observation::Compacted(response.compact_revision))
             }
             None => {
                 let revision = response.header.unwrap_or_default().revision;
-                (revision + 1, Sight::Progress(revision))
+                (revision + 1, Observation::Progress(revision))
             }
         };
         next = next.max(resume_at);
-        session.sights.push(sight);
+        session.observations.push(observation);
     }
     next
 }

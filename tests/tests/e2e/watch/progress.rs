@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
-use tests::watching::{Watching, channel};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::watching::{WatchStream, channel};
 
 /// The shortest interval that etcd accepts.
 const INTERVAL: &str = "100ms";
@@ -22,20 +22,18 @@ const UNASKED: i64 = 4;
 
 /// An idle watcher is notified of the current revision. A watcher is not notified if it received
 /// events in the interval, starts in the future, or did not ask for notifications.
-pub async fn periodic_progress_matches_etcd(scene: Scene) -> Result<Verdict> {
-    let mut programs = vec![(scene.subject, "subject")];
+pub async fn periodic_progress_matches_etcd(ctx: TestContext) -> Result<Verdict> {
+    let mut programs = vec![(ctx.subject, "subject")];
     if etcd_programs().is_ok() {
         // Run the same checks against etcd.
         programs.push((Program::Etcd, "etcd"));
     }
     for (program, name) in programs {
-        let plan = Plan::new(program, 1, &scene.directory.join(name));
+        let plan = ClusterSpec::new(program, 1, &ctx.directory.join(name));
         let cluster = plan.flag("watch-progress-notify-interval", INTERVAL).start().await?;
         let (quiet, busy) =
             count_notifications(&cluster).await.map_err(|error| error.context(name))?;
-        scene.note(format!(
-            "{name}: {quiet} notifications of a quiet watcher, {busy} of a busy one"
-        ));
+        ctx.note(format!("{name}: {quiet} notifications of a quiet watcher, {busy} of a busy one"));
         // On a busy host, an interval may pass without a put.
         ensure!(
             busy * 2 < quiet,
@@ -57,7 +55,7 @@ async fn count_notifications(cluster: &Cluster) -> Result<(usize, usize)> {
         ..Default::default()
     };
     let channel = channel(&cluster.members[0].address);
-    let stream = Watching::open_with(channel, on(QUIET, "quiet", 0), true, false).await?;
+    let stream = WatchStream::open_with(channel, on(QUIET, "quiet", 0), true, false).await?;
     stream.create(on(BUSY, "busy", 0)).await?;
     stream.create(on(FUTURE, "quiet", first + AHEAD)).await?;
     stream.create(on(UNASKED, "quiet", 0)).await?;

@@ -6,10 +6,10 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
-use tests::watching::{Watching, channel};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::watching::{WatchStream, channel};
 use tonic::codegen::tokio_stream;
 
 use crate::metrics::metric;
@@ -31,13 +31,13 @@ fn normalize(response: &pb::WatchResponse) -> pb::WatchResponse {
 }
 
 /// Fragments, an empty request and a half-closed stream produce the same responses as in etcd.
-pub async fn fragments_and_half_close_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn fragments_and_half_close_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
     let mut results = Vec::new();
-    for (program, name) in [(Program::Etcd, "etcd"), (scene.subject, "subject")] {
-        let cluster = Plan::new(program, 1, &scene.directory.join(name)).start().await?;
+    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
+        let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
         results.push((fragments(&cluster).await?, half_closed(&cluster).await?));
     }
     let [etcd, subject] = &results[..] else { unreachable!("two servers") };
@@ -70,7 +70,7 @@ async fn fragments(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
             ..Default::default()
         };
         let channel = channel(&cluster.members[0].address);
-        let stream = Watching::open_with(channel, request, true, false).await?;
+        let stream = WatchStream::open_with(channel, request, true, false).await?;
         let (key, range_end) = (range.key.clone(), range.range_end.clone());
         let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
         client.kv.clone().delete_range(delete).await?;
@@ -101,17 +101,17 @@ const CONNECTIONS: usize = 10;
 const STREAMS_MIB: u64 = 400;
 
 /// Each stream watches its own key. A put reaches only the stream that watches that key.
-pub async fn ten_thousand_streams_use_bounded_memory(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn ten_thousand_streams_use_bounded_memory(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let idle_mib = resident_mib(&cluster)?;
     let mut streams = Vec::new();
     let channels: Vec<_> = (0..CONNECTIONS).map(|_| channel(&cluster.members[0].address)).collect();
     for number in 0..STREAMS {
         let channel = channels[number % CONNECTIONS].clone();
-        streams.push(Watching::open(channel, watch_request(format!("key/{number}"))).await?);
+        streams.push(WatchStream::open(channel, watch_request(format!("key/{number}"))).await?);
     }
     let used_mib = resident_mib(&cluster)?.saturating_sub(idle_mib);
-    scene.note(format!("{STREAMS} streams take {used_mib} MiB"));
+    ctx.note(format!("{STREAMS} streams take {used_mib} MiB"));
     ensure!(used_mib < STREAMS_MIB, "{used_mib} MiB");
     for number in (0..STREAMS).step_by(STREAMS / 100) {
         cluster.client(0).put(&format!("key/{number}"), "v").await?;
@@ -154,8 +154,8 @@ async fn put_time(client: &Client) -> Result<Duration> {
 
 /// One stream creates a million watchers, and the next is rejected. Memory per watcher is bounded,
 /// a put does not scan all watchers, and other clients can still watch.
-pub async fn watchers_per_stream_are_limited(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn watchers_per_stream_are_limited(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (address, client) = (&cluster.members[0].address, cluster.client(0));
     let unwatched = put_time(&client).await?;
     let idle_mib = resident_mib(&cluster)?;
@@ -172,10 +172,10 @@ pub async fn watchers_per_stream_are_limited(scene: Scene) -> Result<Verdict> {
     let took = started.elapsed();
     let used_mib = resident_mib(&cluster)?.saturating_sub(idle_mib);
     let watched = put_time(&client).await?;
-    scene.note(format!(
+    ctx.note(format!(
         "{WATCHERS} watchers take {took:.1?} and {used_mib} MiB; a put takes {watched:.0?}, without them {unwatched:.0?}"
     ));
-    ensure!(rejected == usize::from(scene.is_instar()), "{rejected} watchers were rejected");
+    ensure!(rejected == usize::from(ctx.is_instar()), "{rejected} watchers were rejected");
     ensure!(used_mib << 20 < WATCHERS as u64 * WATCHER_BYTES, "{used_mib} MiB");
     ensure!(watched < unwatched * PUT_FACTOR, "a put takes {watched:?}, not {unwatched:?}");
     let mut received = 0;
@@ -191,7 +191,7 @@ async fn check_others_can_watch(cluster: &Cluster) -> Result<()> {
     for number in 0..std::thread::available_parallelism()?.get() {
         let key = format!("other/{number}");
         let other =
-            Watching::open(channel(&cluster.members[0].address), watch_request(key.clone()))
+            WatchStream::open(channel(&cluster.members[0].address), watch_request(key.clone()))
                 .await?;
         cluster.client(0).put(&key, "v").await?;
         other.wait("the event of another client", |log| log.events(0) == 1).await?;
@@ -204,16 +204,17 @@ const LONG_KEYS: usize = 300;
 const LONG_KEY_BYTES: usize = 1 << 20;
 
 /// A stream that watches very long keys is eventually denied more.
-pub async fn key_bytes_per_stream_are_limited(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn key_bytes_per_stream_are_limited(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let stream =
-        Watching::open(channel(&cluster.members[0].address), watch_request("key".into())).await?;
+        WatchStream::open(channel(&cluster.members[0].address), watch_request("key".into()))
+            .await?;
     for number in 0..LONG_KEYS {
         stream.create(watch_request(format!("{number}/{}", "k".repeat(LONG_KEY_BYTES)))).await?;
     }
     stream.wait("the create responses", |log| log.created.len() == 1 + LONG_KEYS).await?;
     let rejected = stream.log(|log| log.created.iter().filter(|(_, rejected)| *rejected).count());
-    ensure!(!scene.is_instar() || rejected > 0, "watched keys are not limited per stream");
+    ensure!(!ctx.is_instar() || rejected > 0, "watched keys are not limited per stream");
     check_others_can_watch(&cluster).await?;
     Ok(Verdict::Passed)
 }
@@ -227,10 +228,10 @@ const SLOW_EVENTS: usize = 40;
 
 /// Clients that stop reading do not hold up others, use little memory, and receive all events when
 /// they resume.
-pub async fn stalled_readers_use_bounded_memory(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn stalled_readers_use_bounded_memory(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = &cluster.members[0].address;
-    let quick = Watching::open(channel(address), watch_request("k".into())).await?;
+    let quick = WatchStream::open(channel(address), watch_request("k".into())).await?;
     let writer = cluster.client(0);
     let value = "v".repeat(SLOW_VALUE_BYTES);
     let round = async || {
@@ -238,7 +239,7 @@ pub async fn stalled_readers_use_bounded_memory(scene: Scene) -> Result<Verdict>
             writer.put("k", &value).await?;
         }
         quick.wait("all puts", |log| log.events(0) == SLOW_PUTS).await?;
-        quick.log(|log| log.told.values_mut().for_each(Vec::clear));
+        quick.log(|log| log.updates.values_mut().for_each(Vec::clear));
         resident_mib(&cluster)
     };
     let before_mib = round().await?;
@@ -255,12 +256,12 @@ pub async fn stalled_readers_use_bounded_memory(scene: Scene) -> Result<Verdict>
     let used_mib = round().await?.saturating_sub(before_mib);
     let pending = metric(address, "etcd_debugging_mvcc_pending_events_total").await?;
     let mib = (SLOW_PUTS * SLOW_VALUE_BYTES) >> 20;
-    scene.note(format!(
+    ctx.note(format!(
         "{SLOW_STREAMS} streams with {mib} MiB of events each: {pending} pending; memory grew by \
          {used_mib} MiB"
     ));
     let most = (SLOW_STREAMS * SLOW_EVENTS) as f64;
-    ensure!(!scene.is_instar() || pending < most, "{pending} events are pending");
+    ensure!(!ctx.is_instar() || pending < most, "{pending} events are pending");
     ensure!(used_mib < mib as u64, "memory grew by {used_mib} MiB");
     let (mut received, mut last) = (0, 0);
     while received < SLOW_PUTS {

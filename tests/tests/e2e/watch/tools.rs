@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
@@ -43,13 +43,13 @@ const BENCHMARKS: [&str; 15] = [
 ];
 const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn etcd_tools_work(scene: Scene) -> Result<Verdict> {
+pub async fn etcd_tools_work(ctx: TestContext) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
-    let subject = Plan::new(scene.subject, 1, &scene.directory.join("subject")).start().await?;
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
+    let subject = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("subject")).start().await?;
     for cluster in [&etcd, &subject] {
         write(cluster).await?;
     }
@@ -59,7 +59,7 @@ pub async fn etcd_tools_work(scene: Scene) -> Result<Verdict> {
         ensure!(expected == printed, "etcdctl {arguments}\n  etcd: {expected}\n  here: {printed}");
     }
     drop((etcd, subject));
-    let cluster = Plan::new(scene.subject, 3, &scene.directory.join("three")).start().await?;
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory.join("three")).start().await?;
     let addresses: Vec<&str> = cluster.members.iter().map(|it| it.address.as_str()).collect();
     for arguments in BENCHMARKS {
         let run = Command::new(&programs.benchmark)

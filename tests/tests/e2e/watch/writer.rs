@@ -12,7 +12,7 @@ use proto::mvccpb::{Event, KeyValue};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::client::{Client, within};
-use tests::cluster::POLL_EVERY;
+use tests::cluster::POLL_INTERVAL;
 
 use super::load::REQUEST_TIMEOUT;
 
@@ -64,7 +64,7 @@ impl Writer {
                 Ok(response) => break revision(response),
                 Err(_) => {
                     self.at += 1;
-                    tokio::time::sleep(POLL_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         };

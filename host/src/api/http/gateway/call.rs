@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::json::{self, Values};
 use super::loopback::Loopback;
 use super::routes::Route;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::FRAME_PREFIX_BYTES;
@@ -112,7 +112,7 @@ fn broken(error: h2::Error) -> Status {
 }
 
 impl Exchange {
-    pub(crate) async fn open<C: Coordinator>(
+    pub(crate) async fn open<C: Backend>(
         loopback: &Loopback<C>,
         route: &'static Route,
         metadata: HeaderMap,

@@ -8,7 +8,7 @@ use h2::client::SendRequest;
 use instar_config::{limits, logging};
 use tokio::sync::Mutex;
 
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::net::connection;
@@ -20,7 +20,7 @@ pub(crate) struct Loopback<C> {
     sender: Mutex<Option<SendRequest<Bytes>>>,
 }
 
-impl<C: Coordinator> Loopback<C> {
+impl<C: Backend> Loopback<C> {
     pub(crate) fn new(service: Arc<Service<C>>) -> Loopback<C> {
         Loopback { service, sender: Mutex::new(None) }
     }

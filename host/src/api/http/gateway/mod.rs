@@ -29,7 +29,7 @@ use self::call::{Exchange, Line, Source};
 pub(crate) use self::loopback::Loopback;
 use super::body::RequestBody;
 use super::{Answer, Client, JSON, answer};
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
 
@@ -42,7 +42,7 @@ const GRPC_CONTENT_TYPE: (HeaderName, HeaderValue) = (
 );
 
 /// Serves a request to a path under /v3/.
-pub(crate) async fn serve<C: Coordinator>(
+pub(crate) async fn serve<C: Backend>(
     client: &Arc<Client<C>>,
     path: &str,
     mut request: Request<RequestBody>,

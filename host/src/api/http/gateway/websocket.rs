@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use super::call::{Exchange, Line, Source};
 use super::json;
 use super::routes::Route;
-use crate::api::backend::Coordinator;
+use crate::api::backend::Backend;
 use crate::api::grpc::status::Status;
 use crate::api::http::body::RequestBody;
 use crate::api::http::{Answer, Client, error};
@@ -38,7 +38,7 @@ pub(crate) fn is_upgrade(request: &Request<RequestBody>) -> bool {
 }
 
 /// Answers the upgrade, and serves the stream on a task of its own.
-pub(crate) fn serve<C: Coordinator>(
+pub(crate) fn serve<C: Backend>(
     client: Arc<Client<C>>,
     route: &'static Route,
     request: &mut Request<RequestBody>,
@@ -100,7 +100,7 @@ async fn upgraded(upgrade: OnUpgrade, most_bytes: usize) -> Option<Socket> {
     }
 }
 
-async fn exchange<C: Coordinator>(
+async fn exchange<C: Backend>(
     client: &Client<C>,
     route: &'static Route,
     metadata: HeaderMap,

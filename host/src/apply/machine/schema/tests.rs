@@ -54,7 +54,7 @@ fn finalised(slots: &pb::Slots, active: &Description) -> pb::Slots {
     let mut overlay = state.expect("a state").overlay();
     write_slots(&mut overlay, slots).expect("a row");
     let active_digest = slots.active.as_ref().try_into().expect("a digest");
-    let circumstances = Circumstances {
+    let circumstances = CommandContext {
         active: active_digest,
         description: active,
         voters: vec![],

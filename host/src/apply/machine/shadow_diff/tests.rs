@@ -6,7 +6,7 @@ use instar_storage::testing::scratch;
 use instar_storage::{Overlay, State, TableKind, TableSpec, files};
 
 use super::*;
-use crate::runtime::{Cost, Entry, Spent};
+use crate::runtime::{Cost, Entry, ReusableInstance};
 
 const KEYS: TableId = 1;
 const BATCHES: u64 = limits::SHADOW_DIFFERENCES as u64 + 2;
@@ -63,7 +63,7 @@ fn compared(view: &Arc<View>, shadow: Side) -> Found {
         cost: Cost::default(),
     };
     let (overlay, outcomes) = (shadow.overlay(view), shadow.outcomes());
-    let (spent, cost) = (Spent::default(), Cost::default());
+    let (spent, cost) = (ReusableInstance::default(), Cost::default());
     compare(&machine(), &batch, Applied { overlay, outcomes, spent, cost })
 }
 

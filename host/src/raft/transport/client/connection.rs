@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 use super::append::{append_request, append_result};
 use super::{PeerError, Peers, Purpose};
 use crate::metrics::{member_label, metrics};
-use crate::raft::log::flush_callbacks::Flushes;
+use crate::raft::log::flush_callbacks::FlushCallbacks;
 use crate::raft::state_machine::{Snapshot, SnapshotData};
 use crate::raft::transport::peer_state::{PeerState, SentSnapshot};
 use crate::raft::transport::snapshot as snapshot_stream;
@@ -32,7 +32,7 @@ use crate::raft::types::{self, Member, TypeConfig, Vote, end_of};
 /// Makes openraft's connections.
 pub struct Network {
     pub peers: Arc<Peers>,
-    pub flushes: Arc<Flushes>,
+    pub flushes: Arc<FlushCallbacks>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -69,7 +69,7 @@ impl Network {
 pub struct Connection {
     pub(super) peers: Arc<Peers>,
     pub(super) state: Arc<PeerState>,
-    pub(super) flushes: Arc<Flushes>,
+    pub(super) flushes: Arc<FlushCallbacks>,
     pub(super) target: u64,
     node: Member,
     purpose: Purpose,

@@ -28,7 +28,7 @@ fn seats(voters: u64) -> Arc<SpareSeats> {
     let member = |id: &u64| (*id, Member::initial(String::new(), Vec::new()));
     let members: BTreeMap<_, _> = voters.iter().chain([&LEARNER]).map(member).collect();
     let membership = Membership::new(vec![voters], members).expect("a membership");
-    let progress = Arc::new(Progress::new(0));
+    let progress = Arc::new(MemberStatus::new(0));
     progress.set_membership(Arc::new(StoredMembership::new(None, membership)));
     Arc::new(SpareSeats::new(progress))
 }

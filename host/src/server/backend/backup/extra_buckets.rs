@@ -26,11 +26,11 @@ pub(crate) fn write<W: Write + Seek>(
     let tables = tables.collect::<Result<_, _>>()?;
     let first_machine = first_machine.filter(|_| slots.active.is_empty());
     let machine = match first_machine {
-        Some(component) => instar_storage::host_table::name_of(&component_digest(component)),
-        None => instar_storage::host_table::name_of(&view.mark().machine),
+        Some(component) => instar_storage::host_table::digest_name(&component_digest(component)),
+        None => instar_storage::host_table::digest_name(&view.mark().machine),
     };
     let modules = apply::module_slots(view)?.into_iter().map(|slot| ModuleRecord {
-        digest: instar_storage::host_table::name_of(&slot.digest),
+        digest: instar_storage::host_table::digest_name(&slot.digest),
         name: slot.name,
         enabled: slot.enabled,
     });

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use proto::instar::v1 as pb;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, POLL_EVERY, Plan};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL};
 use tonic::{Code, Status};
 
+use super::fault_tolerance::{Mount, fill, logs_disk_full};
 use super::machine_kills::{Step, complete_step};
-use super::machines::{machines_of, put};
-use super::surviving::{Mount, fill, says_why};
+use super::machines::{machine_service, put};
 
 /// Attempts, in case the member becomes ready before the partition takes effect.
 const ATTEMPTS: u8 = 5;
@@ -36,24 +36,24 @@ fn padded(padding: &[u8]) -> Bytes {
 async fn check_active(cluster: &Cluster, digest: &Bytes) -> Result<()> {
     cluster.wait_equal().await?;
     for at in 0..cluster.members.len() {
-        let listed = machines_of(cluster, at).await?.list(pb::ListRequest {}).await?;
+        let listed = machine_service(cluster, at).await?.list(pb::ListRequest {}).await?;
         ensure!(listed.into_inner().active == digest, "member {at} runs the wrong machine");
     }
     Ok(())
 }
 
 /// A member is partitioned after the last chunk of an upload, before it reports that it is ready.
-pub async fn cut_off(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn activation_waits_for_partitioned_member(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let cluster = Plan::new(scene.subject, 3, &scene.directory)
+    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .without_shared_cache()
         .with_links()
         .start()
         .await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    for round in 0..scene.campaign {
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    for round in 0..ctx.scale {
         partition_once(&cluster, random.random_range(0..3), round).await?;
     }
     Ok(Verdict::Passed)
@@ -65,13 +65,13 @@ async fn partition_once(cluster: &Cluster, isolated: usize, round: u64) -> Resul
     let digest = upload_and_isolate(cluster, isolated, through, round).await?;
     let activate = async || {
         let request = pb::ActivateRequest { digest: digest.clone(), ..Default::default() };
-        match machines_of(cluster, through).await.map_err(internal)?.activate(request).await {
+        match machine_service(cluster, through).await.map_err(internal)?.activate(request).await {
             Err(rejected) if rejected.code() == Code::FailedPrecondition => Ok(Some(rejected)),
             other => other.map(|_| None),
         }
     };
     // If the isolated member was the leader, retry until there is a new one.
-    let Some(rejected) = cluster.members[through].wait_answer(activate).await? else {
+    let Some(rejected) = cluster.members[through].retry_until_ok(activate).await? else {
         bail!("activation succeeded although a member was not ready");
     };
     let expected = format!("member {id:x} has not compiled this machine yet");
@@ -92,7 +92,7 @@ async fn upload_and_isolate(
     round: u64,
 ) -> Result<Bytes> {
     let id = cluster.id(through, isolated).await?;
-    let mut client = machines_of(cluster, through).await?;
+    let mut client = machine_service(cluster, through).await?;
     for attempt in 0..ATTEMPTS {
         let component = padded(&[&round.to_le_bytes()[..], &[attempt]].concat());
         let digest = put(&mut client, &component).await?.digest;
@@ -105,7 +105,7 @@ async fn upload_and_isolate(
             match not_ready.collect::<Vec<u64>>()[..] {
                 [only] if only == id => return Ok(digest),
                 [] => break,
-                _ => tokio::time::sleep(POLL_EVERY).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         cluster.heal()?;
@@ -119,13 +119,13 @@ fn internal(error: anyhow::Error) -> Status {
 
 /// One member's disk has no space for the state machine. That member stops and logs the reason, and
 /// catches up once space is freed.
-pub async fn with_a_full_disk(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn member_catches_up_after_full_disk(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let mut random = StdRng::seed_from_u64(scene.seed);
-    for round in 0..scene.campaign {
-        let plan = Plan::new(scene.subject, 3, &scene.directory.join(round.to_string()));
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    for round in 0..ctx.scale {
+        let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory.join(round.to_string()));
         let verdict =
             run_with_full_disk(plan.without_shared_cache(), random.random_range(0..3)).await?;
         if matches!(verdict, Verdict::Skipped(_)) {
@@ -135,7 +135,7 @@ pub async fn with_a_full_disk(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-async fn run_with_full_disk(plan: Plan, full: usize) -> Result<Verdict> {
+async fn run_with_full_disk(plan: ClusterSpec, full: usize) -> Result<Verdict> {
     let mut cluster = plan.prepare()?;
     let directory = cluster.members[full].data_directory.clone();
     let mount = match Mount::tmpfs(&directory, DISK_MIB) {
@@ -150,12 +150,12 @@ async fn run_with_full_disk(plan: Plan, full: usize) -> Result<Verdict> {
     let component = padded(&vec![7; COMPONENT_BYTES]);
     let digest = Bytes::copy_from_slice(&hostile::digest(&component));
     complete_step(&cluster, Step::Put, &component, &digest).await?;
-    while !says_why(&cluster.members[full].log()) {
-        tokio::time::sleep(POLL_EVERY).await;
+    while !logs_disk_full(&cluster.members[full].log()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     ensure!(cluster.client(full).put("k", "v").await.is_err(), "a put succeeded on a full disk");
     let other = cluster.client((full + 1) % 3);
-    cluster.members[(full + 1) % 3].wait_answer(async || other.put("k", "v").await).await?;
+    cluster.members[(full + 1) % 3].retry_until_ok(async || other.put("k", "v").await).await?;
 
     cluster.members[full].kill();
     std::fs::remove_file(&ballast)?;

@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::cluster::{
-    Cluster, Member, POLL_EVERY, Plan, Program, READY_WITHIN, etcd_programs, free_port,
+    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, free_port,
 };
 
 use crate::ctl::Files;
@@ -15,8 +15,13 @@ use crate::ctl::Files;
 const SIZE: &str = "/_etcd/registry/blue/_config/size";
 
 /// Prepares members that know only the discovery service. Does not start them.
-fn prepare_members(scene: &Scene, name: &str, count: usize, flags: &[String]) -> Result<Cluster> {
-    let mut cluster = Plan::new(scene.subject, count, &scene.directory.join(name)).prepare()?;
+fn prepare_members(
+    ctx: &TestContext,
+    name: &str,
+    count: usize,
+    flags: &[String],
+) -> Result<Cluster> {
+    let mut cluster = ClusterSpec::new(ctx.subject, count, &ctx.directory.join(name)).prepare()?;
     for member in &mut cluster.members {
         member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
         member.flags.push("--discovery-token=blue".to_owned());
@@ -28,7 +33,7 @@ fn prepare_members(scene: &Scene, name: &str, count: usize, flags: &[String]) ->
 /// Starts a member that discovery must reject, and returns its log.
 async fn expect_rejection(member: &mut Member) -> Result<String> {
     member.spawn()?;
-    let exit = member.wait_exit(READY_WITHIN).await?;
+    let exit = member.wait_exit(READY_TIMEOUT).await?;
     ensure!(!exit.status.success(), "the member exited successfully: {}", member.log());
     Ok(member.log())
 }
@@ -38,8 +43,8 @@ async fn start_until_waiting(member: &mut Member) -> Result<()> {
     member.spawn()?;
     let started = Instant::now();
     while !member.log().contains("waiting for peers from discovery service") {
-        ensure!(started.elapsed() < READY_WITHIN, "not waiting for peers: {}", member.log());
-        tokio::time::sleep(POLL_EVERY).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "not waiting for peers: {}", member.log());
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -53,17 +58,17 @@ async fn names(cluster: &Cluster) -> Result<Vec<String>> {
 
 /// Three members form a cluster, a fourth is rejected because it is full, and a member with data
 /// restarts without the registry.
-pub async fn through_a_registry(scene: Scene) -> Result<Verdict> {
-    let registry = Plan::new(scene.subject, 1, &scene.directory.join("registry"));
+pub async fn members_form_a_cluster(ctx: TestContext) -> Result<Verdict> {
+    let registry = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("registry"));
     let mut registry = registry.start().await?;
     let endpoints = format!("--discovery-endpoints=http://{}", registry.members[0].address);
-    let mut late = prepare_members(&scene, "late", 1, std::slice::from_ref(&endpoints))?;
+    let mut late = prepare_members(&ctx, "late", 1, std::slice::from_ref(&endpoints))?;
     let log = expect_rejection(&mut late.members[0]).await?;
     ensure!(log.contains("discovery: size key not found"), "{log}");
 
     registry.client(0).put(SIZE, "3").await?;
-    let mut cluster = prepare_members(&scene, "cluster", 3, &[endpoints])?;
-    if scene.is_instar() {
+    let mut cluster = prepare_members(&ctx, "cluster", 3, &[endpoints])?;
+    if ctx.is_instar() {
         // A waiting member must handle SIGTERM itself, because PID 1 in a container has no default
         // handler.
         start_until_waiting(&mut cluster.members[1]).await?;
@@ -79,7 +84,7 @@ pub async fn through_a_registry(scene: Scene) -> Result<Verdict> {
     let log = expect_rejection(&mut late.members[0]).await?;
     ensure!(log.contains("discovery: cluster is full"), "{log}");
     let has_data = late.members[0].data_directory.exists();
-    ensure!(!has_data || !scene.is_instar(), "a rejected member left a data directory");
+    ensure!(!has_data || !ctx.is_instar(), "a rejected member left a data directory");
 
     registry.members[0].kill();
     cluster.members[0].kill();
@@ -90,14 +95,14 @@ pub async fn through_a_registry(scene: Scene) -> Result<Verdict> {
 
 /// The registry requires a client certificate and a password. The member must survive the
 /// invalidation of its token while it waits for peers.
-pub async fn over_tls_and_as_a_user(scene: Scene) -> Result<Verdict> {
+pub async fn works_with_tls_and_auth(ctx: TestContext) -> Result<Verdict> {
     let programs = match etcd_programs() {
         Ok(programs) => programs,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let files = Files::make(&scene.directory)?;
+    let files = Files::make(&ctx.directory)?;
     let url = format!("https://127.0.0.1:{}", free_port());
-    let registry = Plan::new(Program::Etcd, 1, &scene.directory.join("registry"))
+    let registry = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("registry"))
         .flag("listen-client-urls", &url)
         .flag("advertise-client-urls", &url)
         .flag("cert-file", &files.cert)
@@ -128,12 +133,12 @@ pub async fn over_tls_and_as_a_user(scene: Scene) -> Result<Verdict> {
     flags.push("--discovery-user=root".to_owned());
     let with_password =
         |password: &str| [&flags[..], &[format!("--discovery-password={password}")]].concat();
-    if scene.is_instar() {
-        let mut unauthorized = prepare_members(&scene, "stranger", 1, &with_password("wrong"))?;
+    if ctx.is_instar() {
+        let mut unauthorized = prepare_members(&ctx, "stranger", 1, &with_password("wrong"))?;
         let log = expect_rejection(&mut unauthorized.members[0]).await?;
         ensure!(log.contains("check --discovery-user and --discovery-password"), "{log}");
     }
-    let mut cluster = prepare_members(&scene, "cluster", 2, &with_password("secret"))?;
+    let mut cluster = prepare_members(&ctx, "cluster", 2, &with_password("secret"))?;
     start_until_waiting(&mut cluster.members[0]).await?;
     // This invalidates all tokens.
     etcdctl(&["--user=root:secret", "auth", "disable"])?;

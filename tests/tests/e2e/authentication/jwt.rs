@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Cluster, Plan, Program, etcd_programs};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 
 use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
 
@@ -31,22 +31,22 @@ fn token_flags(directory: &Path) -> Result<[String; 3]> {
 }
 
 async fn start_with_auth(program: Program, directory: &Path, flag: &str) -> Result<Cluster> {
-    let cluster = Plan::new(program, 1, directory).flag("auth-token", flag).start().await?;
+    let cluster = ClusterSpec::new(program, 1, directory).flag("auth-token", flag).start().await?;
     enable_auth(&cluster.client(0)).await?;
     Ok(cluster)
 }
 
 /// etcd and Instar accept each other's tokens. Any change to the users invalidates them.
-pub async fn web_tokens_are_taken_by_both(scene: Scene) -> Result<Verdict> {
+pub async fn jwts_interoperate_with_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    for (at, flag) in token_flags(&scene.directory)?.iter().enumerate() {
-        let directory = |name: &str| scene.directory.join(format!("{name}{at}"));
+    for (at, flag) in token_flags(&ctx.directory)?.iter().enumerate() {
+        let directory = |name: &str| ctx.directory.join(format!("{name}{at}"));
         let (etcd, subject) = (directory("etcd"), directory("subject"));
         let (etcd, subject) = tokio::try_join!(
             start_with_auth(Program::Etcd, &etcd, flag),
-            start_with_auth(scene.subject, &subject, flag)
+            start_with_auth(ctx.subject, &subject, flag)
         )?;
         let clients = [etcd.client(0), subject.client(0)];
         for (from, to) in [(0, 0), (0, 1), (1, 0), (1, 1)] {

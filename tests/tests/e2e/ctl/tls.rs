@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use tests::case::{Scene, Verdict};
-use tests::cluster::{POLL_EVERY, Plan, Program, free_port};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, POLL_INTERVAL, Program, free_port};
 
 use super::runner::{Side, finish, sides};
-use super::scenes::{next_lines, printed, text};
+use super::scenarios::{next_lines, printed, text};
 use crate::certificates::Authority;
 
 /// The paths of a CA certificate, a certificate and key that it issued, and an unrelated CA
@@ -83,14 +83,14 @@ async fn run_line(side: &Side, line: &str) -> Result<String> {
     Ok(text(&finish(command, b"").await?))
 }
 
-pub async fn tls_and_the_environment(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = match sides(&scene.directory).await? {
+pub async fn tls_flags_and_variables_match_etcdctl(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = match sides(&ctx.directory).await? {
         Ok(sides) => sides,
         Err(reason) => return Ok(Verdict::Skipped(reason)),
     };
-    let files = Files::make(&scene.directory)?;
+    let files = Files::make(&ctx.directory)?;
     let server = format!("127.0.0.1:{}", free_port());
-    let secure = Plan::new(Program::Etcd, 1, &scene.directory.join("secure"))
+    let secure = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("secure"))
         .flag("listen-client-urls", format!("https://{server},unixs://{}", files.socket))
         .flag("advertise-client-urls", format!("https://{server}"))
         .flag("cert-file", &files.cert)
@@ -138,7 +138,7 @@ async fn mirror(ours: &Side, files: &Files, server: &str) -> Result<()> {
     let get = files.expand(get, server);
     while !run_line(ours, &get).await?.contains("yes") {
         ensure!(mirror.try_wait()?.is_none(), "the mirror exited");
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     mirror.kill().await?;
     Ok(())

@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, POLL_EVERY, Plan, Program, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, etcd_programs, instarctl};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::task::JoinHandle;
 
-use crate::restoring::{Content, delete, migrate_arguments, run};
+use crate::restore::{Content, delete, migrate_arguments, run};
 
 const LEASE_TTL_S: i64 = 5;
 const KEYS: u64 = 1_000;
@@ -139,20 +139,20 @@ async fn write_keys(client: &Client) -> Result<()> {
     Ok(())
 }
 
-pub async fn live_cluster_is_migrated(scene: Scene) -> Result<Verdict> {
+pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_keys(&old).await?;
     let [_, _, abandoned] =
         [HELD, REVOKED, ABANDONED].map(|id| keep_alive_in_background(old.clone(), id));
     let writer = Writer::start(old.clone());
-    let mut cluster = Plan::new(Program::Instar, 3, &scene.directory.join("new")).prepare()?;
+    let mut cluster = ClusterSpec::new(Program::Instar, 3, &ctx.directory.join("new")).prepare()?;
     let mut migration = Migration::start(&etcd, &cluster)?;
     for _ in &cluster.members {
         migration.expect_line("on it now").await?;
@@ -168,7 +168,7 @@ pub async fn live_cluster_is_migrated(scene: Scene) -> Result<Verdict> {
     while synced_at.elapsed() < Duration::from_secs(LEASE_TTL_S as u64 + 1)
         || old.time_to_live(ABANDONED).await?.ttl >= 0
     {
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     migration.interrupt()?;
     migration.expect_line("Not yet: the old cluster is written to").await?;
@@ -178,7 +178,7 @@ pub async fn live_cluster_is_migrated(scene: Scene) -> Result<Verdict> {
     migration.expect_line("The last write came").await?;
     migration.expect_line("Switch the clients over now").await?;
     let pause = stopped.elapsed();
-    scene.note(format!("write pause: {pause:?}"));
+    ctx.note(format!("write pause: {pause:?}"));
     ensure!(pause < WRITE_PAUSE_MAX, "clients had to wait for {pause:?}");
     let ended = migration.end().await?;
     ensure!(ended.status.success(), "{ended:?}");

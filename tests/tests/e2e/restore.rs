@@ -8,9 +8,9 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, everything};
-use tests::cluster::{Cluster, Member, Plan, Program, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, etcd_programs, instarctl};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
@@ -150,7 +150,7 @@ pub(super) async fn save(cluster: &Cluster, path: &Path) -> Result<()> {
 }
 
 /// Enables authentication. Later requests need `AS_ROOT`.
-pub(super) async fn protect(cluster: &Cluster) -> Result<()> {
+pub(super) async fn enable_auth(cluster: &Cluster) -> Result<()> {
     etcdctl(cluster, &["user", "add", "root:secret"]).await?;
     etcdctl(cluster, &["auth", "enable"]).await.map(drop)
 }
@@ -172,7 +172,7 @@ pub(super) async fn restored(
     backup: &Path,
     more: &[&str],
 ) -> Result<Cluster> {
-    let mut cluster = Plan::new(program, members, directory).prepare()?;
+    let mut cluster = ClusterSpec::new(program, members, directory).prepare()?;
     for member in &mut cluster.members {
         run_checked(&restorer(program)?, &restore_arguments(member, backup, more)).await?;
         // The restored data directory already records the membership.
@@ -183,25 +183,25 @@ pub(super) async fn restored(
 }
 
 /// Starts an etcd, writes a history, and takes a backup.
-async fn etcd_with_backup(scene: &Scene) -> Result<(Cluster, PathBuf)> {
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
+async fn etcd_with_backup(ctx: &TestContext) -> Result<(Cluster, PathBuf)> {
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     write_history(&etcd.client(0)).await?;
-    let backup = scene.directory.join("backup.db");
+    let backup = ctx.directory.join("backup.db");
     save(&etcd, &backup).await?;
     Ok((etcd, backup))
 }
 
 /// An etcd backup restores into a three-member cluster that serves the same data and can grow.
-pub async fn etcd_backup_restores_into_cluster(scene: Scene) -> Result<Verdict> {
+pub async fn etcd_backup_restores_into_cluster(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let (etcd, backup) = etcd_with_backup(&scene).await?;
+    let (etcd, backup) = etcd_with_backup(&ctx).await?;
     let past = 1_100;
     let expected = Content::of(&etcd.client(0), past).await?;
     ensure!(expected.leases.len() == LEASES.len() && expected.keys.len() > 200, "no history");
-    let directory = scene.directory.join("there");
-    let mut cluster = restored(scene.subject, 3, &directory, &backup, &[]).await?;
+    let directory = ctx.directory.join("there");
+    let mut cluster = restored(ctx.subject, 3, &directory, &backup, &[]).await?;
     for at in 0..3 {
         let found = Content::of(&cluster.client(at), past).await?;
         found.must_equal(&expected).with_context(|| format!("member {at}"))?;
@@ -232,15 +232,15 @@ const OLDER_BACKUPS: [(&str, &[u8], u32); 2] = [
 ];
 
 /// A restored etcd 3.5 or 3.6 backup has the same content as on its original server.
-pub async fn older_etcd_backups_restore(scene: Scene) -> Result<Verdict> {
-    if let (false, Err(reason)) = (scene.is_instar(), etcd_programs()) {
+pub async fn older_etcd_backups_restore(ctx: TestContext) -> Result<Verdict> {
+    if let (false, Err(reason)) = (ctx.is_instar(), etcd_programs()) {
         return Ok(Verdict::Skipped(reason));
     }
     for (version, bytes, hash) in OLDER_BACKUPS {
-        let backup = scene.directory.join(format!("{version}.db"));
+        let backup = ctx.directory.join(format!("{version}.db"));
         fs::write(&backup, bytes)?;
-        let directory = scene.directory.join(version);
-        let cluster = restored(scene.subject, 1, &directory, &backup, &[]).await?;
+        let directory = ctx.directory.join(version);
+        let cluster = restored(ctx.subject, 1, &directory, &backup, &[]).await?;
         let client = cluster.client(0);
         let found = client.hash_kv(0).await?;
         let found = (found.hash_revision, found.compact_revision, found.hash);
@@ -252,16 +252,16 @@ pub async fn older_etcd_backups_restore(scene: Scene) -> Result<Verdict> {
 }
 
 /// `--bump-revision` raises the revision and marks all earlier ones as compacted, as in etcd.
-pub async fn bump_revision_matches_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn bump_revision_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let (_etcd, backup) = etcd_with_backup(&scene).await?;
+    let (_etcd, backup) = etcd_with_backup(&ctx).await?;
     let bump = ["--bump-revision=1000000", "--mark-compacted"];
-    let (etcd, subject) = (scene.directory.join("etcd2"), scene.directory.join("subject"));
+    let (etcd, subject) = (ctx.directory.join("etcd2"), ctx.directory.join("subject"));
     let (etcd, subject) = tokio::try_join!(
         restored(Program::Etcd, 1, &etcd, &backup, &bump),
-        restored(scene.subject, 1, &subject, &backup, &bump)
+        restored(ctx.subject, 1, &subject, &backup, &bump)
     )?;
     let mut contents = Vec::new();
     for cluster in [&etcd, &subject] {
@@ -281,17 +281,17 @@ pub async fn bump_revision_matches_etcd(scene: Scene) -> Result<Verdict> {
 }
 
 /// A damaged backup is rejected, and leaves no data directory that a server would accept.
-pub async fn damaged_backup_is_rejected(scene: Scene) -> Result<Verdict> {
+pub async fn damaged_backup_is_rejected(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd detects fewer kinds of damage".to_owned()));
     }
-    let (_etcd, backup) = etcd_with_backup(&scene).await?;
+    let (_etcd, backup) = etcd_with_backup(&ctx).await?;
     let intact = fs::read(&backup)?;
-    let member = &Plan::new(scene.subject, 1, &scene.directory).prepare()?.members[0];
-    let file = scene.directory.join("damaged.db");
+    let member = &ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?.members[0];
+    let file = ctx.directory.join("damaged.db");
     let with_byte = |at: usize| {
         let mut bytes = intact.clone();
         bytes[at] ^= 0x40;
@@ -330,7 +330,7 @@ pub async fn damaged_backup_is_rejected(scene: Scene) -> Result<Verdict> {
     }
     let flags = ["--skip-hash-check", "--drop-auth", "--data-dir=", "--name=open"];
     let flags = flags.map(|flag| match flag {
-        "--data-dir=" => format!("--data-dir={}", scene.directory.join("open").display()),
+        "--data-dir=" => format!("--data-dir={}", ctx.directory.join("open").display()),
         flag => flag.to_owned(),
     });
     fs::write(&file, AUTHENTICATED)?;
@@ -363,17 +363,17 @@ pub(super) fn migrate_arguments(old: &Cluster, new: &Cluster, creates: bool) -> 
 
 /// A running etcd is migrated to a three-member cluster while clients write, and both end up with
 /// the same content.
-pub async fn migration_replays_later_writes(scene: Scene) -> Result<Verdict> {
+pub async fn migration_replays_later_writes(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_history(&old).await?;
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory.join("there")).prepare()?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory.join("there")).prepare()?;
     let (first, again) =
         (migrate_arguments(&etcd, &cluster, true), migrate_arguments(&etcd, &cluster, false));
     let program = instarctl()?;
@@ -381,7 +381,7 @@ pub async fn migration_replays_later_writes(scene: Scene) -> Result<Verdict> {
     let is_created = |member: &Member| member.data_directory.join("member").exists();
     while !cluster.members.iter().all(is_created) {
         ensure!(!migration.is_finished(), "{:?}", migration.await??);
-        tokio::time::sleep(tests::cluster::POLL_EVERY).await;
+        tokio::time::sleep(tests::cluster::POLL_INTERVAL).await;
     }
     // These writes come after the snapshot, so they must be replayed.
     old.grant(9, LEASE_TTL_S).await?;

@@ -12,13 +12,13 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
-use tests::cluster::{Cluster, Plan, Program};
+use tests::cluster::{Cluster, ClusterSpec, Program};
 use tests::load::{Ledger, Tally};
 use tonic::Status;
 
-use crate::membership::{got_snapshot, until_left_behind};
+use crate::membership::{got_snapshot, wait_until_purged};
 
 const ROUNDS: u64 = 9;
 const WRITERS: usize = 24;
@@ -35,20 +35,20 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Stops the load, checks the acknowledged writes, and waits until all members have the same state.
-async fn settle(scene: &Scene, cluster: &Cluster, ledger: Ledger) -> Result<Tally> {
-    let tally = ledger.settle(&cluster.client(0)).await?;
+async fn settle(ctx: &TestContext, cluster: &Cluster, ledger: Ledger) -> Result<Tally> {
+    let tally = ledger.stop_and_audit(&cluster.client(0)).await?;
     let revision = cluster.wait_equal().await?;
-    scene.note(format!("seed {}, {tally:?}, equal at revision {revision}", scene.seed));
+    ctx.note(format!("seed {}, {tally:?}, equal at revision {revision}", ctx.seed));
     Ok(tally)
 }
 
 /// Repeatedly kills a random member, the leader, or all members under load.
-pub async fn kills_under_load_lose_no_writes(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", 500);
+pub async fn kills_under_load_lose_no_writes(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let ledger = Ledger::start("kills", &addresses(&cluster), WRITERS);
-    for round in 0..ROUNDS * scene.campaign {
+    for round in 0..ROUNDS * ctx.scale {
         ledger.wait_progress(PUTS_BETWEEN).await?;
         let victims = match round % 3 {
             0 => vec![random.random_range(0..3)],
@@ -64,28 +64,28 @@ pub async fn kills_under_load_lose_no_writes(scene: Scene) -> Result<Verdict> {
         cluster.wait_ready().await?;
     }
     ledger.wait_progress(PUTS_BETWEEN).await?;
-    settle(&scene, &cluster, ledger).await?;
+    settle(&ctx, &cluster, ledger).await?;
     Ok(Verdict::Passed)
 }
 
 /// Repeatedly kills a single member, whose disk holds the only copy of acknowledged writes.
-pub async fn single_member_survives_kills(scene: Scene) -> Result<Verdict> {
-    let plan = Plan::new(scene.subject, 1, &scene.directory).flag("snapshot-count", 500);
+pub async fn single_member_survives_kills(ctx: TestContext) -> Result<Verdict> {
+    let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
     let ledger = Ledger::start("one", &addresses(&cluster), WRITERS);
-    for _ in 0..ROUNDS * scene.campaign {
+    for _ in 0..ROUNDS * ctx.scale {
         ledger.wait_progress(PUTS_BETWEEN).await?;
         cluster.members[0].kill();
         cluster.members[0].start().await?;
     }
     ledger.wait_progress(PUTS_BETWEEN).await?;
-    settle(&scene, &cluster, ledger).await?;
+    settle(&ctx, &cluster, ledger).await?;
     Ok(Verdict::Passed)
 }
 
 /// A five-member cluster stays available after losing two members, including the leader.
-pub async fn five_members_tolerate_two_failures(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 5, &scene.directory).start().await?;
+pub async fn five_members_tolerate_two_failures(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 5, &ctx.directory).start().await?;
     let ledger = Ledger::start("five", &addresses(&cluster), WRITERS);
     ledger.wait_progress(PUTS_BETWEEN).await?;
     let leader = cluster.leader().await?;
@@ -96,7 +96,7 @@ pub async fn five_members_tolerate_two_failures(scene: Scene) -> Result<Verdict>
         cluster.members[at].spawn()?;
     }
     cluster.wait_ready().await?;
-    settle(&scene, &cluster, ledger).await?;
+    settle(&ctx, &cluster, ledger).await?;
     Ok(Verdict::Passed)
 }
 
@@ -110,8 +110,8 @@ const LATE_ROUNDS: usize = 4;
 /// One member of three rejects writes and linearizable reads, serves serializable reads, and
 /// recovers when a second member returns. Rejected writes must be dropped, not kept in memory and
 /// applied later.
-pub async fn minority_rejects_writes(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn minority_rejects_writes(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     cluster.client(0).put("k", "before").await?;
     cluster.wait_equal().await?;
     let alone = cluster.leader().await?;
@@ -124,7 +124,7 @@ pub async fn minority_rejects_writes(scene: Scene) -> Result<Verdict> {
     let (write, read) = tokio::join!(write, read);
     for (what, error) in [("write", write.err()), ("linearizable read", read.err())] {
         let status = error.with_context(|| format!("a minority served a {what}"))?;
-        scene.note(format!("{what}: {:?}, {}", status.code(), status.message()));
+        ctx.note(format!("{what}: {:?}, {}", status.code(), status.message()));
         ensure!(is_quorum_loss_error(&status), "a {what} was rejected with {status}");
     }
     let stale = client.get_serializable("k").await?;
@@ -136,12 +136,12 @@ pub async fn minority_rejects_writes(scene: Scene) -> Result<Verdict> {
     let unproposed = send_rejected_puts(&client).await?;
     ensure!(unproposed > 0, "no put failed with a retryable error");
     // Leaked puts would raise the peak in every round. Fragmentation raises it only in some.
-    let mut is_flat = !scene.is_instar();
+    let mut is_flat = !ctx.is_instar();
     for _ in 0..LATE_ROUNDS {
         let before = cluster.members[alone].peak_resident_bytes()?;
         send_rejected_puts(&client).await?;
         let grown = cluster.members[alone].peak_resident_bytes()?.saturating_sub(before);
-        scene.note(format!(
+        ctx.note(format!(
             "peak memory grew by {} MiB after {LATE_PUTS} more rejected puts",
             grown >> 20
         ));
@@ -153,7 +153,7 @@ pub async fn minority_rejects_writes(scene: Scene) -> Result<Verdict> {
     ensure!(is_flat, "rejected puts are kept in memory");
 
     cluster.members[others[0]].start().await?;
-    let put = cluster.members[alone].wait_answer(async || client.put("k", "after").await);
+    let put = cluster.members[alone].retry_until_ok(async || client.put("k", "after").await);
     put.await?;
     cluster.members[others[1]].start().await?;
     cluster.wait_equal().await?;
@@ -201,10 +201,10 @@ fn is_quorum_loss_error(status: &Status) -> bool {
 
 /// A paused follower catches up. A paused leader is replaced, and serves no stale reads when it
 /// resumes.
-pub async fn paused_members_serve_no_stale_reads(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).start().await?;
+pub async fn paused_members_serve_no_stale_reads(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let ledger = Ledger::start("paused", &addresses(&cluster), WRITERS);
-    for round in 0..2 * scene.campaign {
+    for round in 0..2 * ctx.scale {
         let leader = cluster.leader().await?;
         let at = if round % 2 == 0 { (leader + 1) % 3 } else { leader };
         ledger.wait_progress(PUTS_BETWEEN).await?;
@@ -212,17 +212,18 @@ pub async fn paused_members_serve_no_stale_reads(scene: Scene) -> Result<Verdict
         let awake = cluster.client((at + 1) % 3);
         ledger.wait_progress(PUTS_BETWEEN).await?;
         let value = format!("round {round}");
-        let put = cluster.members[(at + 1) % 3].wait_answer(async || awake.put("k", &value).await);
+        let put =
+            cluster.members[(at + 1) % 3].retry_until_ok(async || awake.put("k", &value).await);
         put.await?;
         cluster.members[at].resume()?;
         let woken = cluster.client(at);
-        let read = cluster.members[at].wait_answer(async || woken.get("k").await).await?;
+        let read = cluster.members[at].retry_until_ok(async || woken.get("k").await).await?;
         ensure!(
             read.kvs.first().is_some_and(|kv| kv.value == value),
             "stale: {read:?}, not {value}"
         );
     }
-    settle(&scene, &cluster, ledger).await?;
+    settle(&ctx, &cluster, ledger).await?;
     Ok(Verdict::Passed)
 }
 
@@ -231,10 +232,10 @@ const MISSED_PUTS: u64 = 8_000;
 const SNAPSHOT_COUNT: u64 = 100;
 
 /// A member that lags beyond the other members' logs receives a snapshot, even under load.
-pub async fn lagging_member_receives_snapshot(scene: Scene) -> Result<Verdict> {
+pub async fn lagging_member_receives_snapshot(ctx: TestContext) -> Result<Verdict> {
     let mut plan =
-        Plan::new(scene.subject, 3, &scene.directory).flag("snapshot-count", SNAPSHOT_COUNT);
-    if scene.subject == Program::Etcd {
+        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
+    if ctx.subject == Program::Etcd {
         plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
     }
     let mut cluster = plan.start().await?;
@@ -245,12 +246,12 @@ pub async fn lagging_member_receives_snapshot(scene: Scene) -> Result<Verdict> {
         (0..3).filter(|&at| at != behind).map(|at| cluster.members[at].address.clone()).collect();
     let ledger = Ledger::start("missed", &up, 64);
     ledger.wait_progress(MISSED_PUTS).await?;
-    until_left_behind(&cluster, behind, last_index).await?;
+    wait_until_purged(&cluster, behind, last_index).await?;
     cluster.members[behind].start().await?;
     let client = cluster.client(behind);
-    cluster.members[behind].wait_answer(async || client.get("any").await).await?;
+    cluster.members[behind].retry_until_ok(async || client.get("any").await).await?;
     ledger.wait_progress(PUTS_BETWEEN).await?;
-    settle(&scene, &cluster, ledger).await?;
+    settle(&ctx, &cluster, ledger).await?;
     ensure!(got_snapshot(&cluster.members[behind].log()), "the member received no snapshot");
     // Restart from the installed snapshot.
     cluster.members[behind].kill();
@@ -270,8 +271,8 @@ const BIG_PUTS_MAX: usize = 3_000;
 
 /// A member with a full disk stops acknowledging writes and logs the reason, while the others
 /// continue. It catches up after space is freed and it is restarted.
-pub async fn member_recovers_from_full_disk(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 3, &scene.directory).prepare()?;
+pub async fn member_recovers_from_full_disk(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
     let full = 2;
     let directory = cluster.members[full].data_directory.clone();
     let mount = match Mount::tmpfs(&directory, DISK_MIB) {
@@ -287,17 +288,17 @@ pub async fn member_recovers_from_full_disk(scene: Scene) -> Result<Verdict> {
     fill(&ballast)?;
     let value = "v".repeat(BIG_VALUE_BYTES);
     let mut puts = 0;
-    while !says_why(&cluster.members[full].log()) {
+    while !logs_disk_full(&cluster.members[full].log()) {
         let key = format!("big/{}", puts % 50);
         let put = within(REQUEST_TIMEOUT, others.put(&key, &value)).await;
         // If the leader's disk is the full one, the outcome of an in-flight put is unknown.
-        if !says_why(&cluster.members[full].log()) {
+        if !logs_disk_full(&cluster.members[full].log()) {
             put.with_context(|| format!("put {puts}, with one full member of three"))?;
         }
         puts += 1;
         ensure!(puts < BIG_PUTS_MAX, "the member has not noticed that its disk is full");
     }
-    scene.note(format!("full after {puts} puts"));
+    ctx.note(format!("full after {puts} puts"));
     let response =
         within(REQUEST_TIMEOUT, cluster.client(full).put("k", "through the full member")).await;
     ensure!(response.is_err(), "a member that cannot write acknowledged: {response:?}");
@@ -320,7 +321,7 @@ pub async fn member_recovers_from_full_disk(scene: Scene) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-pub(super) fn says_why(log: &str) -> bool {
+pub(super) fn logs_disk_full(log: &str) -> bool {
     log.to_lowercase().contains("no space left on device")
 }
 
@@ -361,11 +362,11 @@ pub(super) fn fill(path: &Path) -> Result<()> {
 
 /// A transaction that deletes a key and then puts it with `ignore_value` crashes etcd 3.7.1, again
 /// on every restart. Instar responds and keeps running.
-pub async fn txn_that_crashes_etcd_is_handled(scene: Scene) -> Result<Verdict> {
-    if !scene.is_instar() {
+pub async fn txn_that_crashes_etcd_is_handled(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
         return Ok(Verdict::Passed);
     }
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     client.put("k", "v").await?;
     let delete = pb::DeleteRangeRequest {
@@ -377,7 +378,7 @@ pub async fn txn_that_crashes_etcd_is_handled(scene: Scene) -> Result<Verdict> {
     let ops = [Request::RequestDeleteRange(delete), Request::RequestPut(put)];
     let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
     let response = client.txn(pb::TxnRequest { success, ..Default::default() }).await;
-    scene.note(format!("response: {:?}", response.as_ref().map_err(Status::message)));
+    ctx.note(format!("response: {:?}", response.as_ref().map_err(Status::message)));
     let started = Instant::now();
     client.put("k", "still here").await.context("put after the transaction")?;
     ensure!(started.elapsed() < REQUEST_TIMEOUT, "the put took {:?}", started.elapsed());

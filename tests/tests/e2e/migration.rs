@@ -10,14 +10,14 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{
-    Cluster, Member, POLL_EVERY, Plan, Program, etcd_programs, free_port, instarctl,
+    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, etcd_programs, free_port, instarctl,
 };
 
-use super::restoring::{
-    AS_ROOT, Content, compact, delete, etcdctl, migrate_arguments, protect, restored, run,
+use super::restore::{
+    AS_ROOT, Content, compact, delete, enable_auth, etcdctl, migrate_arguments, restored, run,
     run_checked, save,
 };
 
@@ -84,28 +84,28 @@ async fn revision(client: &Client) -> Result<i64> {
 
 /// Reports the duration of each step.
 struct Steps<'a> {
-    scene: &'a Scene,
+    ctx: &'a TestContext,
     started: Instant,
 }
 
 impl Steps<'_> {
     fn done(&mut self, what: &str) {
-        self.scene.note(format!("{what}: {:.1} s", self.started.elapsed().as_secs_f64()));
+        self.ctx.note(format!("{what}: {:.1} s", self.started.elapsed().as_secs_f64()));
         self.started = Instant::now();
     }
 }
 
 /// A large store has the same content after moving from etcd to Instar, by either method, and back
 /// to etcd.
-pub async fn round_trip_preserves_content(scene: Scene) -> Result<Verdict> {
+pub async fn round_trip_preserves_content(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
-    let mut steps = Steps { scene: &scene, started: Instant::now() };
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
+    let mut steps = Steps { ctx: &ctx, started: Instant::now() };
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     let past = write_history(&old).await?;
     steps.done(&format!("write {KEYS} keys"));
@@ -116,7 +116,7 @@ pub async fn round_trip_preserves_content(scene: Scene) -> Result<Verdict> {
         }
         Ok::<(), anyhow::Error>(())
     };
-    let (migrated, _) = migrate(&etcd, &scene.directory.join("migrated"), &[], write).await?;
+    let (migrated, _) = migrate(&etcd, &ctx.directory.join("migrated"), &[], write).await?;
     steps.done("migrate etcd to Instar");
     let expected = Content::of(&old, past).await?;
     let is_leased = |lease: &&(i64, i64, Vec<Vec<u8>>)| !lease.2.is_empty();
@@ -127,18 +127,18 @@ pub async fn round_trip_preserves_content(scene: Scene) -> Result<Verdict> {
     Content::of(&migrated.client(0), past).await?.must_equal(&expected).context("migrated")?;
     steps.done("compare the clusters");
 
-    let backup = scene.directory.join("etcd.db");
+    let backup = ctx.directory.join("etcd.db");
     save(&etcd, &backup).await?;
     let from_backup =
-        restored(Program::Instar, 1, &scene.directory.join("there"), &backup, &[]).await?;
+        restored(Program::Instar, 1, &ctx.directory.join("there"), &backup, &[]).await?;
     Content::of(&from_backup.client(0), past).await?.must_equal(&expected).context("restored")?;
     steps.done("restore an etcd backup into Instar");
 
-    let backup = scene.directory.join("instar.db");
+    let backup = ctx.directory.join("instar.db");
     let endpoint = format!("--endpoints={}", migrated.members[0].address);
     let words = [endpoint, "snapshot".into(), "save".into(), backup.display().to_string()];
     run_checked(&instarctl()?, &words).await?;
-    let back = restored(Program::Etcd, 1, &scene.directory.join("back"), &backup, &[]).await?;
+    let back = restored(Program::Etcd, 1, &ctx.directory.join("back"), &backup, &[]).await?;
     Content::of(&back.client(0), past).await?.must_equal(&expected).context("back in etcd")?;
     steps.done("restore an Instar backup into etcd");
     check_further_writes(
@@ -157,14 +157,14 @@ pub(super) async fn migrate(
     flags: &[&str],
     write: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<(Cluster, String)> {
-    let mut new = Plan::new(Program::Instar, 1, directory).prepare()?;
+    let mut new = ClusterSpec::new(Program::Instar, 1, directory).prepare()?;
     let (program, mut words) = (instarctl()?, migrate_arguments(old, &new, true));
     words.extend(flags.iter().map(|flag| (*flag).to_owned()));
     let migration = tokio::spawn(async move { run(&program, &words).await });
     let is_created = |member: &Member| member.data_directory.join("member").exists();
     while !is_created(&new.members[0]) {
         ensure!(!migration.is_finished(), "{:?}", migration.await??);
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     write().await?;
     new.start_all().await?;
@@ -175,29 +175,29 @@ pub(super) async fn migrate(
 
 /// `migrate --drop-auth` works on a cluster with authentication enabled. It must not try to log in
 /// to the new cluster, which has no users.
-pub async fn drop_auth_omits_users(scene: Scene) -> Result<Verdict> {
+pub async fn drop_auth_omits_users(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    if !scene.is_instar() {
+    if !ctx.is_instar() {
         return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
     }
-    let etcd = Plan::new(Program::Etcd, 1, &scene.directory.join("etcd")).start().await?;
+    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     etcd.client(0).put("k", "saved").await?;
-    protect(&etcd).await?;
+    enable_auth(&etcd).await?;
     let write = async || etcdctl(&etcd, &["put", "k", "replayed", AS_ROOT]).await.map(drop);
     let flags = [AS_ROOT, "--drop-auth"];
-    let (migrated, _) = migrate(&etcd, &scene.directory.join("migrated"), &flags, write).await?;
+    let (migrated, _) = migrate(&etcd, &ctx.directory.join("migrated"), &flags, write).await?;
     let found = migrated.client(0).get("k").await?.kvs;
     ensure!(found.len() == 1 && found[0].value == "replayed", "{found:?}");
     Ok(Verdict::Passed)
 }
 
 /// `migrate` fails with an error, rather than hanging, if the old cluster does not respond.
-pub async fn unresponsive_source_is_reported(scene: Scene) -> Result<Verdict> {
+pub async fn unresponsive_source_is_reported(ctx: TestContext) -> Result<Verdict> {
     let silent = TcpListener::bind("127.0.0.1:0")?;
     for address in [format!("127.0.0.1:{}", free_port()), silent.local_addr()?.to_string()] {
-        let data = scene.directory.join("new");
+        let data = ctx.directory.join("new");
         let words = [
             "migrate".to_owned(),
             "127.0.0.1:1".to_owned(),

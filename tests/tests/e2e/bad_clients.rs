@@ -9,9 +9,9 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::within;
-use tests::cluster::{Cluster, Plan};
+use tests::cluster::{Cluster, ClusterSpec};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -70,10 +70,10 @@ async fn check_still_serving(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Sends garbage at every layer: TCP, HTTP/2 frames, gRPC frames and protobuf.
-pub async fn bytes_that_are_no_message(scene: Scene) -> Result<Verdict> {
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+pub async fn garbage_is_rejected(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = cluster.members[0].address.clone();
-    let mut random = StdRng::seed_from_u64(scene.seed);
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let mut garbage = |length| {
         let mut bytes = vec![0; length];
         random.fill_bytes(&mut bytes);
@@ -81,15 +81,15 @@ pub async fn bytes_that_are_no_message(scene: Scene) -> Result<Verdict> {
     };
     send_garbage(&address, &CLIENT_METHODS, &mut garbage).await?;
     check_still_serving(&mut cluster).await?;
-    if scene.is_instar() {
+    if ctx.is_instar() {
         let url = cluster.members[0].peer_url();
         let peers = url.trim_start_matches("http://");
         send_garbage(peers, &PEER_METHODS, &mut garbage).await.context("the peer port")?;
         check_still_serving(&mut cluster).await?;
     }
     let depth = deep_txn(5_000);
-    let response = raw::grpc_answer(&address, "/etcdserverpb.KV/Txn", raw::framed(&depth)).await?;
-    scene.note(format!("transaction nested 5,000 deep: {response}"));
+    let response = raw::grpc_status(&address, "/etcdserverpb.KV/Txn", raw::framed(&depth)).await?;
+    ctx.note(format!("transaction nested 5,000 deep: {response}"));
     ensure!(!response.starts_with("0 "), "a transaction nested 5,000 deep was accepted");
     check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)
@@ -120,7 +120,7 @@ async fn send_garbage(
                 _ => body[0] = 1,
             }
             let path = format!("/{method}");
-            let response = raw::grpc_answer(address, &path, body.into());
+            let response = raw::grpc_status(address, &path, body.into());
             let response = response.await.with_context(|| format!("{path}, round {round}"))?;
             ensure!(round != 2 || !response.starts_with("0 "), "{path} accepted a 4 GiB message");
         }
@@ -170,9 +170,9 @@ fn deep_txn(depth: usize) -> Vec<u8> {
 
 /// Many concurrent oversized requests are rejected with etcd's status codes, and memory stays
 /// bounded.
-pub async fn oversized_requests(scene: Scene) -> Result<Verdict> {
+pub async fn oversized_requests_are_rejected(ctx: TestContext) -> Result<Verdict> {
     const CONCURRENCY: usize = 64;
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let mut rejected = tokio::task::JoinSet::new();
     for at in 0..CONCURRENCY {
         let client = cluster.client(0);
@@ -187,14 +187,14 @@ pub async fn oversized_requests(scene: Scene) -> Result<Verdict> {
         ensure!(allowed.contains(&status.code()), "unexpected status: {status}");
     }
     let resident = cluster.members[0].resident_bytes()?;
-    scene.note(format!("{} MiB resident after {CONCURRENCY} oversized puts", resident / MIB));
-    ensure!(!scene.is_instar() || resident < 600 * MIB, "memory is not bounded");
+    ctx.note(format!("{} MiB resident after {CONCURRENCY} oversized puts", resident / MIB));
+    ensure!(!ctx.is_instar() || resident < 600 * MIB, "memory is not bounded");
     check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
 /// Holds many idle connections. Half send nothing, and half send only the HTTP/2 preface.
-pub async fn idle_connections(scene: Scene) -> Result<Verdict> {
+pub async fn idle_connections_use_little_memory(ctx: TestContext) -> Result<Verdict> {
     const WANTED: u64 = 10_000;
     /// Headroom for the other open files of this process.
     const OTHER_FILES: u64 = 200;
@@ -205,7 +205,7 @@ pub async fn idle_connections(scene: Scene) -> Result<Verdict> {
         let reason = format!("the limit on open files is {raised}, too low for {WANTED} clients");
         return Ok(Verdict::Skipped(reason));
     }
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     check_still_serving(&mut cluster).await?;
     let before = cluster.members[0].resident_bytes()?;
     let mut idle = Vec::new();
@@ -220,9 +220,9 @@ pub async fn idle_connections(scene: Scene) -> Result<Verdict> {
     check_still_serving(&mut cluster).await?;
     let after = cluster.members[0].resident_bytes()?;
     let per_connection = after.saturating_sub(before) / WANTED;
-    scene.note(format!("{WANTED} idle connections, {} KiB each", per_connection / 1024));
+    ctx.note(format!("{WANTED} idle connections, {} KiB each", per_connection / 1024));
     ensure!(
-        !scene.is_instar() || per_connection < 64 * 1024,
+        !ctx.is_instar() || per_connection < 64 * 1024,
         "{per_connection} bytes per idle connection"
     );
     drop(idle);
@@ -231,13 +231,13 @@ pub async fn idle_connections(scene: Scene) -> Result<Verdict> {
 }
 
 /// Clients that request large responses and never read them.
-pub async fn a_client_that_never_reads(scene: Scene) -> Result<Verdict> {
+pub async fn unread_responses_use_bounded_memory(ctx: TestContext) -> Result<Verdict> {
     const VALUE_BYTES: usize = 1_000_000;
     const VALUES: usize = 16;
     const CONNECTIONS: usize = 8;
     /// Requests per connection. Each response is 16 MB.
     const REQUESTS: usize = 50;
-    let mut cluster = Plan::new(scene.subject, 1, &scene.directory).start().await?;
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for at in 0..VALUES {
         client.put(&format!("big/{at}"), &"v".repeat(VALUE_BYTES)).await?;
@@ -270,7 +270,7 @@ pub async fn a_client_that_never_reads(scene: Scene) -> Result<Verdict> {
     let request_count = held.len();
     // Add a client that does not even read from its socket.
     let mut non_reader = TcpStream::connect(&address).await?;
-    let mut random = StdRng::seed_from_u64(scene.seed);
+    let mut random = StdRng::seed_from_u64(ctx.seed);
     let request =
         format!("GET /health HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", random.random::<u64>());
     let flood = Bytes::from(request.repeat(20_000));
@@ -280,12 +280,12 @@ pub async fn a_client_that_never_reads(scene: Scene) -> Result<Verdict> {
         check_still_serving(&mut cluster).await?;
     }
     let after = cluster.members[0].resident_bytes()?;
-    scene.note(format!(
+    ctx.note(format!(
         "{request_count} unread responses of 16 MB: {} MiB resident, {} before",
         after / MIB,
         before / MIB
     ));
-    ensure!(!scene.is_instar() || after < before + 1500 * MIB, "memory is not bounded");
+    ensure!(!ctx.is_instar() || after < before + 1500 * MIB, "memory is not bounded");
     drop(held);
     check_still_serving(&mut cluster).await?;
     Ok(Verdict::Passed)

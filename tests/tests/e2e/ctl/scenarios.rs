@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use bolt::{Database, Writer};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tests::case::{Scene, Verdict};
-use tests::cluster::Plan;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::ClusterSpec;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
@@ -21,8 +21,8 @@ use super::runner::{Side, finish, sides};
 const LINE_TIMEOUT: Duration = Duration::from_secs(15);
 
 macro_rules! both {
-    ($scene:expr) => {
-        match sides(&$scene.directory).await? {
+    ($ctx:expr) => {
+        match sides(&$ctx.directory).await? {
             Ok(sides) => sides,
             Err(reason) => return Ok(Verdict::Skipped(reason)),
         }
@@ -81,8 +81,8 @@ async fn wait_for_storage_version(side: &Side) -> Result<()> {
 
 /// `--endpoints` accepts a trailing comma, a quoted endpoint, and a port without a host, as in
 /// etcdctl.
-pub async fn endpoints_are_read_the_same(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = both!(scene);
+pub async fn endpoint_parsing_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = both!(ctx);
     for side in [&etcd, &ours] {
         let address = side.address();
         let port = address.rsplit(':').next().context("no port")?;
@@ -105,8 +105,8 @@ pub async fn endpoints_are_read_the_same(scene: Scene) -> Result<Verdict> {
 
 /// Both sets of tools report the same about an etcd snapshot, as saved by `instarctl` and as
 /// rewritten by `bolt`. etcdutl can restore the rewritten file.
-pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = both!(scene);
+pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = both!(ctx);
     for side in [&etcd, &ours] {
         for n in 0..300 {
             side.run(&["put", &format!("key/{n}"), &"v".repeat(n * 7)]).await?;
@@ -116,19 +116,19 @@ pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
         side.run(&["del", "key/8"]).await?;
     }
     wait_for_storage_version(&ours).await?;
-    let path = scene.directory.join("saved.db");
+    let path = ctx.directory.join("saved.db");
     let path = path.to_str().context("a path")?;
     let saved = ours.run(&["snapshot", "save", path]).await?;
     let expected = format!("Snapshot saved at {path}\nServer version 3.7.0\n");
     ensure!(saved.stdout == expected.as_bytes(), "{saved:?}");
     // etcdutl's hashkv writes to the file that it reads.
-    let untouched = scene.directory.join("untouched.db");
+    let untouched = ctx.directory.join("untouched.db");
     std::fs::copy(path, &untouched)?;
     let untouched = untouched.to_str().context("a path")?;
-    let rewritten = scene.directory.join("rewritten.db");
+    let rewritten = ctx.directory.join("rewritten.db");
     let rewritten = rewritten.to_str().context("a path")?;
     rewrite(path, rewritten)?;
-    let missing = scene.directory.join("missing.db");
+    let missing = ctx.directory.join("missing.db");
     let missing = missing.to_str().context("a path")?;
     for format in ["simple", "json", "fields", "table", "protobuf", "xml"] {
         for command in [
@@ -159,21 +159,20 @@ pub async fn files_are_read_the_same(scene: Scene) -> Result<Verdict> {
         let printed = text(&ours.run_on_files(invalid).await?);
         ensure!(expected == printed, "etcdutl {invalid:?}\n{expected}\n---\n{printed}");
     }
-    let restored = scene.directory.join("restored");
+    let restored = ctx.directory.join("restored");
     let restored = restored.to_str().context("a path")?;
     let restore = ["snapshot", "restore", "--skip-hash-check", rewritten, "--data-dir", restored];
     let restored = etcd.run_on_files(&restore).await?;
     ensure!(restored.status.success(), "{restored:?}");
-    let expected =
-        restore_and_defragment(&etcd, untouched, &scene.directory.join("theirs")).await?;
-    let actual = restore_and_defragment(&ours, untouched, &scene.directory.join("own")).await?;
+    let expected = restore_and_defragment(&etcd, untouched, &ctx.directory.join("theirs")).await?;
+    let actual = restore_and_defragment(&ours, untouched, &ctx.directory.join("own")).await?;
     ensure!(expected == actual, "etcdutl: {expected:#?}\nours: {actual:#?}");
     Ok(Verdict::Passed)
 }
 
 /// Keys in command-line arguments may be arbitrary bytes, not only UTF-8.
-pub async fn words_of_any_bytes(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = both!(scene);
+pub async fn arguments_may_be_non_utf8(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = both!(ctx);
     let lines: [&[&[u8]]; 8] = [
         &[b"put", b"\xff", b"v\x80\xc3"],
         &[b"put", b"\xff\xff", b"\xf0\x9f"],
@@ -250,8 +249,8 @@ async fn watched(side: &Side, flags: &[&str], lines: usize) -> Result<Vec<String
 }
 
 /// The watches start at a past revision, so their output does not depend on timing.
-pub async fn watches_print_the_same(scene: Scene) -> Result<Verdict> {
-    let sides = both!(scene);
+pub async fn watch_output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
+    let sides = both!(ctx);
     let mut seen = Vec::new();
     for side in &sides {
         for (key, value) in [("w/1", "a"), ("w/2", "b"), ("w/1", "c")] {
@@ -296,8 +295,8 @@ async fn interactive(side: &Side) -> Result<Vec<String>> {
 }
 
 /// etcdctl and instarctl exclude each other on a lock and in an election, whichever comes first.
-pub async fn locks_and_elections(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = both!(scene);
+pub async fn locks_and_elections_interoperate(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = both!(ctx);
     // Both use the same server.
     let start_ours = |args: &[&str]| {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
@@ -342,8 +341,8 @@ pub async fn locks_and_elections(scene: Scene) -> Result<Verdict> {
 }
 
 /// Scripts pipe passwords into etcdctl, so the password prompt must work without a terminal.
-pub async fn passwords_come_through_a_pipe(scene: Scene) -> Result<Verdict> {
-    let sides = both!(scene);
+pub async fn passwords_are_read_from_a_pipe(ctx: TestContext) -> Result<Verdict> {
+    let sides = both!(ctx);
     let lines: [(&[&str], &[u8]); 6] = [
         (&["user", "add", "alice"], b"secret\nsecret\n"),
         (&["user", "add", "bob"], b"secret\nother\n"),
@@ -366,9 +365,9 @@ pub async fn passwords_come_through_a_pipe(scene: Scene) -> Result<Verdict> {
 
 /// `make-mirror` copies keys and later changes from etcd to Instar, and from Instar to a second
 /// etcd.
-pub async fn a_mirror_follows(scene: Scene) -> Result<Verdict> {
-    let [etcd, ours] = both!(scene);
-    let between = Plan::new(scene.subject, 1, &scene.directory.join("between")).start().await?;
+pub async fn mirror_copies_keys_and_changes(ctx: TestContext) -> Result<Verdict> {
+    let [etcd, ours] = both!(ctx);
+    let between = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("between")).start().await?;
     let between = &between.members[0].address;
     for (from, to) in [(etcd.address(), between.as_str()), (between, ours.address())] {
         check_mirror(&ours, from, to).await.with_context(|| format!("from {from} to {to}"))?;

@@ -7,9 +7,9 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request;
 use proto::grpc::health::v1::HealthCheckRequest;
-use tests::case::{Scene, Verdict};
+use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, Member, Plan, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, etcd_programs};
 use tests::differential::Call;
 use tonic::Status;
 
@@ -25,19 +25,19 @@ const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 const ENVELOPE_BYTES_MAX: usize = 64;
 
 /// Starts a single-member etcd and a single-member cluster of the server under test, in that order.
-async fn start_both(scene: &Scene) -> Result<[Cluster; 2]> {
-    let start = |program, name| Plan::new(program, 1, &scene.directory.join(name)).start();
+async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
+    let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
     let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     Ok([etcd, subject])
 }
 
 /// Requests at and beyond each limit get the same responses as from etcd.
-pub async fn limits_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn limits_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     let [etcd, subject] = clusters.each_ref().map(|cluster| cluster.client(0));
     let mut calls = Vec::new();
     let grpc_limit = MAX_REQUEST_BYTES + GRPC_OVERHEAD_BYTES;
@@ -155,11 +155,11 @@ async fn cluster_view(client: &Client) -> Result<ClusterView> {
 }
 
 /// Status, MemberList and Health match etcd, and so do calls to unknown methods and services.
-pub async fn status_and_members_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn status_and_members_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     wait_cluster_version(&clusters).await?;
     let etcd = cluster_view(&clusters[0].client(0)).await.context("etcd")?;
     let subject = cluster_view(&clusters[1].client(0)).await.context("the subject")?;
@@ -167,7 +167,7 @@ pub async fn status_and_members_match_etcd(scene: Scene) -> Result<Verdict> {
     let address = &clusters[1].members[0].address;
     for path in ["/etcdserverpb.KV/NoSuchMethod", "/no.such.Service/Method"] {
         let addresses = [&clusters[0].members[0].address, address];
-        let [etcd, subject] = addresses.map(|at| raw::grpc_answer(at, path, raw::framed(&[])));
+        let [etcd, subject] = addresses.map(|at| raw::grpc_status(at, path, raw::framed(&[])));
         let (etcd, subject) = tokio::try_join!(etcd, subject)?;
         ensure!(etcd == subject, "{path}\n  etcd: {etcd}\n  here: {subject}");
     }
@@ -188,17 +188,17 @@ pub async fn wait_cluster_version(clusters: &[Cluster]) -> Result<()> {
             }
             other => other,
         };
-        member.wait_answer(settled).await?;
+        member.retry_until_ok(settled).await?;
     }
     Ok(())
 }
 
 /// The HTTP endpoints respond like etcd's.
-pub async fn http_endpoints_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn http_endpoints_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let clusters = start_both(&scene).await?;
+    let clusters = start_both(&ctx).await?;
     wait_cluster_version(&clusters).await?;
     let paths = [
         "/version",
@@ -240,7 +240,7 @@ pub async fn http_endpoints_match_etcd(scene: Scene) -> Result<Verdict> {
     // gRPC still works on the same port.
     let request = raw::framed(Bytes::new().as_ref());
     let status =
-        raw::grpc_answer(&clusters[1].members[0].address, "/etcdserverpb.KV/Range", request);
+        raw::grpc_status(&clusters[1].members[0].address, "/etcdserverpb.KV/Range", request);
     ensure!(status.await?.starts_with("3 "), "an empty range is an invalid argument");
     Ok(Verdict::Passed)
 }
@@ -298,13 +298,13 @@ async fn set_alarm(cluster: &Cluster, alarm: pb::AlarmType, action: AlarmAction)
 }
 
 /// Health checks match etcd's on a learner, under each alarm, and without a leader.
-pub async fn health_checks_match_etcd(scene: Scene) -> Result<Verdict> {
+pub async fn health_checks_match_etcd(ctx: TestContext) -> Result<Verdict> {
     if let Err(reason) = etcd_programs() {
         return Ok(Verdict::Skipped(reason));
     }
-    let start = |program, name| Plan::new(program, 2, &scene.directory.join(name)).start();
+    let start = |program, name| ClusterSpec::new(program, 2, &ctx.directory.join(name)).start();
     let (mut etcd, mut subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(scene.subject, "subject"))?;
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     let (learner, other) = tokio::try_join!(etcd.grow(0, true), subject.grow(0, true))?;
     compare_health("a learner", [&etcd.members[learner], &subject.members[other]]).await?;
     for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {
@@ -323,7 +323,7 @@ pub async fn health_checks_match_etcd(scene: Scene) -> Result<Verdict> {
             Ok(status) if status.leader != 0 => Err(Status::unavailable("there is a leader")),
             other => other,
         };
-        cluster.members[0].wait_answer(has_no_leader).await?;
+        cluster.members[0].retry_until_ok(has_no_leader).await?;
     }
     compare_health("no leader", [&etcd.members[0], &subject.members[0]]).await?;
     Ok(Verdict::Passed)

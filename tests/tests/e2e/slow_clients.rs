@@ -6,8 +6,8 @@ use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use tests::case::{Scene, Verdict};
-use tests::cluster::{Plan, Program};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{ClusterSpec, Program};
 
 use crate::raw;
 
@@ -16,8 +16,8 @@ const VALUE_BYTES: usize = 1_000_000;
 /// The client grants no flow-control window beyond the first 64 KiB, so the deadline expires in the
 /// middle of the value. At that point grpc-go reports trailers as `Internal: unexpected EOF`, and a
 /// reset with CANCEL as `DeadlineExceeded`.
-pub async fn a_deadline_within_a_message_resets_the_stream(scene: Scene) -> Result<Verdict> {
-    let cluster = Plan::new(Program::Instar, 1, &scene.directory).start().await?;
+pub async fn deadline_mid_message_resets_the_stream(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(Program::Instar, 1, &ctx.directory).start().await?;
     let address = &cluster.members[0].address;
     cluster.client(0).put("key", &"v".repeat(VALUE_BYTES)).await?;
     let range = pb::RangeRequest { key: "key".into(), ..Default::default() }.encode_to_vec();
