@@ -1,9 +1,10 @@
-//! Rules about the sources that no compiler checks: who may use whom, who may name which crate, and how
-//! long things may be. Each rule stands with its reason; an exception stands with its own.
+//! Source rules that the compiler does not check: layers, import cycles, foreign crates, lengths,
+//! and generated files. Every exception is listed with its reason.
 
 mod bindings;
 mod deployment;
 mod functions;
+mod imports;
 mod layers;
 mod limits;
 mod picture;
@@ -15,45 +16,44 @@ use std::process::Command;
 
 use source::Source;
 
-/// The longest a file of Rust may be. Those that are longer are listed with the reason.
+/// The length limit of a Rust file.
 const FILE_LINES_MAX: usize = 800;
 const LONG_FILES: [(&str, &str); 0] = [];
 /// A function must fit a screen.
 const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FUNCTIONS: [(&str, &str); 1] = [(
     "host/src/api/tests/grpc.rs::what_is_no_grpc_is_refused_as_grpc_go_does",
-    "one table of requests and the answers to them",
+    "one table of requests and responses",
 )];
-/// The map of the project is read in one sitting.
+/// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
-/// Where `unsafe` is, and why it has to be.
+/// The files that may use `unsafe`.
 const UNSAFE_FILES: [(&str, &str); 4] = [
-    ("host/src/allocator.rs", "allocators are unsafe by their nature"),
-    ("guest-kv/src/arena.rs", "allocators are unsafe by their nature"),
+    ("host/src/allocator.rs", "an allocator"),
+    ("guest-kv/src/arena.rs", "an allocator"),
     (
-        "host/src/runtime/cache.rs",
+        "host/src/runtime/engine/cache.rs",
         "wasmtime cannot check a compiled artefact; its digest is checked",
     ),
-    ("host/tests/hostile/kv/src/lib.rs", "a machine that breaks the contract breaks Rust's rules"),
+    ("tests/hostile/kv/src/lib.rs", "it violates the WIT interface on purpose"),
 ];
-/// Ways to read the wall clock, in the library and in the crate `time`.
+/// Ways to read the wall clock, in `std` and in the crate `time`.
 const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
-/// Where the server does so, and why that is harmless.
+/// The server's files that may read it.
 const WALL_CLOCK_FILES: [(&str, &str); 6] = [
-    ("host/src/api/cluster.rs", "etcd makes the time a part of an added member's id"),
-    ("host/src/api/spans.rs", "a span says when"),
-    ("host/src/api/tokens/jwt.rs", "a JWT says until when it is good, for whoever reads it"),
-    ("host/src/logging/mod.rs", "a line of the log says when"),
-    ("host/src/logging/rotation.rs", "the name of a log that is put aside says when"),
-    ("host/src/tls/self_signed.rs", "a certificate says from when on it is valid"),
+    ("host/src/api/services/cluster.rs", "etcd derives a new member's ID from the time"),
+    ("host/src/api/grpc/otel.rs", "span timestamps"),
+    ("host/src/api/auth/tokens/jwt.rs", "a JWT has an absolute expiry time"),
+    ("host/config/src/logging/mod.rs", "log timestamps"),
+    ("host/config/src/logging/rotation.rs", "the names of rotated log files"),
+    ("host/net/src/tls/self_signed.rs", "a certificate's validity period"),
 ];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
 }
 
-/// The files that git knows, relative to the root; without git (a source archive), every file that is
-/// not built.
+/// The files that git tracks, relative to the root. Without git, all files outside `target`.
 fn tracked() -> Vec<PathBuf> {
     let mut git = Command::new("git");
     let listed = git.current_dir(root()).args(["ls-files", "-z"]).output();
@@ -82,12 +82,12 @@ fn walked() -> Vec<PathBuf> {
     files
 }
 
-/// Every file of Rust that somebody has written, by its path from the root.
+/// All Rust files that are not generated.
 fn sources() -> Vec<Source> {
-    let is_written =
+    let is_source =
         |path: &PathBuf| !bindings::FILES.iter().any(|file| path == Path::new(file.path));
     let rust = tracked().into_iter().filter(|path| path.extension().is_some_and(|e| e == "rs"));
-    let rust = rust.filter(is_written);
+    let rust = rust.filter(is_source);
     let sources: Vec<Source> = rust
         .map(|path| {
             let text = fs::read_to_string(root().join(&path)).expect("a source file");
@@ -98,14 +98,14 @@ fn sources() -> Vec<Source> {
     sources
 }
 
-/// Fails with everything that breaks a rule.
+/// Fails with the list of violations, if there are any.
 fn expect_none(rule: &str, broken: &[String]) {
     assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
 }
 
-/// docs/track-record.md says of each of etcd's bugs which test would find it here.
+/// docs/track-record.md names, for each of etcd's known bugs, the test that would catch it here.
 #[test]
-fn the_track_record_names_tests_that_exist() {
+fn track_record_names_existing_tests() {
     let record = fs::read_to_string(root().join("docs/track-record.md")).expect("the record");
     let rows = record.lines().filter(|line| line.starts_with("| ")).skip(1);
     let sources = sources();
@@ -126,21 +126,45 @@ fn the_track_record_names_tests_that_exist() {
         }
     }
     assert_eq!(count, 17, "rows");
-    expect_none("tests that the track record names, and nobody wrote", &missing);
+    expect_none("the track record names tests that do not exist", &missing);
 }
 
 #[test]
-fn modules_use_only_what_stands_to_their_right() {
-    expect_none("a module uses one to its left", &layers::wrong_uses(&sources()));
+fn modules_use_only_lower_layers() {
+    expect_none("a module uses one that is not below it", &layers::wrong_uses(&sources()));
 }
 
 #[test]
-fn foreign_crates_are_named_behind_their_walls_only() {
-    expect_none("a crate is named outside of its wall", &layers::named_outside(&sources()));
+fn no_import_cycle_includes_a_subfolder() {
+    expect_none("import cycles", &imports::cycles(&sources()));
 }
 
 #[test]
-fn nothing_is_left_to_do_in_the_code() {
+fn client_does_not_depend_on_the_server() {
+    let lock = fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock");
+    let (mut open, mut reached) = (vec!["ctl"], Vec::new());
+    while let Some(name) = open.pop() {
+        reached.push(name);
+        let header = format!("\nname = \"{name}\"\n");
+        let lines =
+            lock.split("[[package]]").filter(|it| it.contains(&header)).flat_map(str::lines);
+        let needed = lines.filter_map(|line| line.strip_prefix(" \"")?.split([' ', '"']).next());
+        open.extend(needed.filter(|name| !reached.contains(name)));
+    }
+    assert!(reached.contains(&"redb"), "the lock file was not understood");
+    assert!(!reached.contains(&"host") && !reached.contains(&"wasmtime"));
+}
+
+#[test]
+fn foreign_crates_stay_in_their_modules() {
+    expect_none(
+        "a crate is named outside the modules that may use it",
+        &layers::named_outside(&sources()),
+    );
+}
+
+#[test]
+fn code_has_no_todo_markers() {
     let marks = [["FIX", "ME"], ["XX", "X:"], ["HA", "CK:"]].map(|parts| parts.concat());
     let calls = ["todo!(", "unimplemented!(", "dbg!("];
     let mut broken = Vec::new();
@@ -154,11 +178,11 @@ fn nothing_is_left_to_do_in_the_code() {
             }
         }
     }
-    expect_none("something is left to do", &broken);
+    expect_none("unfinished code", &broken);
 }
 
 #[test]
-fn unsafe_code_is_where_it_has_to_be() {
+fn unsafe_code_is_only_in_listed_files() {
     let allowed = |path: &str| UNSAFE_FILES.iter().any(|(file, _)| *file == path);
     let broken: Vec<String> = sources()
         .iter()
@@ -172,13 +196,13 @@ fn reads_wall_clock(source: &Source) -> bool {
     WALL_CLOCKS.iter().any(|clock| source.has_word(clock))
 }
 
-/// A wall clock that jumps changes nothing: leases, elections and timeouts go by one that does not.
+/// Leases, elections and timeouts use the monotonic clock, so a clock jump cannot affect them.
 #[test]
-fn the_wall_clock_decides_nothing() {
+fn wall_clock_is_only_read_in_listed_files() {
     let allowed = |path: &str| WALL_CLOCK_FILES.iter().any(|(file, _)| *file == path);
     let broken: Vec<String> = sources()
         .iter()
-        .filter(|source| source.path.starts_with("host/src/") && reads_wall_clock(source))
+        .filter(|source| source.path.starts_with("host/") && reads_wall_clock(source))
         .filter(|source| !allowed(&source.path))
         .map(|source| source.path.clone())
         .collect();
@@ -186,7 +210,7 @@ fn the_wall_clock_decides_nothing() {
 }
 
 #[test]
-fn files_and_functions_fit() {
+fn files_and_functions_are_within_length_limits() {
     let mut broken = Vec::new();
     for source in sources() {
         let lines = source.text.lines().count();
@@ -206,7 +230,7 @@ fn files_and_functions_fit() {
     expect_none("too long", &broken);
 }
 
-/// An exception that is no longer needed is taken out: the lists may only get shorter.
+/// An exception that is no longer needed must be removed.
 #[test]
 fn exceptions_are_needed() {
     let sources = sources();
@@ -234,7 +258,7 @@ fn exceptions_are_needed() {
 }
 
 #[test]
-fn every_module_says_what_it_is() {
+fn every_module_has_a_header() {
     let opens = |source: &&Source| source.text.starts_with("//!") || source.text.starts_with("#!");
     let broken: Vec<String> =
         sources().iter().filter(|source| !opens(source)).map(|s| s.path.clone()).collect();
@@ -242,15 +266,15 @@ fn every_module_says_what_it_is() {
 }
 
 #[test]
-fn the_map_is_short() {
+fn architecture_page_is_short() {
     let map = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");
     let lines = map.lines().count();
     assert!(lines <= ARCHITECTURE_LINES_MAX, "{lines} lines, {ARCHITECTURE_LINES_MAX} at most");
 }
 
-/// A path that one machine has means nothing on another.
+/// A path on one developer's host means nothing on another.
 #[test]
-fn no_path_of_a_machine_is_written_down() {
+fn no_file_has_a_host_specific_path() {
     let places =
         [["/ro", "ot/"], ["/wo", "rk/"], ["/Use", "rs/"], ["/tmp/", "wt"], ["/tmp/tar", "get"]];
     let places = places.map(|parts| parts.concat());
@@ -258,7 +282,7 @@ fn no_path_of_a_machine_is_written_down() {
     for path in tracked() {
         let Ok(text) = fs::read_to_string(root().join(&path)) else { continue };
         for (number, line) in text.lines().enumerate() {
-            // What follows a letter is a part of something longer, an address or a module's name.
+            // After a letter, it is part of a URL or a module name.
             let names = |place: &String| {
                 line.match_indices(place.as_str()).any(|(at, _)| {
                     !line[..at].ends_with(|c: char| c.is_alphanumeric() || ".-_}$/".contains(c))
@@ -269,11 +293,11 @@ fn no_path_of_a_machine_is_written_down() {
             }
         }
     }
-    expect_none("a path of one machine", &broken);
+    expect_none("a host-specific path", &broken);
 }
 
 #[test]
-fn what_is_deployed_names_what_is_there() {
+fn manifests_name_existing_flags_and_metrics() {
     let text = |path: &str| fs::read_to_string(root().join(path)).expect(path);
     let (flags, metrics) = (text("docs/flags.md"), text("docs/metrics.md"));
     let (metrics, _missing) = metrics.split_once("\n## ").expect("two lists");
@@ -294,13 +318,13 @@ fn what_is_deployed_names_what_is_there() {
     assert_eq!(deployment::unknown_metrics("etcd_no_such_bucket", metrics).len(), 1);
 }
 
-/// Run it with INSTAR_WRITE_DOCS=1 to make them anew.
+/// Run it with INSTAR_WRITE_DOCS=1 to regenerate them.
 #[test]
-fn the_bindings_are_as_the_contracts() {
+fn bindings_match_wit_files() {
     for file in &bindings::FILES {
         let (path, generated) = (root().join(file.path), file.generated(&root()));
         if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
-            fs::write(&path, &generated).expect("it can be written");
+            fs::write(&path, &generated).expect("write the file");
         }
         assert!(
             fs::read_to_string(&path).is_ok_and(|kept| kept == generated),
@@ -311,28 +335,28 @@ fn the_bindings_are_as_the_contracts() {
     }
 }
 
-/// Whoever writes a guest in another language has nothing but the contracts.
+/// The author of a guest in another language has only the WIT files.
 #[test]
-fn the_contracts_say_the_limits() {
+fn wit_files_state_the_limits() {
     for (path, phrases) in [
         ("wit/machine.wit", limits::of_machines()),
         ("wit/module/module.wit", limits::of_modules()),
     ] {
         let contract = fs::read_to_string(root().join(path)).expect(path);
         let preface = limits::preface(&contract);
-        let unsaid: Vec<String> =
+        let missing: Vec<String> =
             phrases.into_iter().filter(|phrase| !preface.contains(phrase.as_str())).collect();
-        expect_none(&format!("{path} does not say what the host's limits are"), &unsaid);
+        expect_none(&format!("{path} does not state the host's limits"), &missing);
     }
 }
 
-/// Run it with INSTAR_WRITE_DOCS=1 to draw it anew.
+/// Run it with INSTAR_WRITE_DOCS=1 to regenerate it.
 #[test]
-fn the_picture_is_as_the_tutorial() {
+fn picture_matches_tutorial() {
     let page = fs::read_to_string(root().join("docs/tutorial.md")).expect("the tutorial");
     let path = root().join("docs/images/tutorial.svg");
     if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
-        fs::write(&path, picture::drawn(&page)).expect("it can be written");
+        fs::write(&path, picture::drawn(&page)).expect("write the file");
     }
     let kept = fs::read_to_string(&path).expect("the picture");
     assert!(

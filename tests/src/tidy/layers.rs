@@ -1,151 +1,70 @@
-//! The order of the host's modules, and the walls around foreign crates.
+//! The order of the host's modules, and where foreign crates may be named.
 
-use super::source::{Source, words};
+use super::imports;
+use super::source::Source;
 
-const HOST: &str = "host/src/";
+const HOST: &str = "host/src";
 
-/// The host's modules from left to right. A module may use those to its right; those of one group may
-/// use each other.
-const LAYERS: [&[&str]; 15] = [
-    &["main", "allocator"],
+/// The host's modules, highest first. A module may use those in later groups, but not the others
+/// of its own group.
+const LAYERS: [&[&str]; 8] = [
+    &["main"],
     &["server"],
-    &["discovery"],
     &["api"],
     &["watch", "lease"],
-    &["raft"],
-    &["runtime"],
-    &["storage"],
-    &["metrics"],
-    &["tls"],
-    &["panics"],
-    &["logging"],
-    &["dns"],
-    &["config"],
-    &["limits"],
+    &["node"],
+    &["apply"],
+    &["raft", "runtime"],
+    &["metrics", "panics", "allocator"],
 ];
 
-/// Foreign crates, and the modules of the host that may name them. `api` serves clients with HTTP/2 itself;
-/// what speaks with other servers, raft's peer transport and discovery, does so through tonic.
-const WALLS: [(&[&str], &[&str]); 13] = [
+/// Foreign crates, and the modules of the host that may name them. Those that only
+/// `instar-storage` and `instar-net` need are not dependencies of the host at all.
+const WALLS: [(&[&str], &[&str]); 10] = [
     (&["hyper", "h2"], &["api"]),
-    // What tonic wants to be given a connection in.
-    (&["hyper_util"], &["api", "raft/dialling"]),
-    (
-        &["tonic"],
-        &[
-            "raft/network",
-            "raft/peer_service",
-            "raft/snapshot_stream",
-            "raft/join",
-            "raft/dialling",
-            "raft/dialogues",
-            "discovery",
-        ],
-    ),
+    // tonic takes a custom connection as a hyper type.
+    (&["hyper_util"], &["api", "raft/transport/connector"]),
+    // `api` serves clients on h2 directly. Only peers talk through tonic.
+    (&["tonic"], &["raft/transport", "raft/peer_service", "raft/join"]),
     (&["axum"], &["raft/peer_service"]),
-    // Tokens are signed with keys of the same kinds as certificates.
-    (&["rustls"], &["tls", "discovery", "api/tokens/jwt"]),
-    (&["tokio_rustls", "rcgen", "x509_parser"], &["tls"]),
-    (&["simple_dns"], &["dns"]),
+    (&["rustls", "jsonwebtoken"], &["api/auth/tokens/jwt"]),
     (&["wasmtime"], &["runtime"]),
     (&["openraft"], &["raft"]),
     (&["prometheus"], &["metrics"]),
     (&["prost_reflect", "tokio_tungstenite"], &["api"]),
-    (&["opentelemetry", "opentelemetry_sdk", "opentelemetry_otlp"], &["api/spans"]),
-    (&["redb", "imbl"], &["storage"]),
+    (&["opentelemetry", "opentelemetry_sdk", "opentelemetry_otlp"], &["api/grpc/otel"]),
 ];
-
-/// The module of the host that a file belongs to, and its place; `None` for the list of modules.
-fn place(path: &str) -> Option<(&str, usize)> {
-    let inside = path.strip_prefix(HOST)?;
-    let module = inside.split(['/', '.']).next()?;
-    (module != "lib").then(|| (module, layer(module)))
-}
 
 fn layer(module: &str) -> usize {
     let found = LAYERS.iter().position(|layer| layer.contains(&module));
-    found.unwrap_or_else(|| panic!("the host's module `{module}` has no place among the layers"))
+    found.unwrap_or_else(|| panic!("add the host's module `{module}` to LAYERS"))
 }
 
-/// Whether a file holds tests, which may use anything.
-fn is_test(path: &str) -> bool {
-    path.contains("/tests/") || path.ends_with("/tests.rs") || path.contains("/testing")
-}
-
-/// The code of a file without the tests at its end.
-fn product(source: &Source) -> &str {
-    let code = &source.code;
-    // Behind a mere declaration (`mod tests;`) the product goes on.
-    let has_body = |at: &usize| {
-        let rest = &code[*at..];
-        rest.find(['{', ';']).is_some_and(|end| rest[end..].starts_with('{'))
-    };
-    let modules = code.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at);
-    &code[..{ modules }.find(has_body).unwrap_or(code.len())]
-}
-
-/// Uses of a module by one that stands to its right.
+/// Uses of a module by one that is not above it.
 pub fn wrong_uses(sources: &[Source]) -> Vec<String> {
     let mut wrong = Vec::new();
-    for source in sources.iter().filter(|source| !is_test(&source.path)) {
-        let Some((module, own)) = place(&source.path) else { continue };
-        for used in modules_used(product(source)) {
-            let known = LAYERS.iter().any(|layer| layer.contains(&used));
-            if known && layer(used) < own {
-                wrong.push(format!("{}: {module} uses {used}", source.path));
-            }
-        }
+    for (module, used) in imports::graph(sources) {
+        let Some(own) = module.get(1).filter(|_| module[0] == HOST) else { continue };
+        let others = used.iter().filter_map(|used| used.get(1)).filter(|other| *other != own);
+        let above = others.filter(|other| layer(other) <= layer(own));
+        wrong.extend(above.map(|other| format!("{} uses {other}", module.join("/"))));
     }
     wrong
-}
-
-/// What follows `crate::` (or `host::` in the program), one name or a list of them.
-fn modules_used(code: &str) -> Vec<&str> {
-    let mut used = Vec::new();
-    for start in ["crate::", "host::"] {
-        for (at, _) in code.match_indices(start) {
-            let rest = &code[at + start.len()..];
-            match rest.strip_prefix('{') {
-                None => used.extend(words(rest).next()),
-                Some(list) => used.extend(first_names(list)),
-            }
-        }
-    }
-    used
-}
-
-/// The first name of each path in `{a::b, c::{d, e}}`, without the first brace.
-fn first_names(list: &str) -> Vec<&str> {
-    let (mut depth, mut begin, mut names) = (0, 0, Vec::new());
-    for (at, c) in list.char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => {
-                names.extend(words(&list[begin..at]).next());
-                break;
-            }
-            '}' => depth -= 1,
-            ',' if depth == 0 => {
-                names.extend(words(&list[begin..at]).next());
-                begin = at + 1;
-            }
-            _ => {}
-        }
-    }
-    names
 }
 
 /// Foreign crates that are named where they must not be.
 pub fn named_outside(sources: &[Source]) -> Vec<String> {
     let mut wrong = Vec::new();
-    for source in sources.iter().filter(|source| !is_test(&source.path)) {
-        let Some(inside) = source.path.strip_prefix(HOST) else { continue };
-        for (crates, homes) in WALLS {
-            let at_home = homes.iter().any(|home| {
-                inside.strip_prefix(home).is_some_and(|rest| rest.starts_with(['/', '.']))
+    for source in sources.iter().filter(|source| !source.is_test()) {
+        let Some(inside) = source.path.strip_prefix(&format!("{HOST}/")) else { continue };
+        for (crates, allowed) in WALLS {
+            let is_allowed = allowed.iter().any(|module| {
+                inside.strip_prefix(module).is_some_and(|rest| rest.starts_with(['/', '.']))
             });
-            let named = crates.iter().filter(|name| names_crate(product(source), name));
-            wrong.extend(named.filter(|_| !at_home).map(|name| format!("{}: {name}", source.path)));
+            let named = crates.iter().filter(|name| names_crate(source.product_code(), name));
+            wrong.extend(
+                named.filter(|_| !is_allowed).map(|name| format!("{}: {name}", source.path)),
+            );
         }
     }
     wrong
@@ -166,37 +85,26 @@ mod tests {
     use super::*;
 
     fn source(path: &str, text: &str) -> Source {
-        Source::new(path.into(), text.into())
+        Source::new(format!("{HOST}/{path}"), text.into())
     }
 
     #[test]
-    fn a_use_to_the_left_is_found_in_every_form() {
-        for text in [
-            "use crate::raft::Node;",
-            "use crate::{limits, raft::{Node, Other}};",
-            "fn f() { crate::raft::f() }",
-        ] {
-            let wrong = wrong_uses(&[source("host/src/storage/log.rs", text)]);
-            assert_eq!(wrong, ["host/src/storage/log.rs: storage uses raft"], "{text}");
-            assert!(wrong_uses(&[source("host/src/api/kv.rs", text)]).is_empty());
-        }
-        let in_test = "#[cfg(test)]\nmod tests { use crate::raft::Node; }";
-        assert!(wrong_uses(&[source("host/src/storage/log.rs", in_test)]).is_empty());
-        let behind_declaration = "#[cfg(test)]\nmod tests;\nuse crate::raft::Node;";
-        assert_eq!(wrong_uses(&[source("host/src/storage/log.rs", behind_declaration)]).len(), 1);
+    fn only_lower_layers_may_be_used() {
+        let wrong = |path| {
+            let user = source(path, "use crate::raft::Handle;");
+            wrong_uses(&[source("lib.rs", ""), source("raft/mod.rs", ""), user])
+        };
+        assert!(wrong("apply/mod.rs").is_empty());
+        assert_eq!(wrong("runtime/mod.rs"), ["host/src/runtime uses raft"]);
+        assert_eq!(wrong("metrics/mod.rs"), ["host/src/metrics uses raft"]);
     }
 
     #[test]
-    fn a_foreign_crate_is_found_behind_the_wrong_wall() {
-        let text = "use redb::Database; // tonic::Status";
-        let wrong = named_outside(&[source("host/src/raft/apply.rs", text)]);
-        assert_eq!(wrong, ["host/src/raft/apply.rs: redb"]);
-        assert!(named_outside(&[source("host/src/storage/log.rs", text)]).is_empty());
-        assert!(named_outside(&[source("host/src/raft/apply.rs", "my_redb::f()")]).is_empty());
-        // The walls around what speaks HTTP/2 are not one.
-        let text = "use h2::client;\nuse tonic::Status;";
-        let wrong = |path| named_outside(&[source(path, text)]);
-        assert_eq!(wrong("host/src/raft/network.rs"), ["host/src/raft/network.rs: h2"]);
-        assert_eq!(wrong("host/src/api/grpc.rs"), ["host/src/api/grpc.rs: tonic"]);
+    fn foreign_crate_outside_its_modules_is_found() {
+        let wrong = |path, text| named_outside(&[source(path, text)]);
+        let text = "use h2::client;\nuse tonic::Status; // wasmtime::Engine";
+        assert_eq!(wrong("raft/join.rs", text), ["host/src/raft/join.rs: h2"]);
+        assert_eq!(wrong("api/grpc/mod.rs", text), ["host/src/api/grpc/mod.rs: tonic"]);
+        assert!(wrong("apply/mod.rs", "my_openraft::f()").is_empty());
     }
 }

@@ -21,6 +21,22 @@ impl Source {
         self.code.lines().nth(number).unwrap_or_default()
     }
 
+    /// Whether the whole file is test code.
+    pub fn is_test(&self) -> bool {
+        ["/tests/", "/tests.rs", "/testing"].iter().any(|part| self.path.contains(part))
+    }
+
+    /// The code up to the inline test module at its end.
+    pub fn product_code(&self) -> &str {
+        // After a mere declaration (`mod tests;`) the product code continues.
+        let has_body = |at: &usize| {
+            let rest = &self.code[*at..];
+            rest.find(['{', ';']).is_some_and(|end| rest[end..].starts_with('{'))
+        };
+        let mut modules = self.code.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at);
+        &self.code[..modules.find(has_body).unwrap_or(self.code.len())]
+    }
+
     /// Whether `word` occurs in the code as a whole word.
     pub fn has_word(&self, word: &str) -> bool {
         words(&self.code).any(|found| found == word)
