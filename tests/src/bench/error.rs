@@ -6,9 +6,6 @@ use crate::etcd::EtcdError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The command line is invalid.
-    #[error("{0}; run `bench --help` for the options")]
-    Usage(String),
     /// etcd could not be built or found. `--program instar` works without it.
     #[error("etcd is not available: {0}")]
     Etcd(#[from] EtcdError),

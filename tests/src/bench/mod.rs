@@ -32,7 +32,7 @@ use std::time::Instant;
 pub use error::BenchError;
 
 use cluster::{Program, Subject};
-use options::{Format, Options, Wanted};
+use options::{Action, Format, Options};
 use report::{Comparison, SubjectRuns};
 use requirements::{Against, Verdict};
 use workload::Workload;
@@ -40,17 +40,13 @@ use workload::Workload;
 /// Runs the benchmark with the given arguments (without the binary name). Returns true if no run
 /// failed and, with `--check`, all targets were met.
 pub fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchError> {
-    let options = match options::parse(arguments)? {
-        Wanted::Help => {
-            print!("{}", options::HELP);
-            return Ok(true);
-        }
-        Wanted::List => {
+    let options = match options::parse(arguments).unwrap_or_else(|error| error.exit()) {
+        Action::List => {
             workload::WORKLOADS.iter().for_each(|workload| println!("{}", workload.name));
             return Ok(true);
         }
-        Wanted::ServeFloor(port) => return floor::serve(port).map(|()| true),
-        Wanted::Measure(options) => options,
+        Action::ServeFloor(port) => return floor::serve(port).map(|()| true),
+        Action::Measure(options) => options,
     };
     let program = std::env::current_exe().map_err(BenchError::io("locate this binary"))?;
     let binary_dir = program.parent().unwrap_or(Path::new("."));

@@ -3,40 +3,83 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::Parser;
+use clap::builder::RangedU64ValueParser;
+
 use super::cluster::Program;
-use super::error::BenchError;
 use super::measure::RunConfig;
 use super::workload::{WORKLOADS, Workload};
 
 /// The default number of runs for a workload that has a target. Other workloads run once.
 const RUNS_WITH_TARGET: usize = 3;
 
-/// What `--help` prints.
-pub const HELP: &str = "\
-Benchmarks Instar against etcd on this host and prints the ratios of their results.
-
-  --quick             one short run of each workload (50,000 keys, 10,000 revisions, 2,000 leases, 10 switches)
-  --workloads A,B     run only these: names (put-1000) or kinds (put); see --list
-  --members 1,3       cluster sizes (default: per workload, see docs/benchmark.md)
-  --program NAME      measure one server only: instar, etcd, or floor (a no-op server)
-  --instar PATH       the Instar binary (default: next to this binary)
-  --against PATH      compare with this Instar binary instead of etcd
-  --etcd PATH         the etcd binary (default: built from tests/etcd)
-  --runs N            runs per workload, alternating servers (default 3; 1 if it has no target)
-  --seconds S         measured time per run (default 2, after a 1 s warm-up)
-  --keys N            keys of `load` and `machine-prepare` (default 1000000)
-  --revisions N       revisions that `watch-catchup` catches up on (default 100000)
-  --leases N          leases of `lease-grant` and `lease-expiry` (default 100000)
-  --switches N        state machine switches in `machine-switch` (default 100)
-  --threads N         threads of the load generator (default 1)
-  --data-dir PATH     parent of the data directories; must be on a disk (default: the target directory)
-  --markdown          print tables for docs/benchmark.md
-  --json              print all results as JSON
-  --check             check the results against the targets; exit code 1 if one is missed
-  --tools             measure the command-line tools instead: backup and restore of --keys keys, and get
-  --list              list the workloads
-  --help              print this help
-";
+/// Benchmarks Instar against etcd on this host and prints the ratios of their results.
+#[derive(Parser)]
+#[command(name = "bench", no_binary_name = true, args_override_self = true)]
+struct Arguments {
+    /// One short run of each workload (50,000 keys, 10,000 revisions, 2,000 leases, 10 switches)
+    #[arg(long)]
+    quick: bool,
+    /// Run only these: names (put-1000) or kinds (put); see --list
+    #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = workload_filter)]
+    workloads: Vec<String>,
+    /// Cluster sizes [default: per workload, see docs/benchmark.md]
+    #[arg(long, value_name = "1,3", value_delimiter = ',', value_parser = up_to::<usize>(7))]
+    members: Option<Vec<usize>>,
+    /// Measure one server only: instar, etcd, or floor (a no-op server)
+    #[arg(long, value_name = "NAME", value_parser = program, conflicts_with_all = ["against", "check"])]
+    program: Option<Program>,
+    /// The Instar binary [default: next to this binary]
+    #[arg(long, value_name = "PATH")]
+    instar: Option<PathBuf>,
+    /// Compare with this Instar binary instead of etcd
+    #[arg(long, value_name = "PATH")]
+    against: Option<PathBuf>,
+    /// The etcd binary [default: built from tests/etcd]
+    #[arg(long, value_name = "PATH")]
+    etcd: Option<PathBuf>,
+    /// Runs per workload, alternating servers [default: 3, or 1 if it has no target]
+    #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
+    runs: Option<usize>,
+    /// Measured time per run, after a warm-up of 1 s [default: 2]
+    #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
+    seconds: Option<u64>,
+    /// Keys of `load` and `machine-prepare` [default: 1000000]
+    #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
+    keys: Option<u64>,
+    /// Revisions that `watch-catchup` catches up on [default: 100000]
+    #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
+    revisions: Option<u64>,
+    /// Leases of `lease-grant` and `lease-expiry` [default: 100000]
+    #[arg(long, value_name = "N", value_parser = up_to::<u64>(10_000_000))]
+    leases: Option<u64>,
+    /// State machine switches in `machine-switch` [default: 100]
+    #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
+    switches: Option<u64>,
+    /// Threads of the load generator
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = up_to::<usize>(64))]
+    threads: usize,
+    /// Parent of the data directories; must be on a disk [default: the target directory]
+    #[arg(long, value_name = "PATH")]
+    data_dir: Option<PathBuf>,
+    /// Print tables for docs/benchmark.md
+    #[arg(long, overrides_with = "json")]
+    markdown: bool,
+    /// Print all results as JSON
+    #[arg(long)]
+    json: bool,
+    /// Check the results against the targets; exit code 1 if one is missed
+    #[arg(long)]
+    check: bool,
+    /// Measure the command-line tools instead: backup and restore of --keys keys, and get
+    #[arg(long)]
+    tools: bool,
+    /// List the workloads
+    #[arg(long)]
+    list: bool,
+    #[arg(long, hide = true)]
+    serve_floor: Option<u16>,
+}
 
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,39 +112,11 @@ pub struct Options {
 
 /// The action that the command line selects.
 #[derive(Debug)]
-pub enum Wanted {
+pub enum Action {
     Measure(Box<Options>),
-    Help,
     List,
     /// Internal: run the no-op server on this port.
     ServeFloor(u16),
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            workloads: WORKLOADS.iter().collect(),
-            members: None,
-            only: None,
-            instar: None,
-            against: None,
-            etcd: None,
-            runs: None,
-            config: RunConfig {
-                warm_up: Duration::from_secs(1),
-                measured: Duration::from_secs(2),
-                keys: 1_000_000,
-                revisions: 100_000,
-                leases: 100_000,
-                switches: 100,
-                threads: 1,
-            },
-            data_dir: None,
-            format: Format::Text,
-            check: false,
-            tools: false,
-        }
-    }
 }
 
 impl Options {
@@ -125,131 +140,76 @@ impl Options {
     }
 }
 
-/// Reads a command line (without the program's name). Later options win over earlier ones.
-pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Wanted, BenchError> {
-    let mut options = Options::default();
-    let mut arguments = arguments.into_iter();
-    while let Some(argument) = arguments.next() {
-        let (name, attached) = match argument.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (argument, None),
+impl Arguments {
+    fn run_config(&self) -> RunConfig {
+        let size = |given: Option<u64>, quick, full| {
+            given.unwrap_or(if self.quick { quick } else { full })
         };
-        match flag(&mut options, &name, attached.is_some())? {
-            Flag::Done(wanted) => return Ok(wanted),
-            Flag::Set => continue,
-            Flag::TakesValue => {}
+        RunConfig {
+            warm_up: Duration::from_millis(size(None, 500, 1_000)),
+            measured: Duration::from_secs(size(self.seconds, 1, 2)),
+            keys: size(self.keys, 50_000, 1_000_000),
+            revisions: size(self.revisions, 10_000, 100_000),
+            leases: size(self.leases, 2_000, 100_000),
+            switches: size(self.switches, 10, 100),
+            threads: self.threads,
         }
-        let value = attached.or_else(|| arguments.next());
-        let value = value.ok_or_else(|| BenchError::Usage(format!("{name} needs a value")))?;
-        if name == "--serve-floor" {
-            return Ok(Wanted::ServeFloor(number(&name, &value, u64::from(u16::MAX))? as u16));
+    }
+
+    fn into_options(self) -> Options {
+        let is_selected = |workload: &&Workload| {
+            self.workloads.is_empty() || self.workloads.iter().any(|it| workload.is_named(it))
+        };
+        let format = match (self.json, self.markdown) {
+            (true, _) => Format::Json,
+            (_, true) => Format::Markdown,
+            _ => Format::Text,
+        };
+        Options {
+            workloads: WORKLOADS.iter().filter(is_selected).collect(),
+            config: self.run_config(),
+            members: self.members,
+            only: self.program,
+            instar: self.instar,
+            against: self.against,
+            etcd: self.etcd,
+            runs: self.runs.or(self.quick.then_some(1)),
+            data_dir: self.data_dir,
+            format,
+            check: self.check,
+            tools: self.tools,
         }
-        set(&mut options, &name, &value)?;
     }
-    if options.only.is_some() && options.against.is_some() {
-        return Err(BenchError::Usage("--program and --against exclude each other".into()));
-    }
-    if options.only.is_some() && options.check {
-        return Err(BenchError::Usage("--check needs two programs to compare".into()));
-    }
-    Ok(Wanted::Measure(Box::new(options)))
 }
 
-enum Flag {
-    Done(Wanted),
-    Set,
-    TakesValue,
+/// Parses a command line without the binary's name.
+pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Action, clap::Error> {
+    let arguments = Arguments::try_parse_from(arguments)?;
+    Ok(match arguments.serve_floor {
+        Some(port) => Action::ServeFloor(port),
+        None if arguments.list => Action::List,
+        None => Action::Measure(Box::new(arguments.into_options())),
+    })
 }
 
-/// Options without a value.
-fn flag(options: &mut Options, name: &str, has_value: bool) -> Result<Flag, BenchError> {
-    let done = match name {
-        "--help" | "-h" => Flag::Done(Wanted::Help),
-        "--list" => Flag::Done(Wanted::List),
-        "--quick" => {
-            options.runs = Some(1);
-            options.config.warm_up = Duration::from_millis(500);
-            options.config.measured = Duration::from_secs(1);
-            options.config.keys = 50_000;
-            options.config.revisions = 10_000;
-            options.config.leases = 2_000;
-            options.config.switches = 10;
-            Flag::Set
-        }
-        "--markdown" => {
-            options.format = Format::Markdown;
-            Flag::Set
-        }
-        "--json" => {
-            options.format = Format::Json;
-            Flag::Set
-        }
-        "--check" => {
-            options.check = true;
-            Flag::Set
-        }
-        "--tools" => {
-            options.tools = true;
-            Flag::Set
-        }
-        "--serve-floor" => return Ok(Flag::TakesValue),
-        // The help is the list of what there is.
-        _ if HELP.contains(&format!("\n  {name} ")) => return Ok(Flag::TakesValue),
-        _ => return Err(BenchError::Usage(format!("there is no option {name}"))),
-    };
-    if has_value {
-        return Err(BenchError::Usage(format!("{name} takes no value")));
-    }
-    Ok(done)
+fn up_to<T: TryFrom<u64>>(max: u64) -> RangedU64ValueParser<T> {
+    RangedU64ValueParser::new().range(1..=max)
 }
 
-/// Options with a value.
-fn set(options: &mut Options, name: &str, value: &str) -> Result<(), BenchError> {
+fn program(name: &str) -> Result<Program, &'static str> {
     match name {
-        "--workloads" => {
-            options.workloads = named(value)?;
-        }
-        "--members" => {
-            let count = |text: &str| number(name, text, 7).map(|count| count as usize);
-            options.members = Some(value.split(',').map(count).collect::<Result<_, _>>()?);
-        }
-        "--program" => {
-            options.only = Some(match value {
-                "instar" => Program::Instar,
-                "etcd" => Program::Etcd,
-                "floor" => Program::Floor,
-                _ => return Err(BenchError::Usage(format!("there is no program {value:?}"))),
-            });
-        }
-        "--instar" => options.instar = Some(value.into()),
-        "--against" => options.against = Some(value.into()),
-        "--etcd" => options.etcd = Some(value.into()),
-        "--data-dir" => options.data_dir = Some(value.into()),
-        "--runs" => options.runs = Some(number(name, value, 1_000)? as usize),
-        "--seconds" => options.config.measured = Duration::from_secs(number(name, value, 3_600)?),
-        "--keys" => options.config.keys = number(name, value, 100_000_000)?,
-        "--revisions" => options.config.revisions = number(name, value, 100_000_000)?,
-        "--leases" => options.config.leases = number(name, value, 10_000_000)?,
-        "--switches" => options.config.switches = number(name, value, 1_000_000)?,
-        "--threads" => options.config.threads = number(name, value, 64)? as usize,
-        _ => return Err(BenchError::Usage(format!("there is no option {name}"))),
+        "instar" => Ok(Program::Instar),
+        "etcd" => Ok(Program::Etcd),
+        "floor" => Ok(Program::Floor),
+        _ => Err("use instar, etcd or floor"),
     }
-    Ok(())
 }
 
-fn number(name: &str, text: &str, most: u64) -> Result<u64, BenchError> {
-    let number = text.parse().ok().filter(|number| (1..=most).contains(number));
-    number.ok_or_else(|| BenchError::Usage(format!("{name} {text:?} is not within 1 to {most}")))
-}
-
-fn named(filters: &str) -> Result<Vec<&'static Workload>, BenchError> {
-    for filter in filters.split(',') {
-        if !WORKLOADS.iter().any(|workload| workload.is_named(filter)) {
-            return Err(BenchError::Usage(format!("there is no workload {filter:?} (see --list)")));
-        }
+fn workload_filter(filter: &str) -> Result<String, &'static str> {
+    match WORKLOADS.iter().any(|workload| workload.is_named(filter)) {
+        true => Ok(filter.to_owned()),
+        false => Err("no such workload; see --list"),
     }
-    let wanted = |workload: &&Workload| filters.split(',').any(|filter| workload.is_named(filter));
-    Ok(WORKLOADS.iter().filter(wanted).collect())
 }
 
 #[cfg(test)]
@@ -258,7 +218,7 @@ mod tests {
 
     fn options(line: &str) -> Result<Box<Options>, String> {
         match parse(line.split_whitespace().map(str::to_owned)) {
-            Ok(Wanted::Measure(options)) => Ok(options),
+            Ok(Action::Measure(options)) => Ok(options),
             Ok(other) => Err(format!("{other:?}")),
             Err(error) => Err(error.to_string()),
         }
@@ -267,16 +227,6 @@ mod tests {
     fn plan(line: &str) -> Vec<String> {
         let plan = options(line).expect("a good command line").plan();
         plan.iter().map(|(members, workload)| format!("{} {members}", workload.name)).collect()
-    }
-
-    #[test]
-    fn every_option_in_the_help_is_accepted() {
-        for line in HELP.lines().filter_map(|line| line.strip_prefix("  --")) {
-            let name = line.split_whitespace().next().unwrap_or_default();
-            let error = options(&format!("--{name} 1")).err().unwrap_or_default();
-            assert!(!error.contains("no option --"), "{error}");
-            assert!(!error.contains("needs a value"), "{error}");
-        }
     }
 
     #[test]
