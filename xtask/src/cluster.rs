@@ -1,4 +1,4 @@
-//! Three members on this machine, to play with.
+//! Runs a three-member cluster on this host, for experiments.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Seek};
@@ -13,7 +13,7 @@ const INITIAL_CLUSTER: &str =
 const MEMBERS: [(&str, u16, u16); 3] =
     [("infra1", 2379, 2380), ("infra2", 22379, 22380), ("infra3", 32379, 32380)];
 const READY: &str = "ready to serve client requests";
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Member {
     name: &'static str,
@@ -22,20 +22,20 @@ struct Member {
     log: PathBuf,
 }
 
-/// No member outlives this program: neither if another one cannot start, nor if it fails otherwise.
+/// Kills the member, so that none outlives this command, even after an error.
 impl Drop for Member {
     fn drop(&mut self) {
-        // An error means that the process has ended by itself.
+        // An error means that the process has already exited.
         drop(self.process.kill());
         drop(self.process.wait());
     }
 }
 
-/// Starts the members, says how to reach and how to stop each, and stays until all have ended.
+/// Starts the members, prints how to reach and stop them, and waits until all have exited.
 pub fn run(server: &Path) -> Result<(), String> {
     let directory = setup::workspace().join("target").join("cluster");
     fs::create_dir_all(&directory)
-        .map_err(|error| format!("cannot make {}: {error}", directory.display()))?;
+        .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let mut members = Vec::new();
     for (name, client_port, peer_port) in MEMBERS {
         members.push(start(server, &directory, name, client_port, peer_port)?);
@@ -43,7 +43,7 @@ pub fn run(server: &Path) -> Result<(), String> {
     for member in &mut members {
         wait_until_ready(member)?;
     }
-    println!("\nthree members serve; their data and logs are in {}\n", directory.display());
+    println!("\nthree members are running; their data and logs are in {}\n", directory.display());
     println!("{:<8} {:<24} {:<12} LOG", "MEMBER", "CLIENT URL", "STOP IT WITH");
     for member in &members {
         println!(
@@ -54,16 +54,14 @@ pub fn run(server: &Path) -> Result<(), String> {
             member.log.display()
         );
     }
-    println!(
-        "\nall of them: Ctrl-C; `kill -9` instead of `kill` to see a crash; start one again with"
-    );
+    println!("\nCtrl-C stops all of them, and `kill -9` simulates a crash. To restart a member:");
     println!("  {} {}\n", server.display(), flags(&directory, "infra1", 2379, 2380).join(" "));
     println!(
-        "etcdctl --endpoints=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379 endpoint status -w table"
+        "instarctl --endpoints=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379 endpoint status -w table"
     );
     for member in &mut members {
         let status = member.process.wait().map_err(|error| error.to_string())?;
-        println!("{} ended with {status}", member.name);
+        println!("{} exited with {status}", member.name);
     }
     Ok(())
 }
@@ -103,9 +101,9 @@ fn start(
     Ok(Member { name, client_port, process, log })
 }
 
-/// Follows the member's log until it says that it serves.
+/// Reads the member's log until it reports that it is ready.
 fn wait_until_ready(member: &mut Member) -> Result<(), String> {
-    let deadline = Instant::now() + START_PATIENCE;
+    let deadline = Instant::now() + START_TIMEOUT;
     let unreadable =
         |error: std::io::Error| format!("cannot read the log of {}: {error}", member.name);
     let mut log = BufReader::new(File::open(&member.log).map_err(unreadable)?);
@@ -115,7 +113,7 @@ fn wait_until_ready(member: &mut Member) -> Result<(), String> {
             if let Some(status) = member.process.try_wait().map_err(unreadable)? {
                 let mut text = String::new();
                 log.rewind().and_then(|()| log.read_to_string(&mut text)).map_err(unreadable)?;
-                return Err(format!("{} ended with {status}:\n{text}", member.name));
+                return Err(format!("{} exited with {status}:\n{text}", member.name));
             }
             std::thread::sleep(Duration::from_millis(20));
         } else if line.contains(READY) {

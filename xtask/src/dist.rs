@@ -1,4 +1,4 @@
-//! A release archive: the programs with their links, completions, man pages, manifests, and a checksum.
+//! Builds the release archive: binaries, links, completions, man pages, manifests and a checksum.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -8,33 +8,34 @@ use std::process::Command;
 use crate::{setup, shipped};
 
 const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
-/// Names that scripts know the programs by.
+/// etcd's names for the binaries, which existing scripts use.
 const LINKS: [(&str, &str); 3] =
     [("instar", "etcd"), ("instarctl", "etcdctl"), ("instarctl", "etcdutl")];
 /// The names of `instarctl`, each with its own commands.
 const CLIENTS: [&str; 3] = ["instarctl", "etcdctl", "etcdutl"];
 const SHELLS: [&str; 4] = ["bash", "zsh", "fish", "powershell"];
-/// What is copied as it is.
+/// Copied unchanged.
 const DOCUMENTS: [&str; 3] = ["LICENSE", "docs", "compose"];
-/// The archive's own: the project's tells how to build it, for which there are no sources here.
+/// The archive has its own README, because it has no sources to build.
 const README: &str = include_str!("archive.md");
-/// The stage of the Dockerfile from which on no sources are needed; how it names the programs, and where they are here.
+/// The first stage of the Dockerfile that needs no sources, and the old and new prefix of its
+/// binaries.
 const IMAGE_STAGE: &str = "FROM docker.io/library/busybox:";
 const IMAGE_PROGRAMS: (&str, &str) = ("--from=build /programs/", "bin/");
 
-/// The programs, built for others to run.
+/// Binaries built for distribution.
 pub struct Programs {
     pub directory: PathBuf,
-    /// Whether they need no library of the system.
+    /// Whether they are statically linked.
     pub is_static: bool,
 }
 
-/// Builds the programs, without a need for libraries if that can be had here; says so if not.
+/// Builds static binaries if the toolchain allows it, and otherwise warns and builds dynamic ones.
 pub fn build() -> Result<Programs, String> {
     let found = setup::static_target();
     let is_static = found.is_ok();
     let target = found.or_else(|why| {
-        eprintln!("the programs will be dynamic, for systems with this one's C library: {why}");
+        eprintln!("building dynamic binaries, which need this system's C library: {why}");
         setup::host_target()
     })?;
     shipped::server(&target)?;
@@ -46,7 +47,7 @@ pub fn build() -> Result<Programs, String> {
     Ok(Programs { directory, is_static })
 }
 
-/// A static program names no loader.
+/// Checks that a binary names no dynamic loader.
 pub fn check_static(program: &Path) -> Result<(), String> {
     let headers = Command::new("readelf").arg("--program-headers").arg(program).output();
     let headers = headers.map_err(|error| format!("cannot start readelf: {error}"))?;
@@ -56,9 +57,9 @@ pub fn check_static(program: &Path) -> Result<(), String> {
     }
 }
 
-/// Copies the programs without what only debuggers need, and links them under etcd's names.
+/// Copies and strips the binaries, and links them under etcd's names.
 pub fn install(programs: &Programs, to: &Path) -> Result<(), String> {
-    make(to)?;
+    create_dir(to)?;
     for program in PROGRAMS {
         let stripped = to.join(program);
         copy(&programs.directory.join(program), &stripped)?;
@@ -66,12 +67,12 @@ pub fn install(programs: &Programs, to: &Path) -> Result<(), String> {
     }
     for (program, link) in LINKS {
         let link = to.join(link);
-        symlink(program, &link).map_err(|error| said(&link, &error))?;
+        symlink(program, &link).map_err(|error| path_error(&link, &error))?;
     }
     Ok(())
 }
 
-/// Builds everything, and leaves the archive in `target/dist`.
+/// Builds the archive in `target/dist`.
 pub fn run() -> Result<(), String> {
     let programs = build()?;
     let version = env!("CARGO_PKG_VERSION");
@@ -82,7 +83,7 @@ pub fn run() -> Result<(), String> {
     let root = dist.join(&name);
     fs::remove_dir_all(&root).ok();
     for part in ["completions", "man"] {
-        make(&root.join(part))?;
+        create_dir(&root.join(part))?;
     }
     install(&programs, &root.join("bin"))?;
     for shell in SHELLS {
@@ -111,11 +112,11 @@ pub fn run() -> Result<(), String> {
 
 pub fn dockerfile() -> Result<String, String> {
     let path = setup::workspace().join("Dockerfile");
-    fs::read_to_string(&path).map_err(|error| said(&path, &error))
+    fs::read_to_string(&path).map_err(|error| path_error(&path, &error))
 }
 
-/// What a Dockerfile has from the stage on that begins so. The files that it takes from the stage before, where they are
-/// `there`, are beside the new file as `here`.
+/// The Dockerfile from the stage that starts with `first`, with the path prefix `there` replaced by
+/// `here`.
 pub fn stages_from(
     dockerfile: &str,
     first: &str,
@@ -128,7 +129,7 @@ pub fn stages_from(
 
 fn pack(dist: &Path, name: &str) -> Result<(), String> {
     let archive = format!("{name}.tar.gz");
-    // The same content gives the same archive.
+    // These options make the archive reproducible.
     let same = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"];
     let mut tar = Command::new("tar");
     tar.current_dir(dist).args(same).args(["-czf", &archive, name]);
@@ -148,7 +149,8 @@ fn pack(dist: &Path, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The server's help as a page of the manual: its headings end with a colon, what a flag does stands below it.
+/// Converts the server's help to a man page. Headings end with a colon, and a flag's description
+/// follows it on the next line.
 fn man_page(version: &str, help: &str) -> String {
     let mut page = format!(
         ".TH INSTAR 8 \"\" \"Instar {version}\"\n\
@@ -156,7 +158,7 @@ fn man_page(version: &str, help: &str) -> String {
     );
     for line in help.lines() {
         let text = line.trim_start().replace('\\', "\\e").replace('-', "\\-");
-        // What begins with a dot or a quote would be a request.
+        // roff treats a line that starts with a dot or a quote as a request.
         let guard = if text.starts_with(['.', '\'']) { "\\&" } else { "" };
         page += &match line.len() - line.trim_start().len() {
             _ if text.is_empty() => ".PP\n".to_owned(),
@@ -170,26 +172,26 @@ fn man_page(version: &str, help: &str) -> String {
 
 fn output(program: &PathBuf, words: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(words).output();
-    let output = output.map_err(|error| said(program, &error))?;
+    let output = output.map_err(|error| path_error(program, &error))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{} {words:?} ended with {}", program.display(), output.status)),
+        false => Err(format!("{} {words:?} exited with {}", program.display(), output.status)),
     }
 }
 
-pub fn make(path: &Path) -> Result<(), String> {
-    fs::create_dir_all(path).map_err(|error| said(path, &error))
+pub fn create_dir(path: &Path) -> Result<(), String> {
+    fs::create_dir_all(path).map_err(|error| path_error(path, &error))
 }
 
 pub fn copy(from: &Path, to: &Path) -> Result<(), String> {
-    fs::copy(from, to).map(drop).map_err(|error| said(from, &error))
+    fs::copy(from, to).map(drop).map_err(|error| path_error(from, &error))
 }
 
 pub fn write(path: &Path, text: &str) -> Result<(), String> {
-    fs::write(path, text).map_err(|error| said(path, &error))
+    fs::write(path, text).map_err(|error| path_error(path, &error))
 }
 
-pub fn said(path: &Path, error: &std::io::Error) -> String {
+pub fn path_error(path: &Path, error: &std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 
@@ -197,9 +199,9 @@ pub fn said(path: &Path, error: &std::io::Error) -> String {
 mod tests {
     use super::{IMAGE_PROGRAMS, IMAGE_STAGE, dockerfile, stages_from};
 
-    /// An archive had the project's Dockerfile, whose first stage compiles sources that are not there.
+    /// The project's Dockerfile compiles sources, which an archive does not have.
     #[test]
-    fn an_archive_makes_its_image_of_its_programs() {
+    fn archive_dockerfile_uses_prebuilt_binaries() {
         let image = stages_from(&dockerfile().unwrap(), IMAGE_STAGE, IMAGE_PROGRAMS).unwrap();
         assert!(image.contains("\nCOPY bin/ "), "{image}");
         assert!(!image.contains("cargo") && !image.contains("--from=build"), "{image}");

@@ -1,23 +1,24 @@
-//! Kubernetes' control plane on a cluster that is built here.
+//! Runs the Kubernetes control plane on an Instar cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup;
 
-/// From conda-forge, into a folder of their own below `target`, where the system has none.
+/// Installed from conda-forge below `target`, unless they are in `PATH`.
 const PACKAGES: [&str; 2] = ["kubernetes-server=1.34", "kubernetes-client=1.34"];
 const INSTALLER: &str = "micromamba";
 const PROGRAM: &str = "kube-apiserver";
 
-/// Runs the test with the programs that the system has, or with those that can be installed; with `--install` it only sees to
-/// it that they are there.
+/// Installs Kubernetes if needed and runs the test. `--install` only installs it.
 pub fn run(options: &[String]) -> Result<(), String> {
     let programs = match in_path() {
         Some(directory) => directory,
         None if setup::has(INSTALLER) => install()?,
         None => {
-            return Err(format!("there is neither {PROGRAM} nor {INSTALLER}, which installs it"));
+            return Err(format!(
+                "{PROGRAM} not found; install it, or {INSTALLER} to have it downloaded"
+            ));
         }
     };
     match options {
@@ -30,7 +31,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
 fn test(programs: &Path) -> Result<(), String> {
     setup::wasm_target()?;
     let mut test = setup::cargo();
-    // Not of one package: cargo would build its dependencies again, with other features.
+    // With a single package, cargo would rebuild the dependencies with other features.
     test.args(["test", "--release", "--workspace", "--test", "e2e", "--", "kubernetes"]);
     setup::run(test.env("INSTAR_KUBERNETES", programs))
 }

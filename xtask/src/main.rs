@@ -1,6 +1,6 @@
 //! The project's commands. `cargo xtask` lists them.
 //!
-//! Everything that a fresh machine with Rust lacks is set up here; nothing else has to be installed by hand.
+//! They install what they need, so a host needs nothing but Rust.
 
 mod cluster;
 mod compat;
@@ -19,19 +19,20 @@ use std::process::{Command, ExitCode};
 const USAGE: &str = "\
 usage: cargo xtask COMMAND [ARGUMENTS]
 
-  serve [FLAGS]     build what is missing and serve 127.0.0.1:2379 (FLAGS are those of `instar --help`)
-  cluster           run three members on 127.0.0.1: 2379, 22379, 32379
-  test              everything that CI checks: format, lints, unit tests, end-to-end tests, `compat --short`
-  compat [WORDS]    this tree against the released commit, which is built from git history: data, upgrade, rollback, backups;
-                    with --short as in CI, with --build only builds; WORDS select cases
-  bench [OPTIONS]   Instar beside etcd, a table of ratios (OPTIONS: `cargo xtask bench --help`)
-  machines          the KV machines of this tree, as files in target/machines: to put, and to upgrade to
-  container         make the image, start compose/compose.yaml with it, and play the tutorial there (docker or podman);
-                    with --quick of what the tests have built, not of static programs
-  kubernetes        run Kubernetes' API server, controllers and scheduler on three members (1.34, which is installed if need be)
-  fuzz [SECONDS]    look for a file that the reader of etcd's database files trips over (60 seconds)
-  manifests         whether Kubernetes, Compose and systemd would take the files in compose/
-  dist              an archive of the programs, with completions, man pages, manifests and a checksum
+  serve [FLAGS]     build and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
+  cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
+  test              run everything that CI checks: format, lints, unit tests, end-to-end tests
+                    and `compat --short`
+  compat [WORDS]    test data, upgrade, rollback and backups against the released commit;
+                    WORDS select cases, --short is CI's form, --build only builds
+  bench [OPTIONS]   benchmark Instar against etcd (OPTIONS: see `cargo xtask bench --help`)
+  machines          write this tree's state machines to target/machines
+  container         build the image and run the tutorial on compose/compose.yaml (Docker or
+                    Podman); --quick uses the tests' binaries instead of static ones
+  kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed
+  fuzz [SECONDS]    fuzz the reader of etcd's database files (default: 60 seconds)
+  manifests         validate the Kubernetes, Compose and systemd files in compose/
+  dist              build the release archive
 ";
 
 fn main() -> ExitCode {
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
             print!("{USAGE}");
             Ok(())
         }
-        Some(other) => Err(format!("there is no command {other:?}\n\n{USAGE}")),
+        Some(other) => Err(format!("unknown command {other:?}\n\n{USAGE}")),
         None => Err(USAGE.to_owned()),
     };
     match result {
@@ -71,11 +72,10 @@ fn serve(flags: &[String]) -> Result<(), String> {
     setup::run(Command::new(server).args(flags))
 }
 
-/// The built-in machine and the one that comes after it, to `target/machines`.
+/// Writes the built-in state machine and its successor to `target/machines`.
 fn machines() -> Result<(), String> {
-    setup::wasm_target()?;
-    let mut write = setup::cargo();
-    write.args(["run", "--release", "--package", "tests", "--example", "machines", "--"]);
+    setup::build("the state machines", &["--example", "machines"])?;
+    let mut write = Command::new(setup::release_directory().join("examples/machines"));
     setup::run(write.arg(setup::target_directory().join("machines")))
 }
 

@@ -1,4 +1,4 @@
-//! Whether those who would read the files of `compose/` understand them: Kubernetes' and Compose's schemas, and systemd.
+//! Validates the files in `compose/` against the Kubernetes and Compose schemas, and with systemd.
 
 use std::fs;
 use std::path::Path;
@@ -6,15 +6,15 @@ use std::process::Command;
 
 use crate::setup;
 
-/// From PyPI, into a folder of their own below `target`. They bring the schemas along.
+/// Installed from PyPI below `target`. They include the schemas.
 const VALIDATORS: [&str; 2] = ["kubernetes-validate==1.37.0", "check-jsonschema==0.40.0"];
 const KUBERNETES: &str = "compose/kubernetes/instar.yaml";
 const COMPOSE: &str = "compose/compose.yaml";
 const UNIT: &str = "compose/systemd/instar.service";
-/// The unit's program, which need not be installed here, and one that is.
+/// The unit's binary need not be installed, so the check substitutes one that is.
 const PROGRAMS: (&str, &str) = ("/usr/local/bin/instar", "/bin/true");
 
-/// Checks what can be checked here, and says what cannot.
+/// Runs the checks whose tools are available, and reports the others as skipped.
 pub fn run() -> Result<(), String> {
     let directory = setup::target_directory().join("validators");
     if setup::has("python3") {

@@ -1,10 +1,11 @@
-//! The programs and components of the released commit, built from git history and cached in `target/released/COMMIT`.
+//! Builds the released commit's binaries and components from git history, and caches them in
+//! `target/released/COMMIT`.
 //!
-//! They are built from that commit's sources, lock file and toolchain. Two things make the build short, and neither changes
-//! what the programs do: it starts from a copy of this tree's compiled dependencies, and what is left to compile is hardly
-//! optimised. The Wasm components are built by the commit's own build scripts, which ignore both.
+//! The build uses that commit's sources, lock file and toolchain. To save time, it starts from a
+//! copy of this tree's compiled dependencies and compiles the rest almost unoptimised. Neither
+//! affects the Wasm components, which the commit's own build scripts build.
 //!
-//! Invariant: the cache directory has its name only when it is complete.
+//! Invariant: the cache directory gets its final name only when it is complete.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,13 +19,13 @@ const COMMIT: &str = "bc53c25de26c9e544d3511e0ae225fdcd97410f2";
 const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
 /// The packages whose build scripts leave components in their `OUT_DIR`, by directory and name.
 const GUESTS: [(&str, &str); 2] = [("tests/machines", "machines"), ("tests/modules", "modules")];
-/// The example in C, which is kept among the sources as a component.
-const KEPT_GUEST: &str = "examples/json-shape/json-shape.wasm";
+/// The C example, whose component is checked in.
+const CHECKED_IN_GUEST: &str = "examples/json-shape/json-shape.wasm";
 /// Where cargo keeps compiled dependencies, below the target directory.
 const COMPILED: [&str; 3] = ["release/.fingerprint", "release/build", "release/deps"];
 
-/// Lowers the optimisation of whatever has to be compiled. A profile would do that too, but then cargo would reuse nothing.
-/// Cranelift stays optimised a little, or members would take many times as long to compile each component.
+/// Lowers the optimisation level. Changing the profile instead would stop cargo from reusing
+/// anything. Cranelift keeps level 1, or compiling a component would take many times as long.
 const WRAPPER: &str = r#"#!/bin/sh
 case "$CARGO_PKG_NAME $*" in
   cranelift-*opt-level=3* | regalloc2*opt-level=3*) exec "$@" -C opt-level=1 ;;
@@ -37,7 +38,7 @@ fn cache() -> PathBuf {
     setup::target_directory().join("released").join(COMMIT)
 }
 
-/// Fails, with the remedy, if the programs are not cached and git does not have their sources.
+/// Fails if the binaries are not cached and git lacks their commit.
 pub fn check_history() -> Result<(), String> {
     let mut look = git();
     look.args(["cat-file", "-e", &format!("{COMMIT}^{{tree}}")]).stderr(Stdio::null());
@@ -50,20 +51,20 @@ pub fn check_history() -> Result<(), String> {
     ))
 }
 
-/// The directory with `instar`, `instarctl` and the components; built if need be. Build this tree first, and nothing of it
-/// at the same time.
+/// Returns the directory with `instar`, `instarctl` and the components, and builds them if needed.
+/// Build this tree first, and not concurrently.
 pub fn programs() -> Result<PathBuf, String> {
     Build::prepare()?.finish()
 }
 
 /// A build that no longer needs this tree's target directory.
 pub struct Build {
-    /// None if the programs are cached.
+    /// `None` if the binaries are cached.
     work: Option<PathBuf>,
 }
 
 impl Build {
-    /// Unpacks the sources, and copies the compiled dependencies. No cargo may be writing those meanwhile.
+    /// Unpacks the sources and copies the compiled dependencies. Cargo must not be writing those.
     pub fn prepare() -> Result<Self, String> {
         if cache().is_dir() {
             return Ok(Self { work: None });
@@ -79,11 +80,12 @@ impl Build {
         }
         let archive = work.join("source.tar");
         setup::run(git().args(["archive", "--output"]).arg(&archive).arg(COMMIT))?;
-        // With -m the sources are newer than anything that was compiled of this tree, so cargo never takes that for theirs.
+        // With -m the sources are newer than this tree's artifacts, so cargo does not reuse those
+        // for them.
         setup::run(Command::new("tar").arg("-xmf").arg(&archive).current_dir(&source))?;
         let compiled = COMPILED.map(|path| setup::target_directory().join(path));
         setup::run(Command::new("cp").arg("-pR").args(compiled).arg(&release))?;
-        // For the code generators that the components need. Their own code has other flags there, and is compiled again.
+        // Reuses the components' code generators. The components themselves are recompiled.
         let guests = setup::target_directory().join("guests");
         setup::run(Command::new("cp").arg("-pR").arg(guests).arg(work.join("target")))?;
         Ok(Self { work: Some(work) })
@@ -106,7 +108,7 @@ fn compile(work: &Path) -> Result<(), String> {
     let wrapper = work.join("rustc-wrapper");
     fs::write(&wrapper, WRAPPER).map_err(at(&wrapper))?;
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).map_err(at(&wrapper))?;
-    // Cargo from the PATH and without what this tree's cargo has set: rustup picks the toolchain that the commit names.
+    // Use cargo from `PATH` with a clean environment, so that rustup picks the commit's toolchain.
     let mut build = Command::new("nice");
     build.args(["cargo", "build", "--quiet", "--locked", "--release", "--workspace"]);
     for (name, _) in std::env::vars_os() {
@@ -116,8 +118,8 @@ fn compile(work: &Path) -> Result<(), String> {
         }
     }
     build.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
-    // An example tells where a package's components are. It also gives the dependencies the features that they have in this
-    // tree's build with tests, without which the copies would be of no use.
+    // Each example prints the directory of a package's components. Building examples also enables
+    // the features of this tree's test build, without which the copies would be useless.
     for (directory, name) in GUESTS {
         let examples = work.join("source").join(directory).join("examples");
         fs::create_dir_all(&examples).map_err(at(&examples))?;
@@ -132,7 +134,7 @@ fn compile(work: &Path) -> Result<(), String> {
 fn collect(work: &Path, into: &Path) -> Result<(), String> {
     let release = work.join("target/release");
     let mut files = PROGRAMS.map(|program| release.join(program)).to_vec();
-    files.push(work.join("source").join(KEPT_GUEST));
+    files.push(work.join("source").join(CHECKED_IN_GUEST));
     for (_, name) in GUESTS {
         let example = release.join(format!("examples/where_{name}"));
         let printed = Command::new(&example).output().map_err(at(&example))?.stdout;

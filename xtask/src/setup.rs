@@ -1,4 +1,4 @@
-//! Sets up what is missing, and runs programs.
+//! Installs missing toolchain parts, and runs cargo and other commands.
 
 use std::env;
 use std::path::PathBuf;
@@ -6,17 +6,17 @@ use std::process::{Command, Stdio};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
 
-/// What cargo tells this program of its own package. Build scripts that read such variables would take them for a change,
-/// and have much compiled again that is there already.
-const OF_THIS_PACKAGE: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
+/// Prefixes of the variables that cargo sets for this package. Build scripts that read them would
+/// see a change and rebuild their dependents.
+const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 
-/// The cargo that runs this, as a user would start it.
+/// A cargo command with the environment that it would have in a shell.
 pub fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(workspace());
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
-        if OF_THIS_PACKAGE.iter().any(|start| name.starts_with(start)) {
+        if PACKAGE_VARIABLE_PREFIXES.iter().any(|start| name.starts_with(start)) {
             command.env_remove(&*name);
         }
     }
@@ -30,17 +30,17 @@ pub fn workspace() -> PathBuf {
     root
 }
 
-/// Where builds end up.
+/// Cargo's target directory.
 pub fn target_directory() -> PathBuf {
     workspace().join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-/// Where release builds end up.
+/// The output directory of the release profile.
 pub fn release_directory() -> PathBuf {
     target_directory().join("release")
 }
 
-/// Runs a program to its end; fails if it does.
+/// Runs a command, and fails if it exits with an error.
 pub fn run(command: &mut Command) -> Result<(), String> {
     let status = command
         .status()
@@ -48,37 +48,49 @@ pub fn run(command: &mut Command) -> Result<(), String> {
     if status.success() {
         return Ok(());
     }
-    Err(format!("{} ended with {status}", command.get_program().display()))
+    Err(format!("{} exited with {status}", command.get_program().display()))
 }
 
-/// Whether a program can be started here.
+/// Whether a program is installed.
 pub fn has(program: &str) -> bool {
-    let mut asked = Command::new(program);
-    asked.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
-    asked.status().is_ok_and(|status| status.success())
+    let mut command = Command::new(program);
+    command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
+    command.status().is_ok_and(|status| status.success())
 }
 
-/// Builds the server, and whatever it needs, and says where it is.
-pub fn build_server() -> Result<PathBuf, String> {
+/// Builds some targets of the workspace in the release profile. `what` is for the progress message.
+///
+/// Cargo picks the features of dependencies from the selected packages, and from whether a test or
+/// an example is among the targets. Selecting the whole workspace and one small example gives the
+/// features of `cargo xtask test`, so no command recompiles what another has built.
+pub fn build(what: &str, targets: &[&str]) -> Result<(), String> {
     wasm_target()?;
-    run(cargo().args(["build", "--release", "--package", "host"]))?;
+    match release_directory().join("instar").exists() {
+        true => eprintln!("building {what}"),
+        false => eprintln!(
+            "building {what}; the first build compiles wasmtime and takes about ten minutes on two cores"
+        ),
+    }
+    run(cargo().args(["build", "--release", "--workspace", "--example", "rewrite"]).args(targets))
+}
+
+/// Builds the server and returns its path.
+pub fn build_server() -> Result<PathBuf, String> {
+    build("the server", &["--bin", "instar"])?;
     Ok(release_directory().join("instar"))
 }
 
-/// Builds the benchmark, and says where it is.
+/// Builds the benchmark and returns its path.
 pub fn build_bench() -> Result<PathBuf, String> {
-    wasm_target()?;
-    // Tests are built to be there soon, a load generator must not be what is measured.
+    // The load generator must not be the bottleneck.
     let optimised = "profile.release.package.tests.opt-level=3";
-    let build =
-        ["build", "--release", "--config", optimised, "--package", "tests", "--bin", "bench"];
-    run(cargo().args(build))?;
+    build("the benchmark", &["--config", optimised, "--bin", "bench"])?;
     Ok(release_directory().join("bench"))
 }
 
-/// One of LLVM's programs, in the compiler's own version; they are added if this toolchain lacks them.
+/// The path of an LLVM tool that matches the compiler. Installs the tools if needed.
 pub fn llvm_tool(name: &str) -> Result<PathBuf, String> {
-    let libraries = PathBuf::from(ask_rustc(&["target-libdir"])?);
+    let libraries = PathBuf::from(rustc_print(&["target-libdir"])?);
     let tool = libraries.with_file_name("bin").join(name);
     if !tool.is_file() {
         let add = ["component", "add", "llvm-tools"];
@@ -88,9 +100,9 @@ pub fn llvm_tool(name: &str) -> Result<PathBuf, String> {
     Ok(tool)
 }
 
-/// The target of this system.
+/// The host's target triple.
 pub fn host_target() -> Result<String, String> {
-    ask_rustc(&["host-tuple"])
+    rustc_print(&["host-tuple"])
 }
 
 /// Adds the Wasm target if this toolchain lacks it: the state machine is compiled to it.
@@ -98,24 +110,24 @@ pub fn wasm_target() -> Result<(), String> {
     add_target(WASM_TARGET, "the state machine is compiled to it")
 }
 
-/// The target whose programs need no library of the system; or why there is none here.
+/// The target for static binaries, or why it is unavailable.
 pub fn static_target() -> Result<String, String> {
     if std::env::consts::OS != "linux" {
-        return Err(format!("programs of {} use its libraries", std::env::consts::OS));
+        return Err(format!("static binaries are not supported on {}", std::env::consts::OS));
     }
     let target = format!("{}-unknown-linux-musl", std::env::consts::ARCH);
-    add_target(&target, "static programs are made with it")?;
+    add_target(&target, "static binaries need it")?;
     let compiler = Command::new("musl-gcc").arg("--version").output();
     match compiler.is_ok_and(|output| output.status.success()) {
         true => Ok(target),
-        false => Err("there is no musl-gcc: it is in Debian's package musl-tools".to_owned()),
+        false => Err("musl-gcc not found; on Debian, install musl-tools".to_owned()),
     }
 }
 
-/// What `rustc --print` says.
-fn ask_rustc(question: &[&str]) -> Result<String, String> {
+/// The output of `rustc --print`.
+fn rustc_print(arguments: &[&str]) -> Result<String, String> {
     let output =
-        Command::new("rustc").arg("--print").args(question).current_dir(workspace()).output();
+        Command::new("rustc").arg("--print").args(arguments).current_dir(workspace()).output();
     let output = output.map_err(|error| format!("cannot start rustc: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
@@ -124,7 +136,7 @@ fn ask_rustc(question: &[&str]) -> Result<String, String> {
 }
 
 fn add_target(target: &str, why: &str) -> Result<(), String> {
-    if PathBuf::from(ask_rustc(&["target-libdir", "--target", target])?).is_dir() {
+    if PathBuf::from(rustc_print(&["target-libdir", "--target", target])?).is_dir() {
         return Ok(());
     }
     eprintln!("adding the target {target}: {why}");

@@ -1,63 +1,66 @@
-//! The programs as users are given them, and as they are measured: the profile `shipped`, and for the server a build that is
-//! guided by what it did under the benchmark's loads (rustc's profile-guided optimisation).
+//! Builds the binaries that are distributed and benchmarked: the `shipped` profile, and for the
+//! server profile-guided optimisation (PGO).
 //!
 //! ```text
-//! a server that counts its branches ──> TRAINING ──> counts ──> the server, laid out and inlined by them
+//! instrumented server ──> benchmark workloads ──> profile ──> optimised server
 //! ```
 //!
-//! Counts fit one compiler, target and set of dependencies only, so none are kept among the sources.
+//! A profile fits only one compiler, target and set of dependencies, so none is checked in.
 
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::dist::{copy, make, said};
+use crate::dist::{copy, create_dir, path_error};
 use crate::setup;
 
-/// Options of the benchmark. Every kind of load is there, for what never runs is compiled to be small, not fast. Clients that
-/// are alone get more time, or they would count for nothing beside a thousand.
-const TRAINING: [&str; 2] =
+/// Benchmark options for the profiling runs. They cover every workload, because code that never
+/// runs is optimised for size. Single-client workloads run longer, or those with 1,000 clients
+/// would outweigh them.
+const PROFILING_RUNS: [&str; 2] =
     ["--quick", "--runs 1 --seconds 8 --workloads put-1,watch-latency,watch-distinct"];
 
-/// Builds `instar` for a target that runs here, and says where it is.
+/// Builds `instar` for a target that runs on this host, and returns its path.
 pub fn server(target: &str) -> Result<PathBuf, String> {
     setup::wasm_target()?;
     let server = directory(target).join("instar");
     let merger = match setup::llvm_tool("llvm-profdata") {
         Ok(merger) => merger,
         Err(why) => {
-            eprintln!("the server is built without training, and will take more CPU: {why}");
+            eprintln!("building the server without PGO, so it will use more CPU: {why}");
             return setup::run(&mut build("host", "instar", target)).map(|()| server);
         }
     };
     let kept = directory(target).join("training");
-    let (counts, trained) = (kept.join("instar.profdata"), kept.join("instar"));
-    let mut counting = build("host", "instar", target);
-    // Counters are put in before anything is linked: the quicker way to link will do.
-    counting.args(["--", "-Clto=thin"]);
-    setup::run(with_flag(&mut counting, "-Cprofile-generate"))?;
-    if fs::read(&trained).ok() != Some(fs::read(&server).map_err(|error| said(&server, &error))?) {
+    let (profile, profiled) = (kept.join("instar.profdata"), kept.join("instar"));
+    let mut instrumented = build("host", "instar", target);
+    // Instrumentation happens before linking, so the faster thin LTO is enough.
+    instrumented.args(["--", "-Clto=thin"]);
+    setup::run(with_flag(&mut instrumented, "-Cprofile-generate"))?;
+    if fs::read(&profiled).ok()
+        != Some(fs::read(&server).map_err(|error| path_error(&server, &error))?)
+    {
         fs::remove_dir_all(&kept).ok();
-        let raw = train(&server, &kept)?;
-        setup::run(Command::new(merger).args(["merge", "--output"]).args([&counts, &raw]))?;
-        copy(&server, &trained)?;
+        let raw = collect_profile(&server, &kept)?;
+        setup::run(Command::new(merger).args(["merge", "--output"]).args([&profile, &raw]))?;
+        copy(&server, &profiled)?;
     }
-    let guided = format!("-Cprofile-use={}", counts.display());
+    let guided = format!("-Cprofile-use={}", profile.display());
     setup::run(with_flag(&mut build("host", "instar", target), &guided)).map(|()| server)
 }
 
-/// Builds `instarctl`, beside the server.
+/// Builds `instarctl` in the same directory as the server.
 pub fn client(target: &str) -> Result<(), String> {
     setup::run(&mut build("ctl", "instarctl", target))
 }
 
-/// Where the programs end up.
+/// The output directory.
 pub fn directory(target: &str) -> PathBuf {
     setup::target_directory().join(target).join("shipped")
 }
 
-/// With a target named, flags are not for build scripts and macros as well.
+/// With an explicit target, the flags do not apply to build scripts and macros.
 fn build(package: &str, program: &str, target: &str) -> Command {
     let mut build = setup::cargo();
     build.args(["rustc", "--profile", "shipped", "--locked", "--target", target]);
@@ -65,22 +68,22 @@ fn build(package: &str, program: &str, target: &str) -> Command {
     build
 }
 
-/// For all crates, behind the user's own flags.
+/// Appends a flag to the user's `RUSTFLAGS`, for all crates.
 fn with_flag<'c>(build: &'c mut Command, flag: &str) -> &'c mut Command {
     let own = env::var("RUSTFLAGS").unwrap_or_default();
     let flags: Vec<&str> = own.split_whitespace().chain([flag]).collect();
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
 }
 
-/// Puts a server that counts under load; says in which directory below `kept` its counts are.
-fn train(server: &Path, kept: &Path) -> Result<PathBuf, String> {
+/// Runs the workloads on an instrumented server, and returns the directory of the raw profiles.
+fn collect_profile(server: &Path, kept: &Path) -> Result<PathBuf, String> {
     let (bench, raw) = (setup::build_bench()?, kept.join("raw"));
-    make(&raw)?;
-    eprintln!("training the server: what it takes now says nothing");
-    for options in TRAINING {
+    create_dir(&raw)?;
+    eprintln!("collecting a profile for PGO; ignore the timings of this run");
+    for options in PROFILING_RUNS {
         let mut load = Command::new(&bench);
         load.args(["--program", "instar", "--instar"]).arg(server).args(options.split(' '));
-        // All processes add to one file.
+        // All processes merge into one file.
         load.env("LLVM_PROFILE_FILE", raw.join("%m.profraw"));
         setup::run(load.stdout(Stdio::null()))?;
     }

@@ -1,13 +1,13 @@
-//! Everything that CI checks, in the order in which a mistake is cheapest to find; and how long each step took.
+//! Runs everything that CI checks, cheapest step first, and reports how long each step took.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::{compat, fuzz, manifests, released, setup};
 
-/// What all steps build. Of a part of the workspace cargo would build the dependencies again, with other features.
+/// With only part of the workspace, cargo would rebuild the dependencies with other features.
 const ALL: [&str; 2] = ["--release", "--workspace"];
-/// The packages whose documentation has examples. For the others rustdoc would compile everything to find none.
+/// The packages that have doc tests. For the others, rustdoc would compile everything to find none.
 const WITH_EXAMPLES: [&str; 2] = ["--package", "bolt"];
 
 pub fn run() -> Result<(), String> {
@@ -27,20 +27,19 @@ fn check(steps: &mut Steps) -> Result<(), String> {
         "lints",
         &[&["clippy"], &ALL[..], &["--all-targets", "--", "--deny", "warnings"]].concat(),
     )?;
-    // The server that the Wasm tax is measured with. One small test is among them because the dependencies have other features
-    // without any, and all of them would be built again.
+    // This build measures the overhead of Wasm. One small test is included, because without any the
+    // dependencies would get other features and be rebuilt.
     let native = ["--lib", "--test", "machine", "--features", "host/native-guest"];
     steps.run(
         "lints of the native machine",
         &[&["clippy"], &ALL[..], &native, &["--", "--deny", "warnings"]].concat(),
     )?;
-    // As the end-to-end tests build what they start: programs without tests would be given other features, and all that
-    // these concern would be built twice.
+    // The same selection that the end-to-end tests build, so that nothing is compiled twice.
     steps.run("programs and tests", &[&["build"], &ALL[..], &["--bins", "--tests"]].concat())?;
     steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;
     steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
     let build = released::Build::prepare()?;
-    // End-to-end tests often wait. The fuzzer takes one core for a minute meanwhile, and the released commit's build what is left.
+    // End-to-end tests mostly wait, so the fuzzer and the released commit's build run in parallel.
     let programs = std::thread::scope(|scope| {
         let fuzzing = scope.spawn(|| fuzz::run(&[]));
         let building = scope.spawn(|| build.finish());
@@ -55,7 +54,7 @@ fn check(steps: &mut Steps) -> Result<(), String> {
     steps.time("manifests", manifests::run)
 }
 
-/// What ran, and how long.
+/// The steps so far, with their durations.
 #[derive(Default)]
 struct Steps(Vec<(&'static str, Duration)>);
 
@@ -70,6 +69,7 @@ impl Steps {
         name: &'static str,
         work: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
+        eprintln!("== {name}");
         let started = Instant::now();
         let result = work();
         let took = started.elapsed();
@@ -87,12 +87,12 @@ impl Steps {
     }
 }
 
-/// A program whose end nobody waits for, and that ends with this value.
+/// A background process that is killed when this value is dropped.
 struct Background(Option<Child>);
 
 impl Background {
-    /// Compiles the real etcd into Go's cache, with what the first steps leave of the processors. The tests that
-    /// compare with it build it themselves; they say why if that is not possible.
+    /// Compiles etcd into Go's cache at low priority. The tests that need etcd build it themselves,
+    /// and report any error.
     fn etcd() -> Self {
         let mut build = Command::new("nice");
         build.args(["go", "build", "tool"]).current_dir(setup::workspace().join("tests/etcd"));
@@ -104,7 +104,7 @@ impl Background {
 impl Drop for Background {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
-            // An error means that it has ended by itself.
+            // An error means that it has already exited.
             drop(child.kill());
             drop(child.wait());
         }

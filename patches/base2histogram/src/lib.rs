@@ -1,9 +1,9 @@
-//! Stands in for the crate `base2histogram` (0.2.3), with what openraft asks of it and no more.
+//! A minimal replacement for the crate `base2histogram` (0.2.3), with only what openraft uses.
 //!
-//! openraft counts the sizes of its batches with that crate, whose first histogram computes the bucket boundaries of
-//! sixteen resolutions: 30 MB a process that are never looked at again. Here a histogram is one counter for each power
-//! of two. Nothing in Instar reads them (openraft's feature `runtime-stats` is off), so only `record` ever runs; the
-//! rest is right all the same, and coarse. To be removed when the crate computes one resolution at a time.
+//! openraft records its batch sizes with that crate. Its first histogram computes the bucket
+//! boundaries of sixteen resolutions, which takes 30 MB per process. Here a histogram has one
+//! counter per power of two. Instar never reads them (openraft's feature `runtime-stats` is off).
+//! Remove this crate once upstream computes one resolution at a time.
 
 use std::fmt;
 use std::marker::PhantomData;

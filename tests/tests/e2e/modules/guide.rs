@@ -219,7 +219,7 @@ async fn check_static_state_is_detected(
     std::fs::write(directory.join("src/lib.rs"), FORGETFUL)?;
     let tested = cli.module(&directory, &["test"]).await;
     let failure = tested.err().context("the module passed its tests")?.to_string();
-    let difference = r#"on a cluster it does something else: its answer is "0", and not "7""#;
+    let difference = r#"the call behaves differently on a cluster: it returned "0" instead of "7""#;
     ensure!(failure.contains(difference), "{failure}");
     Ok(())
 }
