@@ -50,7 +50,7 @@ pub struct Shared<R> {
     pub durable_applied_index: Arc<AtomicU64>,
 }
 
-/// A member whose log is open, but whose Raft does not run yet.
+/// A member whose log is open, but whose Raft instance is not running yet.
 pub struct ConsensusBuilder<R> {
     options: RaftOptions,
     views: Views,
@@ -62,7 +62,7 @@ pub struct ConsensusBuilder<R> {
 }
 
 impl<R: Send + 'static> ConsensusBuilder<R> {
-    /// Recovers the log and starts its writer thread, which ends after the Raft runtime.
+    /// Recovers the log and starts its writer thread, which exits after the Raft runtime stops.
     pub fn new(
         options: RaftOptions,
         log: (Log, LogState),
@@ -96,7 +96,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 
         let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
         let (read_rounds, reads) = mpsc::channel(limits::READ_ROUNDS);
-        let links = RaftChannels {
+        let channels = RaftChannels {
             member_id: options.own.member_id,
             incarnation: options.process_incarnation,
             request_timeout: options.request_timeout,
@@ -113,7 +113,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         );
         let shared = Shared {
             progress,
-            shards: Arc::new(RaftHandles::new(options.shards, &links)),
+            shards: Arc::new(RaftHandles::new(options.shards, &channels)),
             peers: Arc::new(peers),
             clock: Arc::new(ReplicatedClock::starting_at(view.mark().time_ms)),
             log,
@@ -138,14 +138,14 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         handler: Arc<dyn PeerHandler>,
         listeners: Vec<PeerListener>,
     ) -> Result<Arc<Consensus>, StartError> {
-        // A member stops once.
+        // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
         let consensus = Arc::new(self.start_openraft(apply, drain_sender).await?);
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
         let Shared { progress, shards, peers, clock, log, log_pace, .. } = shared;
         let raft = &consensus.raft;
 
-        // Only tasks hold the log, so that its writer thread ends with the runtime.
+        // Only tasks hold the log, so that its writer thread exits when the runtime stops.
         let elections =
             Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
         tokio::spawn(elections.clone().run(consensus.membership.clone()));
@@ -154,7 +154,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 
         let service = PeerService {
             raft: raft.clone(),
-            confirmer: consensus.confirmer.clone(),
+            leadership_check: consensus.leadership_check.clone(),
             elections: elections.clone(),
             heartbeats: Heartbeats::start(raft.clone(), progress.clone()),
             progress: progress.clone(),
@@ -169,17 +169,17 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         peer_service::serve(service, listeners)?;
 
         let own_handle = shards.own();
-        let leader_patience = options.election_timeout() * 2;
+        let leader_timeout = options.election_timeout() * 2;
         let proposer =
-            Proposer { raft: raft.clone(), peers, progress, clock, shards, leader_patience };
+            Proposer { raft: raft.clone(), peers, progress, clock, shards, leader_timeout };
         tokio::spawn(proposer.run(proposals, drains));
         let leader = consensus.leader_client();
-        tokio::spawn(read_index::make_rounds(leader, options.request_timeout, reads));
+        tokio::spawn(read_index::serve_reads(leader, options.request_timeout, reads));
         tokio::spawn(async move { own_handle.run().await });
         tokio::spawn(consensus.membership.clone().run());
         tokio::spawn(consensus.clone().follow_metrics(flushes, elections));
-        tokio::spawn(consensus.clone().notice_expulsion());
-        tokio::spawn(consensus.clone().publish(own_record(&options)));
+        tokio::spawn(consensus.clone().detect_eviction());
+        tokio::spawn(consensus.clone().publish(local_member(&options)));
         Ok(consensus)
     }
 
@@ -204,7 +204,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             election_timeout,
         );
         Ok(Consensus {
-            confirmer: Arc::new(LeadershipCheck::new(raft.clone(), peers.clone())),
+            leadership_check: Arc::new(LeadershipCheck::new(raft.clone(), peers.clone())),
             raft,
             runtime: tokio::runtime::Handle::current(),
             own_id,
@@ -240,7 +240,7 @@ fn prepare_log(
     Ok((log, recovered))
 }
 
-fn own_record(options: &RaftOptions) -> Member {
+fn local_member(options: &RaftOptions) -> Member {
     Member::new(MemberAttributes {
         name: options.name.clone(),
         client_urls: options.client_urls.clone(),

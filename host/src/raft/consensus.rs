@@ -24,24 +24,23 @@ use super::status::{EvictionReason, MemberStatus};
 use super::transport::client::Peers;
 use super::types::{Member, StoredMembership};
 
-/// How often a member that is not yet in the membership as it should be tries again.
+/// How often a member retries publishing its name and URLs.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
-/// The same where only a leader of a later version could take in the rest.
-const PUBLISH_AGAIN_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a change of the membership that could not be proposed waits before it is tried again.
+/// The retry interval once only attributes that an older leader does not know are missing.
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before retrying a membership change that could not be proposed.
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How often a member that is about to be removed asks whether it is.
-const REMOVAL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a member that is about to be removed asks its peers whether it has been.
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const LOST_DATA: &str = "it has lost its data since it joined, and with it what it voted and acknowledged; remove it \
-                         from the cluster and add it as a new member. If it was restored from a backup, another \
-                         member still has the data from before: restore all of them, with a new \
-                         --initial-cluster-token";
+const LOST_DATA: &str = "it has lost its data since it joined, including its votes and acknowledged entries; remove it \
+ from the cluster and add it as a new member. If it was restored from a backup, another member \
+ still has the old data: restore all members, with a new --initial-cluster-token";
 
 /// Built by [`ConsensusBuilder`](super::ConsensusBuilder).
 pub struct Consensus {
     pub(super) raft: Raft,
-    pub(super) confirmer: Arc<LeadershipCheck>,
+    pub(super) leadership_check: Arc<LeadershipCheck>,
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) own_id: u64,
     pub(super) progress: Arc<MemberStatus>,
@@ -73,13 +72,13 @@ impl Consensus {
     pub fn leader_client(&self) -> LeaderClient {
         LeaderClient {
             raft: self.raft.clone(),
-            confirmer: self.confirmer.clone(),
+            leadership_check: self.leadership_check.clone(),
             peers: self.peers.clone(),
             progress: self.progress.clone(),
         }
     }
 
-    /// Waits until the membership has this member's name and URLs. For one caller only.
+    /// Waits until the membership has this member's name and URLs. Supports one caller only.
     pub async fn wait_published(&self) {
         self.published.notified().await;
     }
@@ -94,43 +93,44 @@ impl Consensus {
         &self.raft
     }
 
-    /// Replicated time, as far as this member can tell.
+    /// This member's estimate of the replicated time.
     pub fn time_ms(&self) -> u64 {
         self.clock.now_ms()
     }
 
-    /// The leader, unless this member has lost touch with it, or cannot follow it because its disk is stalled.
+    /// The current leader. `None` if this member has lost contact with it, or cannot follow it
+    /// because its own disk is stalled.
     pub fn leader_id(&self) -> Option<u64> {
         let can_follow = self.progress.is_leader() || self.progress.disk.stall().is_none();
         self.progress.leader_id_within(self.election_timeout * 3).filter(|_| can_follow)
     }
 
-    /// Whether this member follows without a vote.
+    /// Whether this member is a non-voting learner.
     pub fn is_learner(&self) -> bool {
         self.progress.is_learner()
     }
 
-    /// The members as of the last entry that was applied here.
+    /// The members as of the last entry applied on this member.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.progress.applied_membership().records()
     }
 
-    /// Whether a member answers. This one does.
+    /// Whether a member responds to a probe. Always true for this member.
     pub async fn is_answering(self: &Arc<Self>, id: u64) -> bool {
         if id == self.own_id {
             return true;
         }
         let this = self.clone();
-        let asking = self.runtime.spawn(async move {
-            // Of no entries: any answer will do.
-            let asked = this.peers.digests(id, &[]);
-            matches!(tokio::time::timeout(limits::PEER_ANSWER, asked).await, Ok(Ok(_)))
+        let probe = self.runtime.spawn(async move {
+            // An empty digest request serves as a ping.
+            let response = this.peers.digests(id, &[]);
+            matches!(tokio::time::timeout(limits::PEER_ANSWER, response).await, Ok(Ok(_)))
         });
-        asking.await.unwrap_or(false)
+        probe.await.unwrap_or(false)
     }
 
-    /// Changes the membership, through the leader if that is another member, and waits until the change is applied
-    /// here. The change goes on if nobody waits for it any more.
+    /// Changes the membership, forwarding to the leader if necessary, and waits until the change is
+    /// applied on this member. The change continues if the caller is cancelled.
     pub async fn change_membership(
         self: &Arc<Self>,
         change: MembershipChange,
@@ -138,7 +138,7 @@ impl Consensus {
         let this = self.clone();
         let changing = self.runtime.spawn(async move {
             let deadline = this.request_timeout;
-            let made = async {
+            let attempts = async {
                 loop {
                     match this.attempt_change(&change).await? {
                         Attempt::NotNow => tokio::time::sleep(CHANGE_RETRY_DELAY).await,
@@ -148,16 +148,16 @@ impl Consensus {
                     }
                 }
             };
-            let made = tokio::time::timeout(deadline, made).await;
-            let changed = made.map_err(|_| ChangeError::from(ProposeError::TimedOut))??;
-            let settled = async {
+            let attempts = tokio::time::timeout(deadline, attempts).await;
+            let changed = attempts.map_err(|_| ChangeError::from(ProposeError::TimedOut))??;
+            let applied = async {
                 tokio::select! {
                     () = this.progress.wait_applied(changed.log_index) => {}
-                    // A member that is removed may never come to apply it.
-                    _ = this.progress.wait_expelled() => {}
+                    // A removed member may never apply its own removal.
+                    _ = this.progress.wait_evicted() => {}
                 }
             };
-            drop(tokio::time::timeout(this.election_timeout, settled).await);
+            drop(tokio::time::timeout(this.election_timeout, applied).await);
             Ok(changed.members)
         });
         changing.await.map_err(|_| ProposeError::Stopped)?
@@ -169,7 +169,7 @@ impl Consensus {
             Some(leader_id) if leader_id != self.own_id => {
                 let attempt = self.peers.change_membership(leader_id, change).await;
                 attempt.map_err(|error| {
-                    tracing::warn!(error = %error, "cannot forward a change of the membership");
+                    tracing::warn!(error = %error, "cannot forward a membership change to the leader");
                     ProposeError::ConnectionLost.into()
                 })
             }
@@ -177,7 +177,7 @@ impl Consensus {
         }
     }
 
-    /// Hands the leadership to another member, and waits until that has it.
+    /// Transfers leadership to member `to`, and waits until it leads.
     pub async fn move_leader(self: &Arc<Self>, to: u64) -> Result<(), MoveLeaderError> {
         if !self.raft.is_leader() {
             return Err(MoveLeaderError::NotLeader);
@@ -193,22 +193,23 @@ impl Consensus {
         }
         let this = self.clone();
         let moving = self.runtime.spawn(async move {
-            // A leader that hands over serves nobody meanwhile: not to one that will not answer.
-            if !this.membership.is_in_touch(to) {
+            // A leader serves no requests during a transfer, so fail early if the target is
+            // unreachable.
+            if !this.membership.is_active(to) {
                 return false;
             }
             let mut metrics = this.raft.server_metrics();
             if !this.membership.transfer(to, this.request_timeout).await {
                 return false;
             }
-            let taken = async {
+            let elected = async {
                 while metrics.borrow_watched().current_leader != Some(to) {
                     if metrics.changed().await.is_err() {
                         return;
                     }
                 }
             };
-            tokio::time::timeout(this.request_timeout, taken).await.is_ok()
+            tokio::time::timeout(this.request_timeout, elected).await.is_ok()
         });
         match moving.await {
             Ok(true) => Ok(()),
@@ -216,29 +217,31 @@ impl Consensus {
         }
     }
 
-    /// Hands the leadership over if this member has it: out of service, it cannot do a leader's errands. To be called
-    /// again as long as it is: whoever is to take over may miss its chance, and an election can bring the leadership back.
+    /// Starts a leadership transfer if this member leads, without waiting for it.
+    ///
+    /// An out-of-service member cannot run leader tasks, and must call this repeatedly: the
+    /// transfer may fail, or a later election may return leadership to it.
     pub async fn hand_over(&self) {
         if self.raft.is_leader()
             && let Some(successor) = self.membership.successor()
             && let Err(error) = self.raft.trigger().transfer_leader(successor).await
         {
-            tracing::warn!(error = %error, "the leadership cannot be handed over");
+            tracing::warn!(error = %error, "cannot transfer leadership");
         }
     }
 
-    /// Waits until this member cannot go on, or is removed from the cluster. Never returns while all is well.
+    /// Waits until this member fails or is removed from the cluster.
     pub async fn ended(&self) -> ExitReason {
         tokio::select! {
             reason = self.progress.wait_failure() => ExitReason::Failed(reason),
-            why = self.progress.wait_expelled() => match why {
+            reason = self.progress.wait_evicted() => match reason {
                 EvictionReason::Removed => ExitReason::Removed,
                 EvictionReason::LostData => ExitReason::Failed(LOST_DATA.to_owned()),
             },
         }
     }
 
-    /// Hands the leadership over if this member has it, stops raft, and brings the state to disk.
+    /// Transfers leadership if this member leads, then stops Raft.
     pub async fn stop(&self) {
         if self.raft.is_leader()
             && let Some(successor) = self.membership.successor()
@@ -246,16 +249,17 @@ impl Consensus {
             match self.membership.transfer(successor, limits::STOP_TRANSFER).await {
                 true => self.drain_proposals().await,
                 false => {
-                    tracing::warn!("nobody took the leadership over in time; an election will")
+                    tracing::warn!("leadership transfer timed out; an election will follow")
                 }
             }
         }
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(error = %error, "raft did not stop in order");
+            tracing::warn!(error = %error, "raft did not shut down cleanly");
         }
     }
 
-    /// Proposals that followers forwarded during a transfer wait here for the new leader, and nobody else would retry them.
+    /// Waits until held proposals reach the new leader. Followers may have forwarded them here
+    /// during the transfer, and will not retry them.
     async fn drain_proposals(&self) {
         let (request, drained) = oneshot::channel();
         let draining = async { self.drains.send(request).await.is_ok() && drained.await.is_ok() };
@@ -264,8 +268,8 @@ impl Consensus {
         }
     }
 
-    /// Keeps `progress` level with what openraft publishes: what changes seldom when it changes, the rest, which changes
-    /// with every entry, in its own time.
+    /// Copies openraft's metrics into [`MemberStatus`]. Leader, term and membership are copied when
+    /// they change. The commit index changes with every entry, so it is sampled.
     pub(super) async fn follow_metrics(
         self: Arc<Self>,
         flushes: Arc<FlushCallbacks>,
@@ -278,7 +282,7 @@ impl Consensus {
         loop {
             let current = {
                 let current = changes.borrow_and_update();
-                self.note_membership(&current.membership_config);
+                self.update_membership(&current.membership_config);
                 let leads = current.state == ServerState::Leader
                     && current.current_leader == Some(self.own_id);
                 match elections.leader_vote().filter(|heard| *heard > current.vote) {
@@ -293,7 +297,7 @@ impl Consensus {
             if last.replace(current) != Some(current) {
                 self.progress.leader_seen(Duration::ZERO);
                 let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();
-                tracing::info!(term, leader, leads, "the leader or the term has changed");
+                tracing::info!(term, leader, leads, "leader or term changed");
             }
             {
                 let metrics = metrics.borrow_watched();
@@ -306,7 +310,8 @@ impl Consensus {
                 }
             }
             tokio::select! {
-                // These end without a reason. The others have it by then, if raft did not panic.
+                // The server metrics close without a reason. The full metrics have it, unless Raft
+                // panicked.
                 changed = changes.changed() => if changed.is_err() {
                     let running = metrics.borrow_watched().running_state.clone();
                     let reason = running.err().map(|fatal| fatal.to_string());
@@ -317,67 +322,67 @@ impl Consensus {
         }
     }
 
-    fn note_membership(self: &Arc<Self>, membership: &Arc<StoredMembership>) {
+    fn update_membership(self: &Arc<Self>, membership: &Arc<StoredMembership>) {
         let is_new = membership.log_id() != self.progress.membership().log_id();
         if is_new {
             self.peers.retain(membership);
         }
         self.progress.set_membership(membership.clone());
         if is_new && is_leaving(membership, self.own_id) {
-            tokio::spawn(self.clone().await_removal());
+            tokio::spawn(self.clone().poll_for_removal());
         }
         let own = membership.get_node(&self.own_id);
         self.progress.set_learner(own.is_some_and(|own| own.attributes().is_learner));
     }
 
-    /// A member that hears of no leader asks the others whether it is one of them at all.
-    pub(super) async fn notice_expulsion(self: Arc<Self>) {
+    /// While no leader is heard from, asks the peers whether this member was evicted.
+    pub(super) async fn detect_eviction(self: Arc<Self>) {
         let mut ticks = tokio::time::interval(self.election_timeout);
         loop {
             ticks.tick().await;
             if self.progress.leader_id_within(self.election_timeout * 2).is_some() {
                 continue;
             }
-            if let Some(why) = self.ask_for_expulsion().await {
-                return self.progress.set_expelled(why);
+            if let Some(reason) = self.check_eviction().await {
+                return self.progress.set_expelled(reason);
             }
         }
     }
 
-    /// Nobody sends a voter the entry that removes it, but the one before, which says that it is the next. From there on it
-    /// asks, until it would miss the leader anyway.
-    async fn await_removal(self: Arc<Self>) {
-        let asking = async {
+    /// Polls the peers for this member's removal. A voter never receives the entry that removes it,
+    /// only the joint configuration before it. Polling stops when `detect_eviction` takes over.
+    async fn poll_for_removal(self: Arc<Self>) {
+        let probe = async {
             loop {
-                if let Some(why) = self.ask_for_expulsion().await {
-                    return why;
+                if let Some(reason) = self.check_eviction().await {
+                    return reason;
                 }
-                tokio::time::sleep(REMOVAL_INTERVAL).await;
+                tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
             }
         };
-        if let Ok(why) = tokio::time::timeout(self.election_timeout * 2, asking).await {
-            self.progress.set_expelled(why);
+        if let Ok(reason) = tokio::time::timeout(self.election_timeout * 2, probe).await {
+            self.progress.set_expelled(reason);
         }
     }
 
-    /// Why the others do not count this member among them; none if nobody says so.
-    async fn ask_for_expulsion(&self) -> Option<EvictionReason> {
+    /// Asks each peer whether this member was evicted. `None` if no peer says so.
+    async fn check_eviction(&self) -> Option<EvictionReason> {
         let membership = self.progress.membership();
         let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.own_id);
         for id in others {
-            // Of no entries: only a refusal tells something.
-            let asked = tokio::time::timeout(self.election_timeout, self.peers.digests(id, &[]));
-            if let Ok(Err(error)) = asked.await
-                && let Some(why) = error.expulsion()
+            // An empty digest request: only a rejection is of interest.
+            let response = tokio::time::timeout(self.election_timeout, self.peers.digests(id, &[]));
+            if let Ok(Err(error)) = response.await
+                && let Some(reason) = error.eviction()
             {
-                return Some(why);
+                return Some(reason);
             }
         }
         None
     }
 
-    /// Keeps trying until the membership says of this member what it says of itself. What a leader of an earlier version
-    /// does not know, another one will, and nobody waits for it.
+    /// Retries until the membership has this member's attributes. An older leader drops attributes
+    /// that it does not know; a later leader will store them, and readiness does not wait for that.
     pub(super) async fn publish(self: Arc<Self>, own: Member) {
         loop {
             let membership = self.progress.membership();
@@ -393,7 +398,7 @@ impl Consensus {
                 if known.is_some_and(|it| it.environments == own.attributes().environments) {
                     return;
                 }
-                pause = PUBLISH_AGAIN_INTERVAL;
+                pause = REPUBLISH_INTERVAL;
             }
             let publishing = async {
                 match self.progress.leader_id() {
@@ -408,7 +413,8 @@ impl Consensus {
                     None => {}
                 }
             };
-            // Another member may lead by then, and this one is not ready before one has answered.
+            // Time out, because the leader may change, and this member is not ready until one
+            // responds.
             drop(tokio::time::timeout(self.request_timeout, publishing).await);
             tokio::time::sleep(pause).await;
         }

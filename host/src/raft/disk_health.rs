@@ -45,20 +45,20 @@ impl Writes {
 }
 
 impl DiskHealth {
-    /// What is stalled, in words for the operator; none while the disk works.
+    /// An operator-facing description of the stall, or `None` if the disk is healthy.
     pub fn stall(&self) -> Option<Arc<String>> {
         self.stall.load_full()
     }
 }
 
-/// How long the oldest write to one file has been in flight.
+/// Measures how long the oldest write to one file has been in flight.
 #[derive(Default)]
-struct Wait {
+struct WriteTimer {
     ended: u64,
     duration: Duration,
 }
 
-impl Wait {
+impl WriteTimer {
     fn tick(&mut self, writes: &Writes) -> Duration {
         let ended = writes.ended.load(Ordering::Acquire);
         let is_waiting = ended == self.ended && writes.begun.load(Ordering::Acquire) > ended;
@@ -79,7 +79,7 @@ pub fn watch<R: Send + 'static>(
 
 fn run<R: Send + 'static>(shards: &Weak<RaftHandles<R>>, progress: &MemberStatus) {
     let disk = &progress.disk;
-    let (mut log, mut state) = (Wait::default(), Wait::default());
+    let (mut log, mut state) = (WriteTimer::default(), WriteTimer::default());
     loop {
         std::thread::sleep(TICK);
         let Some(shards) = shards.upgrade() else { return };
@@ -115,16 +115,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_write_that_does_not_end_is_waited_for() {
-        let (writes, mut wait) = (Writes::default(), Wait::default());
-        assert_eq!(wait.tick(&writes), Duration::ZERO);
+    fn only_an_unfinished_write_accumulates_time() {
+        let (writes, mut timer) = (Writes::default(), WriteTimer::default());
+        assert_eq!(timer.tick(&writes), Duration::ZERO);
         writes.begin();
-        assert_eq!([wait.tick(&writes), wait.tick(&writes)], [TICK, 2 * TICK]);
-        // A disk that is always busy, but gets on.
+        assert_eq!([timer.tick(&writes), timer.tick(&writes)], [TICK, 2 * TICK]);
+        // A disk that is always busy but makes progress is not stalled.
         writes.end();
         writes.begin();
-        assert_eq!(wait.tick(&writes), Duration::ZERO);
+        assert_eq!(timer.tick(&writes), Duration::ZERO);
         writes.end();
-        assert_eq!([wait.tick(&writes), wait.tick(&writes)], [Duration::ZERO; 2]);
+        assert_eq!([timer.tick(&writes), timer.tick(&writes)], [Duration::ZERO; 2]);
     }
 }

@@ -6,35 +6,34 @@ use thiserror::Error;
 
 use super::status::OutOfService;
 
-/// Why a request got no answer of the machine.
+/// Why a request got no response from the state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ProposeError {
-    /// Nothing was proposed; to be tried again later.
-    #[error("too many requests are under way")]
+    /// Nothing was proposed. Retry later.
+    #[error("too many requests in flight")]
     TooManyRequests,
-    /// No log took the command in as long as somebody waited for it. It was not applied, and never will be.
+    /// No log accepted the command before its deadline. It was not applied and never will be.
     #[error("the request could not be proposed in time")]
     NotProposed,
-    /// No answer in time. A command may still be applied.
+    /// The deadline passed. The command may still be applied.
     #[error("the request timed out")]
     TimedOut,
-    /// The leader was lost after it took the command in. It may or may not be applied.
-    #[error("the leader was lost with the request under way")]
+    /// The leader was lost after it accepted the command, which may or may not be applied.
+    #[error("the leader was lost while the request was in flight")]
     LeaderLost,
-    /// The connection to the leader broke with the command under way. It may or may not be applied.
-    #[error("the connection to the leader was lost with the request under way")]
+    /// The connection to the leader broke. The command may or may not be applied.
+    #[error("the connection to the leader was lost while the request was in flight")]
     ConnectionLost,
-    /// The command was meant for one term, and that is over, or its leader could not take the command in when it came.
-    /// It was not applied, and never will be.
-    #[error("the term of the command is over")]
+    /// The command was restricted to one term, and that term has ended or its leader could not
+    /// accept the command immediately. It was not applied and never will be.
+    #[error("the command's term has ended")]
     TermOver,
-    /// This member applies nothing. A command may still be applied by the others.
+    /// This member is not applying entries. Other members may still apply the command.
     #[error(transparent)]
     OutOfService(#[from] OutOfService),
-    /// Nothing was proposed; another member may serve the request.
+    /// Nothing was proposed. Another member may be able to serve the request.
     #[error("{0}")]
     DiskStalled(std::sync::Arc<String>),
-    /// This member is stopping.
     #[error("this member is stopping")]
     Stopped,
 }
@@ -42,36 +41,37 @@ pub enum ProposeError {
 /// Why a member could not start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    #[error("raft cannot be set up: {0}")]
+    #[error("invalid raft configuration: {0}")]
     Configuration(String),
     #[error("the raft log cannot be read: {0}")]
     Log(String),
     #[error("raft cannot start: {0}")]
     Raft(String),
     #[error(
-        "the member has been permanently removed from the cluster; its data directory is of no use any more: start a \
-         new member, with an empty one, after adding it to the cluster"
+        "the member has been permanently removed from the cluster and its data directory can no \
+         longer be used; add a new member to the cluster, and start it with an empty data \
+         directory"
     )]
     Removed,
-    #[error("a thread or the peer listener cannot be started: {0}")]
+    #[error("cannot start a thread or the peer listener: {0}")]
     System(#[from] io::Error),
 }
 
-/// Why a member has ended by itself.
+/// Why a member stopped without being asked to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExitReason {
     Failed(String),
-    /// From the cluster, by an operator.
+    /// An operator removed it from the cluster.
     Removed,
 }
 
-/// Why the leadership was not moved.
+/// Why a leadership transfer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum MoveLeaderError {
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
-    #[error("this is no member that could lead")]
+    #[error("the transferee is not a voting member")]
     BadTransferee,
-    #[error("the other member did not take over in time")]
+    #[error("the leadership transfer timed out")]
     TimedOut,
 }

@@ -1,7 +1,8 @@
-//! What raft keeps on each client runtime.
+//! The per-runtime handles through which clients propose commands and request reads.
 //!
-//! Requests of one runtime go to raft together, and their answers come back together: one hand-off between threads a
-//! batch, never one wake-up a request. The tasks of a shard run on its own runtime, where waking a request is cheap.
+//! A handle sends its runtime's requests to Raft in batches and receives the results in batches, so
+//! there is one cross-thread wake-up per batch, not per request. A handle's tasks run on its own
+//! runtime, where waking a request is cheap.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,10 +19,10 @@ use super::status::MemberStatus;
 use super::types::{Command, Proposal, ProposalId};
 use super::waiters::{Completion, Waiters};
 
-/// One client runtime's share.
+/// One client runtime's access to Raft. `R` is the reply to a proposal.
 pub struct RaftHandle<R> {
     number: u64,
-    links: RaftChannels,
+    channels: RaftChannels,
     waiters: Waiters<R>,
     outbox: Mutex<Vec<Proposal>>,
     outbox_filled: Notify,
@@ -31,12 +32,12 @@ pub struct RaftHandle<R> {
     inbox: Mutex<Option<mpsc::UnboundedReceiver<Vec<(u64, Completion<R>)>>>>,
 }
 
-/// The reads of one shard that wait for the next round.
+/// The reads of one handle that wait for the next ReadIndex round.
 pub struct ReadIndexBatch {
     pub reply: oneshot::Sender<Result<(), ProposeError>>,
 }
 
-/// How a shard reaches raft.
+/// What a handle needs to reach Raft.
 #[derive(Clone)]
 pub struct RaftChannels {
     pub member_id: u64,
@@ -47,16 +48,17 @@ pub struct RaftChannels {
     pub read_rounds: mpsc::Sender<ReadIndexBatch>,
 }
 
-/// The number of a shard takes the upper byte of a request id, the waiter's number the rest.
-const SHARD_SHIFT: u32 = 56;
+/// A request ID has the handle's number in its top byte and the waiter's number in the rest.
+const HANDLE_SHIFT: u32 = 56;
 
 impl<R: Send + 'static> RaftHandle<R> {
-    fn new(number: u64, links: RaftChannels) -> Self {
-        // There is one for each request that waits: `limits::PROPOSALS_PER_SHARD`.
+    fn new(number: u64, channels: RaftChannels) -> Self {
+        // Bounded in effect: at most one completion per waiter, and `Waiters::is_full` limits
+        // those.
         let (completions, inbox) = mpsc::unbounded_channel();
         Self {
             number,
-            links,
+            channels,
             waiters: Waiters::default(),
             outbox: Mutex::default(),
             outbox_filled: Notify::new(),
@@ -67,54 +69,56 @@ impl<R: Send + 'static> RaftHandle<R> {
         }
     }
 
-    /// Brings a command through the log, and waits until it is applied here.
+    /// Proposes a command and waits until it is applied on this member.
     ///
-    /// An error other than `TooManyRequests`, `NotProposed` and `Stopped` leaves open whether the command was or will be
-    /// applied. Dropping the future gives up waiting, and withdraws a command that still waits for a leader.
+    /// After any error other than `TooManyRequests`, `NotProposed` and `Stopped`, the command may
+    /// or may not be applied. Dropping the future cancels the wait, and withdraws a command that is
+    /// still waiting for a leader.
     pub async fn propose(&self, request: Bytes) -> Result<R, ProposeError> {
         self.submit(request, 0)?.await
     }
 
-    /// The same with a command of the host's own.
+    /// Like [`Self::propose`], for a command that the host executes itself.
     pub async fn propose_for_host(&self, kind: Kind) -> Result<R, ProposeError> {
         let request = HostCommand { kind: Some(kind) }.encode_to_vec().into();
         let command = Command { request, for_host: true, ..Command::default() };
-        self.hand_over(command)?.await
+        self.enqueue(command)?.await
     }
 
-    /// Hands a command over at once, and gives the wait for its outcome. Commands of one shard that mean something in
-    /// one term only come into the log in the order in which they were handed over.
+    /// Enqueues a command immediately and returns a future for its outcome.
     ///
-    /// It means something in the term `only_in_term` only, or in all if that is 0: should the log have it in another
-    /// one, it does nothing (`TermOver`).
+    /// Unless `only_in_term` is 0, the command takes effect only if it is logged in that term, and
+    /// fails with `TermOver` otherwise. Such commands from one handle enter the log in submission
+    /// order.
     pub fn submit(
         &self,
         request: Bytes,
         only_in_term: u64,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
-        self.hand_over(Command { request, only_in_term, ..Command::default() })
+        self.enqueue(Command { request, only_in_term, ..Command::default() })
     }
 
-    fn hand_over(
+    fn enqueue(
         &self,
         command: Command,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.check_disk()?;
-        let progress = &self.links.progress;
-        let behind = progress.committed_index().saturating_sub(progress.applied_index());
-        // One that applies nothing has only its own alarm to propose.
-        let is_late = behind > limits::APPLY_LAG_ENTRIES && progress.out_of_service().is_none();
-        if is_late || self.waiters.are_full() {
+        let progress = &self.channels.progress;
+        let apply_lag = progress.committed_index().saturating_sub(progress.applied_index());
+        // An out-of-service member applies nothing, but must still be able to propose its alarm.
+        let is_lagging =
+            apply_lag > limits::APPLY_LAG_ENTRIES && progress.out_of_service().is_none();
+        if is_lagging || self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
         let receiver = {
             let mut outbox = lock(&self.outbox);
-            let deadline = Instant::now() + self.links.request_timeout;
+            let deadline = Instant::now() + self.channels.request_timeout;
             let (number, receiver) = self.waiters.register(deadline, command.request.len());
             let origin = ProposalId {
-                member_id: self.links.member_id,
-                incarnation: self.links.incarnation,
-                request_id: (self.number << SHARD_SHIFT) | number,
+                member_id: self.channels.member_id,
+                incarnation: self.channels.incarnation,
+                request_id: (self.number << HANDLE_SHIFT) | number,
             };
             let command = Command { origin, ..command };
             outbox.push(Proposal { command, deadline });
@@ -124,33 +128,35 @@ impl<R: Send + 'static> RaftHandle<R> {
         Ok(async move { receiver.await.map_err(|_| ProposeError::Stopped)? })
     }
 
-    /// A follower with a stalled disk takes no entries, so its clients would only wait for their timeout.
+    /// Fails fast on a follower with a stalled disk, whose clients would otherwise time out.
     fn check_disk(&self) -> Result<(), ProposeError> {
-        let progress = &self.links.progress;
+        let progress = &self.channels.progress;
         match progress.disk.stall().filter(|_| !progress.is_leader()) {
             Some(reason) => Err(ProposeError::DiskStalled(reason)),
             None => Ok(()),
         }
     }
 
-    /// How many commands wait for their outcome.
+    /// The number of commands that wait for their outcome.
     pub fn pending(&self) -> usize {
         self.waiters.len()
     }
 
-    /// Waits until this member has applied everything that was acknowledged anywhere before the call.
+    /// Waits until this member has applied every write that any member acknowledged before the
+    /// call.
     pub async fn read_index(&self) -> Result<(), ProposeError> {
         self.check_disk()?;
         let (done, confirmed) = oneshot::channel();
         lock(&self.readers).push(done);
         self.readers_waiting.notify_one();
-        match tokio::time::timeout(self.links.request_timeout, confirmed).await {
+        match tokio::time::timeout(self.channels.request_timeout, confirmed).await {
             Ok(result) => result.map_err(|_| ProposeError::Stopped)?,
             Err(_) => Err(ProposeError::TimedOut),
         }
     }
 
-    /// The shard's own tasks; to be run on its runtime until the member stops. Later calls do nothing.
+    /// Runs the handle's tasks until the member stops. Call it on the handle's runtime. Later calls
+    /// do nothing.
     pub async fn run(&self) {
         let Some(inbox) = lock(&self.inbox).take() else { return };
         tokio::join!(
@@ -165,13 +171,13 @@ impl<R: Send + 'static> RaftHandle<R> {
         loop {
             self.outbox_filled.notified().await;
             let batch = std::mem::take(&mut *lock(&self.outbox));
-            if !batch.is_empty() && self.links.proposals.send(batch).await.is_err() {
+            if !batch.is_empty() && self.channels.proposals.send(batch).await.is_err() {
                 return;
             }
         }
     }
 
-    /// One round at a time: reads that arrive while one is under way share the next.
+    /// Runs one round at a time. Reads that arrive during a round share the next one.
     async fn send_read_rounds(&self) {
         loop {
             self.readers_waiting.notified().await;
@@ -180,20 +186,20 @@ impl<R: Send + 'static> RaftHandle<R> {
             if readers.is_empty() {
                 continue;
             }
-            let (reply, answer) = oneshot::channel();
-            if self.links.read_rounds.send(ReadIndexBatch { reply }).await.is_err() {
+            let (reply, response) = oneshot::channel();
+            if self.channels.read_rounds.send(ReadIndexBatch { reply }).await.is_err() {
                 return;
             }
-            let result = answer.await.unwrap_or(Err(ProposeError::Stopped));
+            let result = response.await.unwrap_or(Err(ProposeError::Stopped));
             for reader in readers {
-                // A client that has gone away no longer listens.
+                // The client may have disconnected.
                 drop(reader.send(result.clone()));
             }
         }
     }
 
-    /// Waits as long as each turn of the runtime brings more readers: where nothing else is to be done that takes a
-    /// microsecond or two, and on a processor that cannot keep up a round is shared by many.
+    /// Yields for as long as more readers keep arriving. On an idle runtime this costs a
+    /// microsecond or two; on a saturated CPU it lets many reads share one round.
     async fn gather_readers(&self) {
         let since = Instant::now();
         let mut seen = 0;
@@ -203,7 +209,8 @@ impl<R: Send + 'static> RaftHandle<R> {
                 return;
             }
             seen = waiting;
-            // The first brings in what the sockets have, the second what becomes of it.
+            // The first yield polls the sockets, and the second runs the requests that they
+            // delivered.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }
@@ -219,15 +226,16 @@ impl<R: Send + 'static> RaftHandle<R> {
         loop {
             let now = Instant::now();
             let next = self.waiters.expire(now);
-            // They would not be proposed any more, and count for nothing.
+            // Expired proposals would never be proposed, and no longer count towards the limits.
             lock(&self.outbox).retain(|proposal| proposal.deadline > now);
-            // Who comes meanwhile has all its time before it.
-            tokio::time::sleep_until(next.unwrap_or(now + self.links.request_timeout).into()).await;
+            // A waiter that is registered during the sleep has a later deadline than this.
+            tokio::time::sleep_until(next.unwrap_or(now + self.channels.request_timeout).into())
+                .await;
         }
     }
 }
 
-/// All shards of this member, and the way from an origin to its waiter.
+/// All handles of this member. Routes each result to the waiter of its proposal.
 pub struct RaftHandles<R> {
     member_id: u64,
     incarnation: u64,
@@ -235,13 +243,13 @@ pub struct RaftHandles<R> {
 }
 
 impl<R: Send + 'static> RaftHandles<R> {
-    /// One for each of `count` client runtimes, and one for the member itself.
-    pub fn new(count: usize, links: &RaftChannels) -> Self {
+    /// Creates one handle for each of `count` client runtimes, and one for internal use.
+    pub fn new(count: usize, channels: &RaftChannels) -> Self {
         let shards =
-            (0..=count as u64).map(|number| Arc::new(RaftHandle::new(number, links.clone())));
+            (0..=count as u64).map(|number| Arc::new(RaftHandle::new(number, channels.clone())));
         Self {
-            member_id: links.member_id,
-            incarnation: links.incarnation,
+            member_id: channels.member_id,
+            incarnation: channels.incarnation,
             shards: shards.collect(),
         }
     }
@@ -250,53 +258,53 @@ impl<R: Send + 'static> RaftHandles<R> {
         self.shards.len() - 1
     }
 
-    /// The shard of a client runtime.
+    /// The handle of a client runtime.
     pub fn get(&self, number: usize) -> Option<Arc<RaftHandle<R>>> {
         let of_clients = self.shards.split_last().map_or(&[][..], |(_, rest)| rest);
         of_clients.get(number).cloned()
     }
 
-    /// The shard of the member itself.
+    /// The handle for this member's internal requests.
     pub fn own(&self) -> Arc<RaftHandle<R>> {
         self.shards[self.shards.len() - 1].clone()
     }
 
-    /// Hands results to their waiters, one hand-off a shard. Those of other members, and of this member before its
-    /// last restart, have nobody waiting here.
+    /// Delivers results to their waiters, with one message per handle. Skips proposals from other
+    /// members and from before this member's last restart.
     pub fn complete(&self, results: impl IntoIterator<Item = (ProposalId, Completion<R>)>) {
         let mut batches: Vec<Vec<(u64, Completion<R>)>> = Vec::new();
         batches.resize_with(self.shards.len(), Vec::new);
         for (origin, completion) in results {
-            let Some((shard, number)) = self.locate(origin) else { continue };
-            if let Some(batch) = batches.get_mut(shard) {
+            let Some((handle, number)) = self.locate(origin) else { continue };
+            if let Some(batch) = batches.get_mut(handle) {
                 batch.push((number, completion));
             }
         }
-        for (shard, batch) in self.shards.iter().zip(batches) {
+        for (handle, batch) in self.shards.iter().zip(batches) {
             if !batch.is_empty() {
-                // A shard whose runtime has ended has no clients left.
-                drop(shard.completions.send(batch));
+                // A handle whose runtime has stopped has no clients left.
+                drop(handle.completions.send(batch));
             }
         }
     }
 
-    /// The shard and the number of a waiter of this process.
+    /// The handle number and waiter number of a proposal, if this process made it.
     fn locate(&self, origin: ProposalId) -> Option<(usize, u64)> {
         let is_own = origin.member_id == self.member_id && origin.incarnation == self.incarnation;
-        let shard = (origin.request_id >> SHARD_SHIFT) as usize;
-        is_own.then_some((shard, origin.request_id & ((1 << SHARD_SHIFT) - 1)))
+        let handle = (origin.request_id >> HANDLE_SHIFT) as usize;
+        is_own.then_some((handle, origin.request_id & ((1 << HANDLE_SHIFT) - 1)))
     }
 
-    /// Removes a waiter whose caller has gone; false if it still waits, or is another member's.
+    /// Removes a waiter whose caller is gone. Returns false if it still waits or is not local.
     pub fn forget_if_abandoned(&self, origin: ProposalId) -> bool {
-        let Some((shard, number)) = self.locate(origin) else { return false };
-        self.shards.get(shard).is_some_and(|shard| shard.waiters.forget_if_abandoned(number))
+        let Some((handle, number)) = self.locate(origin) else { return false };
+        self.shards.get(handle).is_some_and(|handle| handle.waiters.forget_if_abandoned(number))
     }
 
-    /// Ends every wait for an outcome now, as its deadline would.
+    /// Times out all pending proposals immediately.
     pub fn time_out_all(&self) {
-        for shard in &self.shards {
-            shard.waiters.expire(Instant::now() + shard.links.request_timeout);
+        for handle in &self.shards {
+            handle.waiters.expire(Instant::now() + handle.channels.request_timeout);
         }
     }
 
@@ -313,14 +321,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// etcd's `maxGapBetweenApplyAndCommitIndex`: who cannot keep up takes nothing more until he has.
+    /// Matches etcd's `maxGapBetweenApplyAndCommitIndex`.
     #[test]
-    fn commands_are_refused_while_too_many_entries_wait_to_be_applied() {
+    fn commands_are_rejected_while_apply_lags() {
         const APPLIED: u64 = 7;
         let progress = Arc::new(MemberStatus::new(APPLIED));
         let (proposals, _proposed) = mpsc::channel(1);
         let (read_rounds, _asked) = mpsc::channel(1);
-        let links = RaftChannels {
+        let channels = RaftChannels {
             member_id: 1,
             incarnation: 2,
             request_timeout: Duration::from_secs(1),
@@ -328,19 +336,19 @@ mod tests {
             proposals,
             read_rounds,
         };
-        let shard = RaftHandle::<()>::new(0, links);
-        let refusal = || shard.submit(Bytes::new(), 0).err();
+        let handle = RaftHandle::<()>::new(0, channels);
+        let rejection = || handle.submit(Bytes::new(), 0).err();
 
         progress.set_committed(APPLIED + 5_000);
-        assert_eq!(refusal(), None);
+        assert_eq!(rejection(), None);
         progress.set_committed(APPLIED + 5_001);
-        assert_eq!(refusal(), Some(ProposeError::TooManyRequests));
-        assert_eq!(shard.pending(), 1, "nobody waits for what was refused");
-        // One that is out of service applies nothing, and has its own alarm to propose.
+        assert_eq!(rejection(), Some(ProposeError::TooManyRequests));
+        assert_eq!(handle.pending(), 1, "a rejected command has no waiter");
+        // An out-of-service member must still be able to propose its alarm.
         progress.set_corrupt(true);
-        assert_eq!(refusal(), None);
+        assert_eq!(rejection(), None);
         progress.set_corrupt(false);
         progress.set_applied(APPLIED + 1, None);
-        assert_eq!(refusal(), None);
+        assert_eq!(rejection(), None);
     }
 }

@@ -1,6 +1,7 @@
-//! Before a member first starts: what it asks the members that may be running already.
+//! Queries to running members before a member's first start.
 //!
-//! Nothing has been written then, so whatever is wrong ends the start with a sentence. The sentences begin as etcd's.
+//! Nothing has been written at that point, so any problem aborts the start with an error. The error
+//! messages begin with etcd's wording.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,40 +16,42 @@ use thiserror::Error;
 
 use super::transport::connector::PeerConnector;
 
-/// How long a member of a running cluster may take to tell who the members are; etcd's figure.
-const ASK_WITHIN: Duration = Duration::from_secs(10);
-/// How long a new member waits for the others to tell that it is not new at all. In a cluster that only begins, nobody
-/// answers; and what is missed here, the others tell later (`Node::notice_expulsion`).
-const ASK_BRIEFLY: Duration = Duration::from_millis(300);
+/// The timeout for fetching the member list of a running cluster. Matches etcd.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for checking whether a supposedly new member was started before. It is short because
+/// no peer responds while a cluster bootstraps, and `Consensus::detect_eviction` catches missed
+/// cases later.
+const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How long the members may take to hear that this one was added: the first to answer may be one that has not applied
-/// it yet.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// How long to retry a mismatch: the first peer to respond may not have applied this member's
+/// addition yet.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Why a member cannot join a running cluster.
 #[derive(Debug, Error)]
 pub enum JoinError {
     #[error(
-        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs \
-         ({asked}: {reason}); --initial-cluster has to name members that are running"
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from \
+         the given URLs ({urls}: {reason}); --initial-cluster must list running members"
     )]
-    Unreachable { asked: String, reason: String },
+    Unreachable { urls: String, reason: String },
     #[error(
-        "error validating peerURLs {running}: member count is unequal; --initial-cluster has to name the members that \
-         the cluster has, this one included; add it first (etcdctl member add)"
+        "error validating peerURLs {running}: member count is unequal; --initial-cluster must \
+         list all members of the cluster, including this one; add it first (etcdctl member add)"
     )]
     Count { running: String },
     #[error(
-        "error validating peerURLs {running}: PeerURLs: no match found for existing member ({id:x}, {urls}); \
-         --initial-cluster has to name the members that the cluster has, with their peer URLs"
+        "error validating peerURLs {running}: PeerURLs: no match found for existing member \
+         ({id:x}, {urls}); --initial-cluster must list all members of the cluster with their \
+         peer URLs"
     )]
     NoMatch { running: String, id: u64, urls: String },
     #[error(
-        "too many learner members in cluster: it has {learners}, and --max-learners is {most}; give it the value that \
-         the other members have"
+        "too many learner members in cluster: it has {learners}, but --max-learners is {max}; \
+         use the same value as the other members"
     )]
-    TooManyLearners { learners: usize, most: u32 },
+    TooManyLearners { learners: usize, max: u32 },
     #[error(
         "member {0:x} has already been bootstrapped, and its data is not in this data directory; remove it from the \
          cluster and add it as a new member"
@@ -56,23 +59,24 @@ pub enum JoinError {
     Bootstrapped(u64),
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
-    #[error("cannot ask the running cluster: {0}")]
+    #[error("cannot query the running cluster: {0}")]
     System(#[from] std::io::Error),
 }
 
-/// Whose data a joining member begins.
+/// The identity that a joining member takes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// The component with which the cluster's log begins; empty if the member that was asked does not know.
+    /// The state machine component that the cluster's log starts with. Empty if the peer does not
+    /// know it.
     pub first_machine: Bytes,
 }
 
-/// Finds this member, `name` in the flags, in the running cluster.
+/// Finds the member called `name` in the flags among the members of the running cluster.
 ///
 /// # Errors
-/// Nobody answers, or the cluster is not the one that the flags describe.
+/// No peer responds, or the cluster does not match the flags.
 pub fn join(
     flags: &InitialCluster,
     name: &str,
@@ -80,17 +84,17 @@ pub fn join(
     connector: &Arc<PeerConnector>,
 ) -> Result<Joined, JoinError> {
     runtime()?.block_on(async {
-        let patient_until = Instant::now() + CATCH_UP_WITHIN;
+        let retry_until = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
-            let running = ask_others(flags, name, connector, ASK_WITHIN).await?;
+            let running = query_peers(flags, name, connector, JOIN_TIMEOUT).await?;
             match find(flags, name, max_learners, &running) {
                 // A peer that lags may still list a removed member that had this URL.
                 Err(
                     JoinError::Count { .. }
                     | JoinError::NoMatch { .. }
                     | JoinError::Bootstrapped(_),
-                ) if Instant::now() < patient_until => {
-                    tokio::time::sleep(ASK_AGAIN_AFTER).await;
+                ) if Instant::now() < retry_until => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 found => return found,
             }
@@ -98,8 +102,8 @@ pub fn join(
     })
 }
 
-/// Fails if a member that is about to begin anew with a new cluster was started before: then it has lost its data, and
-/// with it what it voted. Members that do not answer, as in a cluster that is only beginning, say nothing.
+/// Fails if a member that is about to bootstrap a new cluster was started before, which means that
+/// it has lost its data and its votes. Succeeds if no peer responds, as during a real bootstrap.
 pub fn was_started_before(
     flags: &InitialCluster,
     name: &str,
@@ -107,7 +111,9 @@ pub fn was_started_before(
 ) -> Result<(), JoinError> {
     let others = flags.members.iter().any(|member| member.name != name);
     let Some(own) = flags.member(name).filter(|_| others) else { return Ok(()) };
-    let Ok(running) = runtime()?.block_on(ask_others(flags, name, connector, ASK_BRIEFLY)) else {
+    let Ok(running) =
+        runtime()?.block_on(query_peers(flags, name, connector, BOOTSTRAP_CHECK_TIMEOUT))
+    else {
         return Ok(());
     };
     let known = running.members.iter().find(|member| member.id == own.id);
@@ -123,31 +129,33 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// The first answer of another member that knows the members. All are asked at once.
-async fn ask_others(
+/// Queries all other members in parallel, and returns the first non-empty member list.
+async fn query_peers(
     flags: &InitialCluster,
     name: &str,
     connector: &Arc<PeerConnector>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<pb::MembersResponse, JoinError> {
     let others = flags.members.iter().filter(|member| member.name != name);
     let urls: Vec<&Url> = others.flat_map(|member| &member.peer_urls).collect();
-    let mut answers: FuturesUnordered<_> =
-        urls.iter().map(|url| tokio::time::timeout(patience, ask(url, connector))).collect();
+    let mut responses: FuturesUnordered<_> = urls
+        .iter()
+        .map(|url| tokio::time::timeout(timeout, fetch_members(url, connector)))
+        .collect();
     let mut reason = "nobody answers".to_owned();
-    while let Some(answer) = answers.next().await {
-        match answer {
+    while let Some(response) = responses.next().await {
+        match response {
             Ok(Ok(response)) if !response.members.is_empty() => return Ok(response),
             Ok(Ok(_)) => reason = "it has no members yet".to_owned(),
             Ok(Err(failure)) => reason = failure,
             Err(_) => {}
         }
     }
-    let asked = urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    Err(JoinError::Unreachable { asked, reason })
+    let urls = urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    Err(JoinError::Unreachable { urls, reason })
 }
 
-pub(super) async fn ask(
+pub(super) async fn fetch_members(
     url: &Url,
     connector: &Arc<PeerConnector>,
 ) -> Result<pb::MembersResponse, String> {
@@ -165,8 +173,8 @@ fn has_data(member: &proto::instar::log::Member) -> bool {
     !member.data_incarnation.is_empty()
 }
 
-/// Matches the members of the flags with those of the cluster, by their peer URLs: the flags give names only to
-/// this member.
+/// Matches the members in the flags with those of the cluster by peer URL. Only this member is
+/// identified by name.
 fn find(
     flags: &InitialCluster,
     name: &str,
@@ -197,7 +205,7 @@ fn find(
     }
     let learners = running.members.iter().filter(|member| member.is_learner).count();
     if learners > max_learners as usize {
-        return Err(JoinError::TooManyLearners { learners, most: max_learners });
+        return Err(JoinError::TooManyLearners { learners, max: max_learners });
     }
     match own {
         Some(member) if has_data(member) => Err(JoinError::Bootstrapped(member.id)),
@@ -246,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_found_by_its_peer_urls_and_gets_the_ids_that_the_cluster_has() {
+    fn member_is_matched_by_peer_urls_and_adopts_the_cluster_ids() {
         let flags =
             InitialCluster::parse("x=http://localhost:1,b=http://127.0.0.1:2", "token").unwrap();
         let added = running(member(9, "", "http://127.0.0.1:2", false, b""));
@@ -256,11 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_match_is_refused_with_etcds_words() {
+    fn mismatches_are_rejected_with_etcd_messages() {
         let flags =
             InitialCluster::parse("a=http://127.0.0.1:1,b=http://127.0.0.1:2", "token").unwrap();
-        let refused = |running: &pb::MembersResponse, most| {
-            find(&flags, "b", most, running).unwrap_err().to_string()
+        let rejection = |running: &pb::MembersResponse, max| {
+            find(&flags, "b", max, running).unwrap_err().to_string()
         };
         let mut alone = running(member(9, "", "http://127.0.0.1:2", false, b""));
         alone.members.pop();
@@ -271,21 +279,21 @@ mod tests {
         newer.environment = "wasmtime-99/1".to_owned();
         let mut foreign = running(member(9, "", "http://127.0.0.1:2", false, b""));
         foreign.architecture = "vax".to_owned();
-        for (said, words) in [
-            (refused(&foreign, 1), "the cluster runs on vax CPUs"),
-            (refused(&alone, 1), "member count is unequal"),
+        for (message, expected) in [
+            (rejection(&foreign, 1), "the cluster runs on vax CPUs"),
+            (rejection(&alone, 1), "member count is unequal"),
             (
-                refused(&elsewhere, 1),
+                rejection(&elsewhere, 1),
                 "PeerURLs: no match found for existing member (9, http://127.0.0.1:3)",
             ),
-            (refused(&learner, 0), "too many learner members in cluster"),
-            (refused(&lost, 1), "member 9 has already been bootstrapped"),
+            (rejection(&learner, 0), "too many learner members in cluster"),
+            (rejection(&lost, 1), "member 9 has already been bootstrapped"),
             (
-                refused(&newer, 1),
+                rejection(&newer, 1),
                 "in the execution environment wasmtime-99/1, and this Instar has only",
             ),
         ] {
-            assert!(said.contains(words), "{said}");
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

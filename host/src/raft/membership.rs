@@ -1,10 +1,10 @@
-//! The membership as it was applied, and what may be changed about it.
+//! The applied membership, and the rules for changing it.
 //!
-//! What a member is to be (a voter, or a learner that stays one) is an attribute, and what it is to raft follows: a
-//! voter that was just added is a learner to raft until it has caught up (`membership_keeper`), so that it cannot
-//! take the quorum away. Clients are told the attribute.
+//! A member's intended role (voter or learner) is an attribute, and clients see that attribute. Its
+//! role in Raft can lag: a newly added voter is a Raft learner until it has caught up
+//! (`reconfigure::changer`), so that it cannot cost the cluster its quorum.
 //!
-//! Nothing here waits or proposes. The checks are etcd's, and so are their sentences.
+//! Nothing here waits or proposes. The checks and their messages match etcd.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,19 +16,20 @@ use thiserror::Error;
 
 use super::types::{self, DecodeError, Member, MemberAttributes, Membership, StoredMembership};
 
-/// How much of the leader's log a learner must have to be promoted: etcd's `readyPercentThreshold`.
+/// The share of the leader's log that a learner needs for promotion: etcd's
+/// `readyPercentThreshold`.
 const READY_PERCENT: u64 = 90;
 
-/// The membership of the state: the last one applied, and who has been removed so far.
+/// The last applied membership, and all members removed so far.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppliedMembership {
     pub stored: StoredMembership,
-    /// These ids are never given out again.
+    /// These IDs are never reused.
     pub removed: BTreeSet<u64>,
 }
 
 impl AppliedMembership {
-    /// Reads what a mark keeps.
+    /// Decodes the `membership` field of an [`AppliedState`].
     pub fn decode(row: &Bytes) -> Result<Self, DecodeError> {
         let message = proto::instar::log::StoredMembership::decode(row.clone())?;
         let removed = message.removed_member_ids.iter().copied().collect();
@@ -41,7 +42,7 @@ impl AppliedMembership {
         message.encode_to_vec().into()
     }
 
-    /// Takes the next membership over. Whoever is no longer in it has been removed.
+    /// Switches to the next membership, and records the members missing from it as removed.
     pub fn advance(&mut self, next: StoredMembership) {
         let gone = |id: &&u64| next.get_node(id).is_none();
         self.removed.extend(self.stored.nodes().map(|(id, _)| id).filter(gone));
@@ -53,7 +54,7 @@ impl AppliedMembership {
     }
 }
 
-/// What the membership says of a member.
+/// A member as clients see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRecord {
     pub id: u64,
@@ -70,27 +71,27 @@ impl MemberRecord {
         Self { id, name, peer_urls, client_urls, is_learner }
     }
 
-    /// Whether it has ever told its name.
+    /// Whether the member has ever published its name.
     fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
 }
 
-/// The members in the order of their ids.
+/// The members, ordered by ID.
 pub fn records(membership: &Membership) -> Vec<MemberRecord> {
     membership.nodes().map(|(id, member)| MemberRecord::new(*id, member)).collect()
 }
 
-/// The members as of a state.
+/// The members recorded in an applied state.
 ///
 /// # Errors
-/// It is none that this program wrote.
+/// The stored membership cannot be decoded.
 pub fn recorded_members(mark: &AppliedState) -> io::Result<Vec<MemberRecord>> {
     let membership = AppliedMembership::decode(&mark.membership).map_err(io::Error::other)?;
     Ok(membership.records())
 }
 
-/// The ids of those who were members once, as of a state.
+/// The IDs of the removed members recorded in an applied state.
 ///
 /// # Errors
 /// As [`recorded_members`].
@@ -99,7 +100,7 @@ pub fn removed_members(mark: &AppliedState) -> io::Result<BTreeSet<u64>> {
     Ok(membership.removed)
 }
 
-/// What a client wants changed.
+/// A membership change that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     Add { id: u64, peer_urls: Vec<String>, is_learner: bool },
@@ -108,7 +109,7 @@ pub enum MembershipChange {
     Update { id: u64, peer_urls: Vec<String> },
 }
 
-/// Why a membership is not changed, in etcd's words.
+/// Why a membership change was rejected. The messages match etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ChangeRefused {
     #[error("etcdserver: member ID already exist")]
@@ -129,30 +130,30 @@ pub enum ChangeRefused {
     Unhealthy,
 }
 
-/// What the operator allows.
+/// The operator's restrictions on membership changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangePolicy {
-    /// Refuse what would endanger the quorum.
+    /// Reject changes that would endanger the quorum.
     pub strict: bool,
     pub max_learners: u32,
 }
 
-/// What the leader knows when it is asked for a change.
-pub struct Situation<'a> {
+/// The leader's view of the cluster, against which a change is checked.
+pub struct ClusterView<'a> {
     pub own_id: u64,
     pub members: &'a [MemberRecord],
     pub removed: &'a BTreeSet<u64>,
-    /// Whom it has heard of just now; itself not counted.
-    pub in_touch: BTreeSet<u64>,
+    /// The other members that have responded recently.
+    pub active: BTreeSet<u64>,
     /// The last index of the leader's log.
     pub last_index: u64,
-    /// The last index that the member in question is known to have.
+    /// The matched index of the member that the change concerns.
     pub matched_index: u64,
 }
 
-impl Situation<'_> {
-    /// Says whether a change may be made, in the order in which etcd looks: first at the quorum
-    /// (`mayAddMember` and the like), then at the change itself (`ValidateConfigurationChange`).
+impl ClusterView<'_> {
+    /// Checks a change in the same order as etcd: first the quorum (`mayAddMember` and similar),
+    /// then the change itself (`ValidateConfigurationChange`).
     pub fn check(
         &self,
         change: &MembershipChange,
@@ -167,7 +168,7 @@ impl Situation<'_> {
                 if self.member(*id).is_some() {
                     return Err(ChangeRefused::MemberExists);
                 }
-                self.urls_are_free(*id, peer_urls)?;
+                self.check_urls_unused(*id, peer_urls)?;
                 let learners = self.members.iter().filter(|member| member.is_learner).count();
                 if *is_learner && learners >= policy.max_learners as usize {
                     return Err(ChangeRefused::TooManyLearners);
@@ -182,13 +183,13 @@ impl Situation<'_> {
                 }
                 self.existing(*id)?;
                 if !self.voters().any(|voter| voter.id != *id) {
-                    // A cluster without a voter could not even say that it has none.
+                    // A cluster without voters could not commit anything, including this change.
                     return Err(ChangeRefused::NotEnoughStarted);
                 }
             }
             MembershipChange::Update { id, peer_urls } => {
                 self.existing(*id)?;
-                self.urls_are_free(*id, peer_urls)?;
+                self.check_urls_unused(*id, peer_urls)?;
             }
         }
         Ok(())
@@ -206,7 +207,7 @@ impl Situation<'_> {
         self.member(id).ok_or(ChangeRefused::MemberNotFound)
     }
 
-    fn urls_are_free(&self, id: u64, urls: &[String]) -> Result<(), ChangeRefused> {
+    fn check_urls_unused(&self, id: u64, urls: &[String]) -> Result<(), ChangeRefused> {
         let mut others = self.members.iter().filter(|member| member.id != id);
         if others.any(|member| member.peer_urls.iter().any(|url| urls.contains(url))) {
             return Err(ChangeRefused::PeerUrlExists);
@@ -214,14 +215,14 @@ impl Situation<'_> {
         Ok(())
     }
 
-    /// As etcd counts them: those that were added as voters, started or not.
+    /// The voters as etcd counts them: all members added as voters, whether started or not.
     fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
-    fn voters_in_touch(&self) -> usize {
+    fn active_voters(&self) -> usize {
         self.voters()
-            .filter(|voter| voter.id == self.own_id || self.in_touch.contains(&voter.id))
+            .filter(|voter| voter.id == self.own_id || self.active.contains(&voter.id))
             .count()
     }
 
@@ -237,7 +238,7 @@ impl Situation<'_> {
         if !is_learner && !may_grow {
             Self::enough_started(started, voters + 1)?;
         }
-        if voters > 1 && self.voters_in_touch() < quorum(voters + 1) {
+        if voters > 1 && self.active_voters() < quorum(voters + 1) {
             return Err(ChangeRefused::Unhealthy);
         }
         Ok(())
@@ -261,11 +262,11 @@ impl Situation<'_> {
         }
         let rest = || self.voters().filter(|voter| voter.id != id);
         Self::enough_started(rest().filter(|voter| voter.is_started()).count(), rest().count())?;
-        // One that is down is no part of the quorum that works.
-        if id != self.own_id && !self.in_touch.contains(&id) {
+        // A member that is down is not part of the working quorum.
+        if id != self.own_id && !self.active.contains(&id) {
             return Ok(());
         }
-        if self.voters_in_touch() < 2 + self.voters().count().saturating_sub(1) / 2 {
+        if self.active_voters() < 2 + self.voters().count().saturating_sub(1) / 2 {
             return Err(ChangeRefused::Unhealthy);
         }
         Ok(())

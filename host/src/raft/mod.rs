@@ -1,15 +1,18 @@
-//! Consensus: what is acknowledged is in the log of a majority, on disk, and applied in the same order everywhere.
+//! Consensus: an acknowledged entry is on disk on a majority of members, and all members apply
+//! entries in the same order.
 //!
 //! ```text
-//! Shard (client runtime) -> Proposer -> openraft -> LogStore -> log thread (fsync)
-//!                        -> ReadIndex     |  ^
-//!                                         v  |  Network / PeerService
-//! Shard <- apply thread <- StateMachine <-+  +--------------------------- peers
+//! RaftHandle (client runtime) -> Proposer -> openraft -> LogStore -> LogWriter (fsync)
+//!                             -> ReadIndex     |  ^
+//!                                              v  |  Network / PeerService
+//! RaftHandle <- apply thread <- StateMachine <-+  +--------------------------- peers
 //! ```
 //!
-//! openraft and everything around it run on a runtime of their own (`Node`); the log and the applying have a thread
-//! each. Only this module names openraft, and of its settings those in `node` that keep data safe are not to be
-//! changed by anyone.
+//! openraft and its supporting tasks run on a dedicated runtime. The log writer and the apply loop
+//! each have a thread. [`ConsensusBuilder`] starts a member, [`Consensus`] controls it, and the
+//! state machine is reached only through [`Apply`] and [`PeerHandler`].
+//!
+//! Only this module uses openraft. The safety settings in [`config`] must not be changed.
 
 pub(crate) mod builder;
 pub(crate) mod clock;

@@ -1,8 +1,8 @@
-//! A clock that counts only the time in which this member leads with a quorum. Leases expire by it, because their holders
-//! cannot renew them at any other time.
+//! A clock that advances only while this member leads with a quorum. Leases expire by this clock,
+//! because clients cannot renew them at any other time.
 //!
-//! An outage is known only when it ends, and the clock is then set back by its whole length. So read the clock right after
-//! a quorum has responded before acting on it.
+//! An outage is detected only when it ends, and the clock is then set back by its full length.
+//! Before acting on a reading, take it right after a quorum has responded.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,7 +13,8 @@ pub struct QuorumClock(Mutex<Contacts>);
 #[derive(Debug)]
 struct Contacts {
     last: Instant,
-    /// The longest of the recent intervals between two contacts. On a slow link this is the round trip.
+    /// The longest recent interval between two contacts. On a slow link this is the round-trip
+    /// time.
     usual_gap: Duration,
     without_quorum: Duration,
 }
@@ -24,7 +25,7 @@ impl QuorumClock {
         Self(Mutex::new(Contacts { last: now, usual_gap, without_quorum }))
     }
 
-    /// A quorum has responded to this member as its leader.
+    /// Records that a quorum has responded to this member as its leader.
     pub(super) fn contact(&self, now: Instant, election_timeout: Duration) {
         let mut contacts = self.contacts();
         let gap = now.saturating_duration_since(contacts.last);
@@ -36,7 +37,7 @@ impl QuorumClock {
         contacts.last = contacts.last.max(now);
     }
 
-    /// What this clock shows at a time of the monotonic clock.
+    /// This clock's reading at the monotonic time `now`.
     pub fn at(&self, now: Instant) -> Instant {
         now - self.contacts().without_quorum
     }
@@ -54,7 +55,7 @@ impl QuorumClock {
 mod tests {
     use super::*;
 
-    /// How many milliseconds the clock counts of contacts at these intervals.
+    /// The milliseconds that the clock counts when contacts occur at these intervals.
     fn counted_ms(gaps_ms: impl IntoIterator<Item = u64>) -> u128 {
         let start = Instant::now();
         let (clock, mut now) = (QuorumClock::new(start), start);
@@ -66,15 +67,15 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_does_not_count_at_all() {
+    fn outages_are_not_counted() {
         assert_eq!(counted_ms([100, 100, 100]), 300);
         assert_eq!(counted_ms([100, 700, 100]), 200);
         assert_eq!(counted_ms([100, 60_000, 100, 5_000, 100]), 300);
     }
 
     #[test]
-    fn a_slow_link_is_no_outage() {
-        assert_eq!(counted_ms([900; 10]), 8_100, "only the first gap is a surprise");
+    fn slow_link_is_not_an_outage() {
+        assert_eq!(counted_ms([900; 10]), 8_100, "only the first gap is an outage");
         assert_eq!(counted_ms([[900, 1]; 10].concat()), 8_110);
     }
 }

@@ -1,8 +1,11 @@
-//! Replaces a damaged state with a peer's. The log and the vote stay, so the member forgets nothing that it has promised.
+//! Replaces a damaged state with a peer's. The log and the vote are kept, so Raft's guarantees
+//! still hold.
 //!
-//! Any peer that is in service will do, since a state holds only committed entries. A member that is running goes on voting
-//! and acknowledging entries meanwhile (`Node::repair`). One that finds the damage while it starts fetches the state before
-//! raft starts, because raft needs the applied index and the membership from it (`StartRepair`).
+//! Any peer in service can be the source, because a state contains only committed entries. A
+//! running member keeps voting and acknowledging entries during the repair
+//! ([`Consensus::fetch_replacement`]). A member that finds the damage at startup fetches the state
+//! before Raft starts, because Raft needs the applied index and the membership from it
+//! ([`StartRepair`]).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +30,7 @@ use super::transport::client::{LocalIdentity, Peers};
 use super::transport::connector::PeerConnector;
 use super::types::{self, LogId, Membership, StoredMembership, Vote};
 
-/// How often a member looks whether its log has reached the snapshot that it has fetched.
+/// How often a member checks whether its commit index has reached the fetched snapshot.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a damaged state was not replaced.
@@ -42,7 +45,7 @@ pub enum RepairError {
         "no other member could send its state ({0}); start a healthy member, or restore a backup if there is none"
     )]
     NoPeer(String),
-    #[error("the state cannot be replaced: {0}; check the disk")]
+    #[error("cannot replace the state: {0}; check the disk")]
     Local(#[from] io::Error),
 }
 
@@ -58,13 +61,13 @@ impl From<types::DecodeError> for RepairError {
     }
 }
 
-/// A peer's state, verified, and the last entry in it.
+/// A peer's verified state, and the ID of the last entry applied to it.
 struct Fetched {
     file: TemporaryFile,
     last: LogId,
 }
 
-/// Asks these peers in turn for a state that reaches at least to an index.
+/// Tries these peers in turn until one sends a state that has applied `min_index`.
 async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, RepairError> {
     let mut failures = Vec::new();
     for id in ids {
@@ -86,7 +89,7 @@ impl Consensus {
     /// Fetches a peer's state that can replace this member's damaged one.
     ///
     /// # Errors
-    /// All but `Alone` are worth a retry.
+    /// Every error except `Alone` can be retried.
     pub async fn fetch_replacement(&self) -> Result<TemporaryFile, RepairError> {
         let membership = self.progress.membership();
         let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.own_id);
@@ -95,7 +98,8 @@ impl Consensus {
         others.sort_by_key(|id| Some(*id) != self.progress.leader_id());
         let Fetched { file, last } =
             fetch(&self.peers, &others, self.progress.applied_index()).await?;
-        // Raft knows nothing of this snapshot, so the state must not get ahead of what raft takes for committed.
+        // Raft does not know about this snapshot, so the state must not get ahead of Raft's commit
+        // index.
         let log_catches_up = async {
             while self.progress.committed_index() < last.index {
                 tokio::time::sleep(LOG_POLL_INTERVAL).await;
@@ -108,7 +112,7 @@ impl Consensus {
     }
 }
 
-/// The repair of a member that has not started raft yet.
+/// Repairs a member before Raft starts.
 pub struct StartRepair {
     own: LocalIdentity,
     /// Peer URLs that may belong to other members.
@@ -119,8 +123,8 @@ pub struct StartRepair {
 }
 
 impl StartRepair {
-    /// Finds out whom to ask: the members in the log, or else those in the state's mark if that could be read, and those
-    /// that the flags name.
+    /// Collects the peers to ask: those in the flags, plus the members in the log or, failing that,
+    /// in the applied state if it is readable.
     ///
     /// # Errors
     /// `Alone`, or the log cannot be read.
@@ -156,14 +160,14 @@ impl StartRepair {
         Ok(Self { own, urls, election_timeout, snapshot_directory, connector })
     }
 
-    /// Fetches a peer's state, and puts it in place in `directory`. Returns the index of its last entry.
+    /// Fetches a peer's state and installs it in `directory`. Returns its applied index.
     ///
     /// # Errors
-    /// `NoPeer` is worth a retry.
+    /// `NoPeer` can be retried.
     pub async fn attempt(
         &self,
         directory: &Path,
-        (log, held): &mut (Log, LogState),
+        (log, log_state): &mut (Log, LogState),
     ) -> Result<u64, RepairError> {
         let (membership, ids) = self.find_members().await?;
         let progress = Arc::new(MemberStatus::new(0));
@@ -175,22 +179,25 @@ impl StartRepair {
             self.snapshot_directory.clone(),
             self.connector.clone(),
         );
-        let purged_index = held.purged.as_ref().map_or(0, |(index, _)| *index);
+        let purged_index = log_state.purged.as_ref().map_or(0, |(index, _)| *index);
         let Fetched { file, last } = fetch(&peers, &ids, purged_index).await?;
-        // The log first: after a crash in between, the state is still damaged, and is repaired again.
-        align_log(log, held, last)?;
-        *held = log.state();
+        // Align the log first. After a crash between the two steps the state is still damaged, so
+        // the repair runs again.
+        align_log(log, log_state, last)?;
+        *log_state = log.state();
         State::replace(directory, file.path())?;
         Ok(last.index)
     }
 
-    /// The members as the first peer that answers knows them, and the ids of the others.
+    /// The membership according to the first peer that responds, and the other members' IDs.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
-        let ask = |url| tokio::time::timeout(limits::PEER_ANSWER, join::ask(url, &self.connector));
-        let mut answers: FuturesUnordered<_> = self.urls.iter().map(ask).collect();
-        let mut failure = "none answers".to_owned();
-        while let Some(answer) = answers.next().await {
-            match answer {
+        let ask = |url| {
+            tokio::time::timeout(limits::PEER_ANSWER, join::fetch_members(url, &self.connector))
+        };
+        let mut responses: FuturesUnordered<_> = self.urls.iter().map(ask).collect();
+        let mut failure = "no peer responded".to_owned();
+        while let Some(response) = responses.next().await {
+            match response {
                 Ok(Ok(it)) if it.cluster_id == self.own.cluster_id && !it.members.is_empty() => {
                     let nodes: BTreeMap<_, _> =
                         it.members.into_iter().map(types::member_from_pb).collect();
@@ -199,7 +206,7 @@ impl StartRepair {
                     let voters = vec![nodes.keys().copied().collect()];
                     return Ok((Membership::new(voters, nodes).map_err(io::Error::other)?, ids));
                 }
-                Ok(Ok(_)) => failure = "the one that answers is not in this cluster".to_owned(),
+                Ok(Ok(_)) => failure = "the peer that responded is not in this cluster".to_owned(),
                 Ok(Err(reason)) => failure = reason,
                 Err(_) => {}
             }
@@ -222,10 +229,12 @@ fn last_membership(log: &Log) -> Result<Option<Membership>, RepairError> {
     }
 }
 
-/// Does to the log what raft does when a leader sends a snapshot that ends with `last`. A log that has this entry stays as it
-/// is. Any other goes on after it: what it holds from there on conflicts with a committed entry. The vote only ever rises.
-fn align_log(log: &mut Log, held: &LogState, last: LogId) -> Result<(), RepairError> {
-    let own = match (log.reader().read(last.index..last.index + 1, 0)?.pop(), &held.purged) {
+/// Updates the log as Raft does for a snapshot that ends at `last`.
+///
+/// A log that contains this entry is unchanged. Any other log restarts after it, because its
+/// entries from that index on conflict with a committed entry. The vote never decreases.
+fn align_log(log: &mut Log, log_state: &LogState, last: LogId) -> Result<(), RepairError> {
+    let own = match (log.reader().read(last.index..last.index + 1, 0)?.pop(), &log_state.purged) {
         (Some((_, row)), _) => Some(types::entry_from_row(row)?.log_id),
         (None, Some((_, row))) => Some(types::log_id_from_row(row)?),
         (None, None) => None,
@@ -233,7 +242,7 @@ fn align_log(log: &mut Log, held: &LogState, last: LogId) -> Result<(), RepairEr
     if own == Some(last) {
         return Ok(());
     }
-    let voted = held.vote.as_ref().map(types::vote_from_row).transpose()?;
+    let voted = log_state.vote.as_ref().map(types::vote_from_row).transpose()?;
     let is_older = voted.is_none_or(|voted| voted.leader_id < last.leader_id);
     let vote = Vote { leader_id: last.leader_id, committed: true };
     Ok(log.write(&LogBatch {
@@ -254,8 +263,8 @@ mod tests {
         LogId { leader_id: LeaderId { term, node_id: 1 }, index }
     }
 
-    /// Aligns a log with entries 0 to 9 of term 2, and a vote in term 4. Returns the purged id, the last index and the term of
-    /// the vote, as they are when the log is opened again.
+    /// Aligns a log that has entries 0 to 9 of term 2 and a vote in term 4. Reopens it, and returns
+    /// the purged ID, the last index and the vote's term.
     fn aligned(last: LogId) -> (Option<LogId>, Option<u64>, u64) {
         let disk = Disk::default();
         let open = || Log::open(Path::new(""), &disk.backends()).unwrap();
@@ -269,19 +278,23 @@ mod tests {
         let (mut log, _) = open();
         log.write(&LogBatch { entries: (0..10).map(row).collect(), vote, ..LogBatch::default() })
             .unwrap();
-        let held = log.state();
-        align_log(&mut log, &held, last).unwrap();
-        let (_, held) = open();
-        assert_eq!(held, log.state());
-        let purged = held.purged.map(|(_, row)| types::log_id_from_row(&row).unwrap());
-        (purged, held.last_index, types::vote_from_row(&held.vote.unwrap()).unwrap().leader_id.term)
+        let log_state = log.state();
+        align_log(&mut log, &log_state, last).unwrap();
+        let (_, log_state) = open();
+        assert_eq!(log_state, log.state());
+        let purged = log_state.purged.map(|(_, row)| types::log_id_from_row(&row).unwrap());
+        (
+            purged,
+            log_state.last_index,
+            types::vote_from_row(&log_state.vote.unwrap()).unwrap().leader_id.term,
+        )
     }
 
     #[test]
-    fn the_log_keeps_its_vote_and_all_that_does_not_conflict_with_the_snapshot() {
-        assert_eq!(aligned(id(2, 5)), (None, Some(9), 4), "it has the entry");
-        assert_eq!(aligned(id(2, 20)), (Some(id(2, 20)), None, 4), "it is behind");
-        assert_eq!(aligned(id(3, 5)), (Some(id(3, 5)), None, 4), "it conflicts");
-        assert_eq!(aligned(id(7, 20)), (Some(id(7, 20)), None, 7), "it has missed an election");
+    fn aligned_log_keeps_its_vote_and_non_conflicting_entries() {
+        assert_eq!(aligned(id(2, 5)), (None, Some(9), 4), "the log has the entry");
+        assert_eq!(aligned(id(2, 20)), (Some(id(2, 20)), None, 4), "the log is shorter");
+        assert_eq!(aligned(id(3, 5)), (Some(id(3, 5)), None, 4), "the log conflicts");
+        assert_eq!(aligned(id(7, 20)), (Some(id(7, 20)), None, 7), "the member missed an election");
     }
 }

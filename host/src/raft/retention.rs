@@ -1,12 +1,13 @@
-//! Decides how much of the raft log is purged, and ends replication streams that have stalled.
+//! Decides how much of the Raft log to purge, and resets stalled replication streams.
 //!
-//! openraft's own policy purges the entries that a follower will need after its snapshot, and never purges while a follower
-//! that hangs has requests in flight. Here the log is purged up to `--snapshot-catchup-entries` before the last snapshot, and
-//! a leader keeps more only for a follower that makes progress:
-//! - one that lags, for as long as it keeps acknowledging entries;
-//! - one that is sent a snapshot, during the transfer and while it catches up afterwards.
+//! openraft's own policy purges entries that a follower will need after its snapshot, and never
+//! purges while a hung follower has requests in flight. Here the log is purged up to
+//! `--snapshot-catchup-entries` before the last snapshot. A leader keeps more only for a follower
+//! that makes progress:
+//! - a lagging follower, for as long as it keeps acknowledging entries;
+//! - a follower that is sent a snapshot, during the transfer and while it catches up afterwards.
 //!
-//! Invariant: no follower keeps more than `limits::LOG_HELD_BYTES` in the log.
+//! Invariant: at most `limits::LOG_HELD_BYTES` of the log are held for a follower.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +24,10 @@ use super::transport::peer_state::SentSnapshot;
 /// The progress of one follower.
 #[derive(Debug)]
 struct Follower {
-    /// It has the entries through this one, or is being sent a snapshot that covers them.
+    /// The follower has the entries up to this index, or is being sent a snapshot that covers them.
     index: u64,
     advanced: Instant,
-    /// Doubles each time it expires, so that one request gets through on any link in the end.
+    /// Doubles each time it expires, so that a request eventually gets through on any link.
     append_timeout: Duration,
 }
 
@@ -37,14 +38,15 @@ impl Follower {
 
     fn observe(&mut self, matched: u64, last: u64, snapshot: Option<SentSnapshot>, now: Instant) {
         let index = matched.max(snapshot.map_or(0, |snapshot| snapshot.index));
-        // A transfer has timeouts of its own (`snapshot_stream`).
+        // A snapshot transfer has its own timeouts (`transport::snapshot`).
         let is_in_flight = snapshot.is_some_and(|snapshot| snapshot.is_in_flight);
         if index != self.index || index >= last || is_in_flight {
             (self.index, self.advanced) = (index, now);
         }
     }
 
-    /// Whether the log is kept for it. After a snapshot, losing the entries would cost another one.
+    /// Whether to hold the log for this follower, which lacks `missing_bytes` of it. The timeout is
+    /// longer after a snapshot, because purging would then cost another snapshot.
     fn holds_log(&self, had_snapshot: bool, lag_timeout: Duration, now: Instant) -> bool {
         let timeout = if had_snapshot { limits::TRANSFER_STALL } else { lag_timeout };
         now < self.advanced + timeout
@@ -72,7 +74,7 @@ impl Retention {
         Self { raft, log, peers, kept_entries, followers: BTreeMap::new() }
     }
 
-    /// Runs on the raft runtime until raft stops.
+    /// Runs on the Raft runtime until Raft stops.
     pub async fn run(mut self) {
         loop {
             tokio::time::sleep(limits::LOG_PURGE_INTERVAL).await;
@@ -84,13 +86,14 @@ impl Retention {
         }
     }
 
-    /// The last entry to purge now, if any.
+    /// Returns the last index to purge now, if any.
     fn review(&mut self, now: Instant) -> Option<u64> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let first = metrics.purged.map_or(0, |purged| purged.index + 1);
         let last = metrics.last_log_index.unwrap_or(0);
         let snapshot = metrics.snapshot.map_or(0, |snapshot| snapshot.index);
-        // After a start, openraft's snapshot includes entries that were applied again and are not on disk yet.
+        // After a restart, openraft's snapshot includes replayed entries that are not persisted
+        // yet.
         let wanted =
             snapshot.min(self.log.durable_applied_index()).saturating_sub(self.kept_entries);
         let mut replication = metrics.replication.unwrap_or_default();
@@ -108,7 +111,8 @@ impl Retention {
                 peer.reset_appends();
             }
             if follower.index >= wanted {
-                // It has caught up once the entries that it lacks are all among those kept anyway, and the snapshot is not.
+                // The follower has caught up: it lacks only entries that are kept anyway, and its
+                // snapshot is older than those.
                 if sent.is_some_and(|sent| !sent.is_in_flight && sent.index < wanted) {
                     peer.set_snapshot(None);
                 }
@@ -124,7 +128,7 @@ impl Retention {
         if through + 1 < first + limits::LOG_PURGE_ENTRIES {
             return None;
         }
-        // openraft purges nothing that a stream may still read.
+        // openraft does not purge entries that a replication stream may still read.
         for (_, peer) in left_behind.iter().filter(|(index, _)| *index < through) {
             peer.reset_appends();
         }
@@ -140,7 +144,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     #[test]
-    fn a_lagging_follower_holds_the_log_only_while_it_advances() {
+    fn lagging_follower_holds_the_log_only_while_it_advances() {
         let start = Instant::now();
         let mut follower = Follower::new(start);
         follower.observe(10, 9_000, None, start + HOUR);
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_the_log_however_long_it_takes() {
+    fn snapshot_transfer_holds_the_log_however_long_it_takes() {
         let start = Instant::now();
         let mut follower = Follower::new(start);
         let sent = |is_in_flight| Some(SentSnapshot { index: 500, is_in_flight });
@@ -163,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_times_out_only_with_entries_outstanding_and_later_each_time() {
+    fn stream_times_out_only_with_entries_outstanding_and_backs_off() {
         let start = Instant::now();
         let mut follower = Follower::new(start);
         follower.observe(10, 10, None, start);

@@ -1,7 +1,7 @@
-//! The state machine as openraft sees it: a way to the apply thread.
+//! The [`Apply`] trait, and the adapter that presents it to openraft as a state machine.
 //!
-//! openraft's snapshot is a view of the state, not a file: taking one only makes the state durable, so that the log may
-//! be purged. A file is written when a member needs it, by the connection that sends it (`network`).
+//! A local snapshot is a view of the state, not a file: taking one only persists the state, so that
+//! the log can be purged. A file is written only when a peer needs it (`transport::snapshot`).
 
 use std::io;
 use std::sync::Arc;
@@ -37,35 +37,36 @@ pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// What a snapshot is made of.
+/// The contents of a snapshot.
 #[derive(Debug)]
 pub enum SnapshotData {
-    /// Of this member.
+    /// This member's own state.
     View(Arc<View>),
-    /// Received from the leader, and verified. Raft may find that it is not needed any more.
+    /// A verified file from a peer. Raft may drop it without installing it.
     File(TemporaryFile),
 }
 
-/// The bridge from openraft to the apply thread.
+/// Forwards openraft's calls to [`Apply`].
 ///
-/// openraft takes entries for applied as soon as they are handed over: nobody asks it how far they are (`progress` knows), and
-/// its thread would wake for nothing else after every put. It waits where it hands over the next ones.
+/// Entries are reported to openraft as applied as soon as they are queued. The real applied index
+/// is in [`MemberStatus`], and an exact report would cost an extra wake-up of the Raft thread per
+/// put. openraft waits for a batch when it queues the next one.
 pub struct StateMachine {
     apply: Arc<dyn Apply>,
     views: Views,
     progress: Arc<MemberStatus>,
-    /// What was handed over last, until it is known to be applied.
-    under_way: Option<oneshot::Receiver<io::Result<()>>>,
+    /// The last queued batch, until it is known to be applied.
+    in_flight: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
 impl StateMachine {
     pub fn new(apply: Arc<dyn Apply>, views: Views, progress: Arc<MemberStatus>) -> Self {
-        Self { apply, views, progress, under_way: None }
+        Self { apply, views, progress, in_flight: None }
     }
 
-    /// Waits until all that was handed over is applied.
-    async fn settle(&mut self) -> io::Result<()> {
-        match self.under_way.take() {
+    /// Waits until all queued entries are applied.
+    async fn wait_applied(&mut self) -> io::Result<()> {
+        match self.in_flight.take() {
             Some(applied) => {
                 applied.await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?
             }
@@ -74,14 +75,15 @@ impl StateMachine {
     }
 }
 
-/// Whether whoever has proposed these entries has to hear when they are applied. Who changes the membership goes on with
-/// the new one, and behind a large batch the next one gathers until then (`gathering`).
-fn is_worth_waiting_for(entries: &[Entry]) -> bool {
+/// Whether the proposer of these entries must wait until they are really applied. A membership
+/// change continues from the new membership, and after a large batch the next one accumulates until
+/// then (`proposal::batcher`).
+fn must_await_apply(entries: &[Entry]) -> bool {
     entries.len() > limits::APPLY_UNAWAITED_ENTRIES
         || entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)))
 }
 
-/// The log id and the membership of a mark.
+/// The last applied log ID and the membership of an applied state.
 pub fn applied_state(mark: &AppliedState) -> io::Result<(Option<LogId>, StoredMembership)> {
     let applied = mark.applied.map(|applied| LogId {
         leader_id: LeaderId { term: applied.term, node_id: applied.leader_id },
@@ -93,7 +95,7 @@ pub fn applied_state(mark: &AppliedState) -> io::Result<(Option<LogId>, StoredMe
     Ok((applied, membership.stored))
 }
 
-/// A view as openraft's snapshot; none of a state that nothing was applied to.
+/// Wraps a view as a snapshot. `None` if no entry has been applied to it.
 pub fn snapshot_of(view: Arc<View>) -> io::Result<Option<Snapshot>> {
     let snapshot = any_snapshot_of(view)?;
     Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
@@ -110,7 +112,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        self.settle().await?;
+        self.wait_applied().await?;
         applied_state(self.views.latest().mark())
     }
 
@@ -127,11 +129,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 entries.push(entry);
                 responders.extend(responder);
             }
-            let is_awaited = !responders.is_empty() && is_worth_waiting_for(&entries);
-            self.settle().await?;
-            self.under_way = Some(self.apply.apply(entries)?);
+            let is_awaited = !responders.is_empty() && must_await_apply(&entries);
+            self.wait_applied().await?;
+            self.in_flight = Some(self.apply.apply(entries)?);
             if is_awaited {
-                self.settle().await?;
+                self.wait_applied().await?;
             }
             for responder in responders {
                 responder.send(());
@@ -152,7 +154,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let SnapshotData::File(file) = snapshot else {
             return Err(io::Error::other("a member's own view is no snapshot to install"));
         };
-        self.settle().await?;
+        self.wait_applied().await?;
         self.apply.install(file).await?;
         if let Some(last) = meta.last_log_id {
             self.progress.set_committed(last.index);
@@ -161,12 +163,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.settle().await?;
+        self.wait_applied().await?;
         snapshot_of(self.views.latest())
     }
 }
 
-/// Makes the state durable; see the module's description.
+/// Takes a snapshot by persisting the state.
 pub struct SnapshotBuilder {
     apply: Arc<dyn Apply>,
     views: Views,
@@ -175,9 +177,9 @@ pub struct SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    /// Where nothing was applied yet, as on a member that cannot run what it should from the beginning (`stalled`), it is one
-    /// without a last entry, which openraft passes over. An error would end the member. The same while the state is damaged:
-    /// it cannot be made durable, so the log must not be purged.
+    /// Returns a snapshot without a last entry, which openraft ignores, in two cases: nothing has
+    /// been applied yet (a member that is stalled from the start), or the state is damaged and
+    /// cannot be persisted, so the log must not be purged. An error would stop the member.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         match self.apply.checkpoint().await? {
             Some(view) => any_snapshot_of(view),

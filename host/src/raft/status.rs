@@ -1,6 +1,7 @@
-//! How far this member is, for everyone who only wants to look.
+//! A member's current status: indices, leadership, membership and health.
 //!
-//! Written by the apply thread and by the task that follows openraft's metrics; read by anyone, without waiting.
+//! The apply thread and the task that follows openraft's metrics write it. Any thread can read it
+//! without waiting.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,42 +17,44 @@ use super::quorum_clock::QuorumClock;
 use super::types::StoredMembership;
 use crate::metrics::metrics;
 
-/// Whether this member leads, and since which term it does or does not. Out of service it leads for raft only, and does
-/// none of a leader's errands.
+/// The current term, and whether this member acts as leader in it. An out-of-service member may be
+/// the Raft leader, but runs no leader tasks, so `leads` is false.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     pub term: u64,
     pub leads: bool,
 }
 
-/// Why a member is none any more.
+/// Why the cluster no longer accepts a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EvictionReason {
-    /// By an operator.
+    /// An operator removed it.
     Removed,
-    /// Its data directory is not the one that the others know it by.
+    /// Its data directory is not the one that its peers have recorded.
     LostData,
 }
 
-/// Why a member serves nothing, neither requests nor streams, and is no leader that others may ask. It goes on keeping
-/// the log.
+/// Why a member serves neither requests nor streams, and does not answer peers as their leader. It
+/// keeps replicating the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfService {
     #[error("this member's state differs from that of its peers")]
     Corrupt,
-    /// Its state file is damaged; where. It serves again once it has a peer's state.
+    /// The state file is damaged at the given location. Service resumes once a peer's state is
+    /// installed.
     #[error("{0}; this member is fetching a peer's state")]
     Damaged(Arc<str>),
-    /// It cannot run what the cluster runs; in words for the operator. It serves again as soon as it can.
+    /// The member cannot run the active components, for the given reason. Service resumes as soon
+    /// as it can.
     #[error("{0}")]
     Stalled(Arc<str>),
 }
 
 /// The reason for a stall that follows a repair.
-pub(crate) const CATCHING_UP: &str = "this member applies what it has missed";
+pub(crate) const CATCHING_UP: &str = "this member is applying the entries that it missed";
 
 impl OutOfService {
-    /// Whether the member is being repaired, and will serve again without an operator's help.
+    /// Whether a repair is in progress, after which service resumes automatically.
     pub fn is_repairing(&self) -> bool {
         match self {
             Self::Stalled(reason) => &**reason == CATCHING_UP,
@@ -60,15 +63,15 @@ impl OutOfService {
     }
 }
 
-/// What keeps a member from serving. Each comes and goes by itself.
+/// The conditions that keep a member from serving. They are set and cleared independently.
 #[derive(Debug, Clone, Default)]
-struct Impediments {
+struct ServiceBlockers {
     is_corrupt: bool,
     damage: Option<Arc<str>>,
     stall: Option<Arc<str>>,
 }
 
-impl Impediments {
+impl ServiceBlockers {
     fn worst(&self) -> Option<OutOfService> {
         match (&self.damage, &self.stall) {
             _ if self.is_corrupt => Some(OutOfService::Corrupt),
@@ -79,7 +82,7 @@ impl Impediments {
     }
 }
 
-/// Figures of this member. Indices and terms only grow.
+/// The status of this member. The term and the commit index never decrease.
 #[derive(Debug)]
 pub struct MemberStatus {
     pub disk: DiskHealth,
@@ -87,40 +90,41 @@ pub struct MemberStatus {
     started: Instant,
     committed_index: AtomicU64,
     term: AtomicU64,
-    /// 0: none is known.
+    /// 0 if no leader is known.
     leader_id: AtomicU64,
     is_leader: AtomicBool,
     is_learner: AtomicBool,
-    impediments: watch::Sender<Impediments>,
-    /// When a leader was last heard of, or, on the leader, a quorum; in milliseconds since the start.
+    blockers: watch::Sender<ServiceBlockers>,
+    /// The last contact with a leader (on the leader, with a quorum), in milliseconds since
+    /// `started`.
     leader_seen_ms: AtomicU64,
-    /// The last one in the log, committed or not: the one that raft goes by.
+    /// The last membership in the log, committed or not. This is the one that Raft uses.
     membership: ArcSwap<StoredMembership>,
     applied_membership: ArcSwap<AppliedMembership>,
-    /// Why this member is none any more, once it has learned of it.
-    expelled: watch::Sender<Option<EvictionReason>>,
+    /// Set once this member learns that it was evicted.
+    eviction: watch::Sender<Option<EvictionReason>>,
     applied_index: watch::Sender<u64>,
-    /// Why this member cannot go on.
+    /// The fatal error that stops this member.
     failure: watch::Sender<Option<String>>,
     task_pending: watch::Sender<bool>,
-    persists: watch::Sender<Persists>,
+    checkpoints: watch::Sender<Checkpoints>,
     leadership: watch::Sender<Leadership>,
 }
 
-/// How often the state was sent on its way to the disk, and how often it was there, or will never be.
+/// The number of state checkpoints that have begun, and that have completed or failed.
 #[derive(Debug, Clone, Copy, Default)]
-struct Persists {
+struct Checkpoints {
     begun: u64,
     ended: u64,
 }
 
-/// The state is on its way to the disk.
-pub struct Persisting(Arc<MemberStatus>);
+/// Marks a checkpoint of the state as in progress until dropped.
+pub struct CheckpointGuard(Arc<MemberStatus>);
 
-impl Drop for Persisting {
+impl Drop for CheckpointGuard {
     fn drop(&mut self) {
         self.0.disk.state_writes.end();
-        self.0.persists.send_modify(|persists| persists.ended += 1);
+        self.0.checkpoints.send_modify(|checkpoints| checkpoints.ended += 1);
     }
 }
 
@@ -135,15 +139,15 @@ impl MemberStatus {
             leader_id: AtomicU64::new(0),
             is_leader: AtomicBool::new(false),
             is_learner: AtomicBool::new(false),
-            impediments: watch::Sender::new(Impediments::default()),
+            blockers: watch::Sender::new(ServiceBlockers::default()),
             leader_seen_ms: AtomicU64::new(0),
             membership: ArcSwap::from_pointee(StoredMembership::default()),
             applied_membership: ArcSwap::from_pointee(AppliedMembership::default()),
-            expelled: watch::Sender::new(None),
+            eviction: watch::Sender::new(None),
             applied_index: watch::Sender::new(applied_index),
             failure: watch::Sender::new(None),
             task_pending: watch::Sender::new(false),
-            persists: watch::Sender::new(Persists::default()),
+            checkpoints: watch::Sender::new(Checkpoints::default()),
             leadership: watch::Sender::new(Leadership::default()),
         }
     }
@@ -169,7 +173,7 @@ impl MemberStatus {
         self.membership().nodes().count() == 1
     }
 
-    /// Whether this member leads, and is no quorum by itself.
+    /// Whether this member leads and needs a follower to form a quorum.
     pub fn needs_followers(&self) -> bool {
         let has_others = |membership: &StoredMembership| {
             membership.membership().get_joint_config().iter().any(|voters| voters.len() > 1)
@@ -181,51 +185,51 @@ impl MemberStatus {
         self.is_learner.load(Ordering::Acquire)
     }
 
-    /// Why this member serves nothing; none while it serves.
+    /// Why this member is out of service, or `None` if it is serving.
     pub fn out_of_service(&self) -> Option<OutOfService> {
-        self.impediments.borrow().worst()
+        self.blockers.borrow().worst()
     }
 
-    /// Waits until this member serves nothing, and says why.
+    /// Waits until this member is out of service, and returns the reason.
     pub async fn wait_out_of_service(&self) -> OutOfService {
-        let mut impediments = self.impediments.subscribe();
+        let mut blockers = self.blockers.subscribe();
         loop {
-            if let Some(why) = impediments.borrow_and_update().worst() {
-                return why;
+            if let Some(reason) = blockers.borrow_and_update().worst() {
+                return reason;
             }
             // The sender lives as long as `self`.
-            drop(impediments.changed().await);
+            drop(blockers.changed().await);
         }
     }
 
-    /// Whether this member's state file is damaged, and not replaced yet.
+    /// Whether the state file is damaged and has not been replaced yet.
     pub fn is_damaged(&self) -> bool {
-        self.impediments.borrow().damage.is_some()
+        self.blockers.borrow().damage.is_some()
     }
 
-    /// Waits until it is, and says where.
+    /// Waits until the state file is found damaged, and returns the location.
     pub async fn wait_damaged(&self) -> Arc<str> {
-        let mut impediments = self.impediments.subscribe();
-        let damaged = impediments.wait_for(|impediments| impediments.damage.is_some()).await;
+        let mut blockers = self.blockers.subscribe();
+        let damaged = blockers.wait_for(|blockers| blockers.damage.is_some()).await;
         // The sender lives as long as `self`.
-        damaged.ok().and_then(|impediments| impediments.damage.clone()).unwrap_or_default()
+        damaged.ok().and_then(|blockers| blockers.damage.clone()).unwrap_or_default()
     }
 
-    /// Waits until it is not.
+    /// Waits until the state file is no longer damaged.
     pub async fn wait_repaired(&self) {
-        let mut impediments = self.impediments.subscribe();
+        let mut blockers = self.blockers.subscribe();
         // The sender lives as long as `self`.
-        drop(impediments.wait_for(|impediments| impediments.damage.is_none()).await);
+        drop(blockers.wait_for(|blockers| blockers.damage.is_none()).await);
     }
 
-    /// Waits until nothing keeps this member from serving.
+    /// Waits until this member is in service.
     pub async fn wait_in_service(&self) {
-        let mut impediments = self.impediments.subscribe();
+        let mut blockers = self.blockers.subscribe();
         // The sender lives as long as `self`.
-        drop(impediments.wait_for(|impediments| impediments.worst().is_none()).await);
+        drop(blockers.wait_for(|blockers| blockers.worst().is_none()).await);
     }
 
-    /// The leader as far as this member knows; it may have lost its leadership meanwhile.
+    /// The last known leader. It may have lost leadership since.
     pub fn leader_id(&self) -> Option<u64> {
         match self.leader_id.load(Ordering::Acquire) {
             0 => None,
@@ -233,39 +237,39 @@ impl MemberStatus {
         }
     }
 
-    /// The leader, unless nothing was heard of it (or, on the leader itself, of a quorum) for `patience`. openraft
-    /// alone would name the last leader for ever once this member is cut off.
-    pub fn leader_id_within(&self, patience: Duration) -> Option<u64> {
+    /// The leader, unless there has been no contact with it (on the leader, with a quorum) for
+    /// `timeout`. openraft alone would report the last leader forever on a partitioned member.
+    pub fn leader_id_within(&self, timeout: Duration) -> Option<u64> {
         let silent_ms =
             self.elapsed_ms().saturating_sub(self.leader_seen_ms.load(Ordering::Acquire));
-        self.leader_id().filter(|_| u128::from(silent_ms) <= patience.as_millis())
+        self.leader_id().filter(|_| u128::from(silent_ms) <= timeout.as_millis())
     }
 
     pub fn membership(&self) -> Arc<StoredMembership> {
         self.membership.load_full()
     }
 
-    /// The membership as of the applied index, for whoever has waited for one.
+    /// The membership as of the applied index.
     pub fn applied_membership(&self) -> Arc<AppliedMembership> {
         self.applied_membership.load_full()
     }
 
-    /// Waits until this member has learned that it is no member any more.
-    pub async fn wait_expelled(&self) -> EvictionReason {
-        let mut expelled = self.expelled.subscribe();
+    /// Waits until this member learns that it was evicted.
+    pub async fn wait_evicted(&self) -> EvictionReason {
+        let mut eviction = self.eviction.subscribe();
         // The sender lives as long as `self`.
-        let told = expelled.wait_for(Option::is_some).await;
-        told.ok().and_then(|told| *told).unwrap_or(EvictionReason::Removed)
+        let reason = eviction.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| *reason).unwrap_or(EvictionReason::Removed)
     }
 
-    /// Waits until the entry with this index is applied here.
+    /// Waits until the entry at `index` is applied on this member.
     pub async fn wait_applied(&self, index: u64) {
         let mut applied = self.applied_index.subscribe();
         // The sender lives as long as `self`.
         drop(applied.wait_for(|applied| *applied >= index).await);
     }
 
-    /// Says that this member cannot go on; the first reason counts.
+    /// Reports a fatal error. Only the first reason is kept.
     pub fn fail(&self, reason: String) {
         self.failure.send_if_modified(|failure| {
             let is_first = failure.is_none();
@@ -274,14 +278,15 @@ impl MemberStatus {
         });
     }
 
-    /// As `fail`, unless the error is damage: that has taken this member out of service already, and is being repaired.
+    /// Like `fail`, but ignores damage, which has already taken this member out of service for
+    /// repair.
     pub fn storage_failed(&self, error: &StorageError) {
         if !error.is_damage() {
             self.fail(error.to_string());
         }
     }
 
-    /// Waits until this member cannot go on, and says why.
+    /// Waits for a fatal error, and returns its reason.
     pub async fn wait_failure(&self) -> String {
         match self.failure.subscribe().wait_for(Option::is_some).await {
             Ok(failure) => failure.clone().unwrap_or_default(),
@@ -290,37 +295,37 @@ impl MemberStatus {
         }
     }
 
-    /// Waits until what is on its way to the disk now is there.
+    /// Waits until the checkpoints that are in progress now have ended.
     pub async fn wait_persisted(&self) {
-        let mut persists = self.persists.subscribe();
-        let begun = persists.borrow().begun;
+        let mut checkpoints = self.checkpoints.subscribe();
+        let begun = checkpoints.borrow().begun;
         // The sender lives as long as `self`.
-        drop(persists.wait_for(|persists| persists.ended >= begun).await);
+        drop(checkpoints.wait_for(|checkpoints| checkpoints.ended >= begun).await);
     }
 
-    /// How often the state has come to the disk.
+    /// The number of checkpoints that have ended.
     pub fn persisted(&self) -> u64 {
-        self.persists.borrow().ended
+        self.checkpoints.borrow().ended
     }
 
-    /// To be kept while the state is on its way to the disk.
-    pub(crate) fn persisting(self: &Arc<Self>) -> Persisting {
+    /// Returns a guard to hold while the state is being persisted.
+    pub(crate) fn persisting(self: &Arc<Self>) -> CheckpointGuard {
         self.disk.state_writes.begin();
-        self.persists.send_modify(|persists| persists.begun += 1);
-        Persisting(self.clone())
+        self.checkpoints.send_modify(|checkpoints| checkpoints.begun += 1);
+        CheckpointGuard(self.clone())
     }
 
-    /// Follows whether the machine has upkeep left.
+    /// Subscribes to whether the state machine has background maintenance pending.
     pub fn subscribe_task_pending(&self) -> watch::Receiver<bool> {
         self.task_pending.subscribe()
     }
 
-    /// Whether this member does a leader's errands.
+    /// Whether this member leads and is in service, and so runs leader tasks.
     pub fn leads(&self) -> bool {
         self.leadership.borrow().leads
     }
 
-    /// Follows whether this member leads.
+    /// Subscribes to changes of this member's leadership.
     pub fn subscribe_leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.subscribe()
     }
@@ -344,10 +349,10 @@ impl MemberStatus {
         self.term.store(term, Ordering::Release);
         self.leader_id.store(leader_id.unwrap_or(0), Ordering::Release);
         self.is_leader.store(is_leader, Ordering::Release);
-        self.tell_leadership();
+        self.publish_leadership();
     }
 
-    fn tell_leadership(&self) {
+    fn publish_leadership(&self) {
         self.leadership.send_if_modified(|current| {
             let leads = self.is_leader() && self.out_of_service().is_none();
             let leadership = Leadership { term: self.term(), leads };
@@ -360,12 +365,12 @@ impl MemberStatus {
     }
 
     pub(crate) fn set_corrupt(&self, is_corrupt: bool) {
-        self.impediments.send_modify(|current| current.is_corrupt = is_corrupt);
-        self.tell_leadership();
+        self.blockers.send_modify(|current| current.is_corrupt = is_corrupt);
+        self.publish_leadership();
     }
 
     pub(crate) fn set_damaged(&self, damage: &StorageError) {
-        let is_new = self.impediments.send_if_modified(|current| {
+        let is_new = self.blockers.send_if_modified(|current| {
             let is_new = current.damage.is_none();
             current.damage.get_or_insert_with(|| damage.to_string().into());
             is_new
@@ -373,42 +378,42 @@ impl MemberStatus {
         if is_new {
             metrics().maintenance.damage.detected.inc();
             metrics().maintenance.damage.is_damaged.set(1);
-            self.tell_leadership();
+            self.publish_leadership();
         }
     }
 
-    /// False if the state was not damaged.
+    /// Clears the damage. Returns false if the state was not damaged.
     pub(crate) fn set_repaired(&self) -> bool {
         let was_damaged = self.is_damaged();
         if was_damaged {
             metrics().maintenance.damage.repairs.inc();
             metrics().maintenance.damage.is_damaged.set(0);
-            self.impediments.send_modify(|current| current.damage = None);
-            self.tell_leadership();
+            self.blockers.send_modify(|current| current.damage = None);
+            self.publish_leadership();
         }
         was_damaged
     }
 
-    /// None: it can run what the cluster runs.
+    /// `None` clears the stall.
     pub(crate) fn set_stalled(&self, reason: Option<Arc<str>>) {
-        self.impediments.send_modify(|current| current.stall = reason);
-        self.tell_leadership();
+        self.blockers.send_modify(|current| current.stall = reason);
+        self.publish_leadership();
     }
 
     pub(crate) fn set_membership(&self, membership: Arc<StoredMembership>) {
         self.membership.store(membership);
     }
 
-    /// To be called before `set_applied` tells of the entry.
+    /// Must be called before `set_applied` publishes the entry's index.
     pub(crate) fn set_applied_membership(&self, membership: AppliedMembership) {
         self.applied_membership.store(Arc::new(membership));
     }
 
-    pub(crate) fn set_expelled(&self, why: EvictionReason) {
-        self.expelled.send_replace(Some(why));
+    pub(crate) fn set_expelled(&self, reason: EvictionReason) {
+        self.eviction.send_replace(Some(reason));
     }
 
-    /// A leader (or, on the leader, a quorum) was heard of, `ago` before now.
+    /// Records contact with a leader (on the leader, with a quorum) that happened `ago`.
     pub(crate) fn leader_seen(&self, ago: Duration) {
         let ago_ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
         self.leader_seen_ms.fetch_max(self.elapsed_ms().saturating_sub(ago_ms), Ordering::AcqRel);

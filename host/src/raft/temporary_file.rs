@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A file that is gone when this value is.
+/// Deletes its file when dropped.
 #[derive(Debug)]
 pub struct TemporaryFile(PathBuf);
 

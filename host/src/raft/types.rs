@@ -1,7 +1,8 @@
-//! The types that openraft is instantiated with, and their protobuf form.
+//! The types that openraft is instantiated with, and their protobuf encoding.
 //!
-//! openraft's serde derives are no stable format, so everything that is stored or sent goes through the messages of
-//! `instar.log`. Conversions to protobuf cannot fail; those from it check every field.
+//! openraft's serde format is not stable, so everything that is stored or sent uses the
+//! `instar.log` messages. Conversions to protobuf cannot fail. Conversions from it check every
+//! field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,7 +25,7 @@ pub struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type D = Command;
-    /// Outcomes take their own way back: see `waiters`.
+    /// Outcomes bypass openraft: see `waiters`.
     type R = ();
     type NodeId = u64;
     type Node = Member;
@@ -52,7 +53,7 @@ pub type Membership = openraft::Membership<u64, Member>;
 pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, Member>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 
-/// Names the waiter of a command: a request of one incarnation of one member.
+/// Identifies a command's waiter: one request of one process incarnation of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProposalId {
     pub member_id: u64,
@@ -60,16 +61,16 @@ pub struct ProposalId {
     pub request_id: u64,
 }
 
-/// What a log entry carries for the machine.
+/// The payload of a normal log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Command {
     pub origin: ProposalId,
     /// Replicated time in milliseconds, stamped by the leader.
     pub time_ms: u64,
     pub request: Bytes,
-    /// The only term in which it means anything; 0 stands for all of them.
+    /// The only term in which the command takes effect, or 0 for any term.
     pub only_in_term: u64,
-    /// The request is the host's own command (`machine_commands`), and nothing for the machine.
+    /// The request is a `HostCommand`, which the host executes instead of the state machine.
     pub for_host: bool,
 }
 
@@ -79,15 +80,15 @@ impl fmt::Display for Command {
     }
 }
 
-/// A command on its way to the log.
+/// A command that is waiting to enter the log.
 #[derive(Debug)]
 pub struct Proposal {
     pub command: Command,
-    /// When its waiter gives up; after that it must not be proposed any more.
+    /// When its waiter times out. The command must not be proposed after that.
     pub deadline: Instant,
 }
 
-/// What the membership says of a member. Shared, because openraft copies it with every metrics update.
+/// A member's attributes. Reference-counted, because openraft clones them on every metrics update.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member(Arc<MemberAttributes>);
 
@@ -96,13 +97,14 @@ pub struct MemberAttributes {
     /// Empty until the member has published itself.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Whether it is to stay without a vote. Any other member gets its vote as soon as it has caught up.
+    /// Whether it stays a learner. Any other member becomes a voter as soon as it has caught up.
     pub is_learner: bool,
     /// Empty until the member has published itself.
     pub client_urls: Vec<String>,
-    /// Of the data directory that the member published itself from; empty until then.
+    /// Identifies the member's data directory. Empty until the member has published itself.
     pub data_incarnation: Bytes,
-    /// The execution environments that it has; of an added member, empty until it has published itself.
+    /// The execution environments that it supports. For an added member, empty until it has
+    /// published itself.
     pub environments: Vec<String>,
 }
 
@@ -111,8 +113,9 @@ impl Member {
         Self(Arc::new(attributes))
     }
 
-    /// As a new cluster begins with it. Until it publishes itself it is presumed to run this binary, so that the cluster can
-    /// settle its execution environment with a majority. An older binary that starts later stalls at that entry.
+    /// A member of a new cluster. Until it publishes itself it is assumed to run this binary, so
+    /// that a majority is enough to settle the execution environment. An older binary that starts
+    /// later stalls at that entry.
     pub fn initial(name: String, peer_urls: Vec<String>) -> Self {
         let environments = Environment::supported_names();
         Self::new(MemberAttributes { name, peer_urls, environments, ..MemberAttributes::default() })
@@ -123,14 +126,14 @@ impl Member {
     }
 }
 
-/// A message of a peer, or a row of the log, that is not what it should be.
+/// A malformed peer message or log record.
 #[derive(Debug, Error)]
 pub enum DecodeError {
-    #[error("is not a protobuf message: {0}")]
+    #[error("invalid protobuf message: {0}")]
     NotProtobuf(#[from] prost::DecodeError),
-    #[error("lacks its {0}")]
+    #[error("missing {0}")]
     Missing(&'static str),
-    #[error("has an impossible membership: {0}")]
+    #[error("invalid membership: {0}")]
     Membership(String),
 }
 
@@ -155,7 +158,7 @@ pub fn command_entry(log_id: LogId, command: Command) -> Entry {
     Entry { log_id, payload: EntryPayload::Normal(command) }
 }
 
-/// The last entry of a request, or the one that it follows if it has none.
+/// The ID of a request's last entry, or its `prev_log_id` if it has no entries.
 pub fn end_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
@@ -269,7 +272,7 @@ pub fn stored_membership_to_pb(stored: &StoredMembership) -> pb::StoredMembershi
     }
 }
 
-/// The default value stands for "no membership yet": openraft's own default has no voters at all.
+/// Returns the default value, which has no voters, if there is no membership yet.
 pub fn stored_membership_from_pb(
     stored: pb::StoredMembership,
 ) -> Result<StoredMembership, DecodeError> {

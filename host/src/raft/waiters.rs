@@ -1,8 +1,8 @@
-//! Who waits for the outcome of which command.
+//! Tracks the callers that wait for the outcome of a command.
 //!
-//! A command carries the name of its waiter through the log (`Origin`); when it is applied on the member that it came
-//! from, its outcome is handed back here. Waiters are kept in the order of their numbers, which is also the order of
-//! their deadlines, so neither completing nor expiring has to search.
+//! A command carries its waiter's ID (`ProposalId`) through the log. When the member that proposed
+//! it applies it, the outcome is delivered here. Waiters are stored in order of their numbers,
+//! which is also deadline order, so neither completion nor expiry needs a search.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::error::ProposeError;
 
-/// What became of a command.
+/// The outcome of a command.
 pub type Completion<R> = Result<R, ProposeError>;
 
 /// The waiters of one client runtime.
@@ -25,7 +25,7 @@ struct Ring<R> {
     /// The number of the first slot.
     first: u64,
     slots: VecDeque<Option<Waiter<R>>>,
-    /// The requests of those that still wait.
+    /// The total request size of the pending waiters.
     request_bytes: usize,
 }
 
@@ -46,7 +46,7 @@ impl<R> Waiters<R> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the waiter of a request, and gives its number. Deadlines must not decrease from call to call.
+    /// Adds a waiter and returns its number. Deadlines must not decrease from call to call.
     pub fn register(
         &self,
         deadline: Instant,
@@ -59,28 +59,29 @@ impl<R> Waiters<R> {
         (ring.first + ring.slots.len() as u64 - 1, receiver)
     }
 
-    /// How many requests are under way at most (those that were answered out of order count until their turn).
+    /// An upper bound on the requests in flight: one that completes out of order counts until all
+    /// earlier ones have completed.
     pub fn len(&self) -> usize {
         self.ring().slots.len()
     }
 
-    /// Whether there are as many as there may be, or their requests take as much memory.
-    pub fn are_full(&self) -> bool {
+    /// Whether the limit on the number of waiters or on their request bytes is reached.
+    pub fn is_full(&self) -> bool {
         let ring = self.ring();
         ring.slots.len() >= limits::PROPOSALS_PER_SHARD
             || ring.request_bytes >= limits::PROPOSALS_PER_SHARD_BYTES
     }
 
-    /// Completes the waiters named; one that has expired, or was answered before, is passed over.
+    /// Completes the given waiters. Skips those that have already expired or completed.
     pub fn complete(&self, completions: Vec<(u64, Completion<R>)>) {
         let mut ring = self.ring();
         for (number, completion) in completions {
             ring.complete(number, completion);
         }
-        ring.pop_answered();
+        ring.pop_completed();
     }
 
-    /// Removes a waiter whose caller has gone; false if the caller still waits.
+    /// Removes a waiter whose caller is gone. Returns false if the caller still waits.
     pub fn forget_if_abandoned(&self, number: u64) -> bool {
         let mut ring = self.ring();
         let slot = number.checked_sub(ring.first).and_then(|at| ring.slots.get(at as usize));
@@ -88,16 +89,16 @@ impl<R> Waiters<R> {
             return false;
         }
         ring.complete(number, Err(ProposeError::NotProposed));
-        ring.pop_answered();
+        ring.pop_completed();
         true
     }
 
-    /// Gives up on the waiters whose deadline has passed: what became of their commands is unknown. Gives the next deadline,
-    /// if anyone waits.
+    /// Times out the waiters whose deadline has passed; the outcome of their commands is unknown.
+    /// Returns the next deadline, if any.
     pub fn expire(&self, now: Instant) -> Option<Instant> {
         let mut ring = self.ring();
         loop {
-            ring.pop_answered();
+            ring.pop_completed();
             let waiter = ring.slots.front()?.as_ref()?;
             if waiter.deadline > now {
                 return Some(waiter.deadline);
@@ -113,12 +114,12 @@ impl<R> Ring<R> {
         let slot = number.checked_sub(self.first).and_then(|at| self.slots.get_mut(at as usize));
         if let Some(waiter) = slot.and_then(Option::take) {
             self.request_bytes -= waiter.request_bytes;
-            // The client may have gone away meanwhile; then nobody is left to be told.
+            // The client may have disconnected.
             drop(waiter.completion.send(completion));
         }
     }
 
-    fn pop_answered(&mut self) {
+    fn pop_completed(&mut self) {
         while let Some(None) = self.slots.front() {
             self.slots.pop_front();
             self.first += 1;
@@ -145,7 +146,7 @@ mod tests {
 
         waiters.complete(vec![(second, outcome(2))]);
         assert_eq!(second_receiver.try_recv().unwrap().unwrap(), 2);
-        assert_eq!(waiters.len(), 2, "the first slot still waits");
+        assert_eq!(waiters.len(), 2, "the first slot is still pending");
 
         waiters.complete(vec![(first, outcome(1)), (first, outcome(9)), (77, outcome(9))]);
         assert_eq!(first_receiver.try_recv().unwrap().unwrap(), 1);
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_expires_with_its_deadline_and_not_before() {
+    fn waiter_expires_at_its_deadline() {
         let waiters = Waiters::default();
         let now = Instant::now();
         let (_, mut early) = waiters.register(now, 0);
@@ -167,20 +168,20 @@ mod tests {
         assert_eq!(late.try_recv().unwrap().unwrap(), 3);
     }
 
-    /// Requests were counted, and not weighed: a hundred thousand of 64 KiB would have had room.
+    /// A limit on the count alone would admit 100,000 requests of 64 KiB.
     #[test]
-    fn large_requests_fill_it_and_make_room_again() {
+    fn request_bytes_are_limited_and_released() {
         let (waiters, now) = (Waiters::default(), Instant::now());
         let half = limits::PROPOSALS_PER_SHARD_BYTES / 2;
-        let (answered, _answered) = waiters.register(now, half);
-        assert!(!waiters.are_full());
+        let (completed, _completed) = waiters.register(now, half);
+        assert!(!waiters.is_full());
         let (_, _expired) = waiters.register(now, half);
-        assert!(waiters.are_full());
-        waiters.complete(vec![(answered, outcome(1)), (answered, outcome(1))]);
-        assert!(!waiters.are_full());
+        assert!(waiters.is_full());
+        waiters.complete(vec![(completed, outcome(1)), (completed, outcome(1))]);
+        assert!(!waiters.is_full());
         let (_, _waiting) = waiters.register(now + Duration::from_secs(5), half);
-        assert!(waiters.are_full());
+        assert!(waiters.is_full());
         waiters.expire(now);
-        assert!(!waiters.are_full());
+        assert!(!waiters.is_full());
     }
 }

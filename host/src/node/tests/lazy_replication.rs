@@ -1,11 +1,11 @@
-//! What is acknowledged is on a quorum's disks, whoever is spare (`thrift`).
+//! Tests that an acknowledged write is on a quorum's disks, whichever follower is lazy.
 
 use instar_storage::testing::disk::Disk;
 
 use super::*;
 
 const PUTS: usize = 300;
-/// The part of a log's file that they come to.
+/// The prefix of the log file that the puts can reach.
 const LOG_BYTES: usize = 512 << 10;
 
 fn with_log_on(disk: &Disk) -> FileOpener {
@@ -19,9 +19,9 @@ fn copies(disks: &[Disk], value: &str) -> usize {
     disks.iter().filter(|disk| disk.with_content(|content| has(content.durable()))).count()
 }
 
-/// The logs are in memory, so that the cluster is quick enough to have a spare follower.
+/// The logs are in memory, so that the cluster is fast enough to have a lazy follower.
 #[test]
-fn a_write_is_on_a_quorums_disks_at_once_and_on_all_in_the_end() {
+fn write_is_durable_on_a_quorum_at_once_and_everywhere_eventually() {
     let disks: [Disk; 3] = Default::default();
     let cluster = TestCluster::with_backends(&disks.each_ref().map(with_log_on));
     let leader = cluster.leader();
@@ -29,13 +29,13 @@ fn a_write_is_on_a_quorums_disks_at_once_and_on_all_in_the_end() {
         let value = format!("<value {number}>");
         let write = || cluster.propose(leader, put("key", &value));
         match number % 25 {
-            // A disk that is looked at hangs: each does in turn, and the other two are enough.
+            // A disk blocks while it is inspected. Each blocks in turn, and the other two suffice.
             24 => disks[number % 3].with_content(|_| write()),
             _ => write(),
         };
         assert!(copies(&disks, &value) >= 2, "{value} was acknowledged too early");
         if number % 50 == 10 {
-            wait_until("it is on every disk", || copies(&disks, &value) == 3);
+            wait_until("the value is on every disk", || copies(&disks, &value) == 3);
         }
     }
     cluster.expect_equal_states();

@@ -1,44 +1,44 @@
-//! Who takes the leadership over.
+//! Tests of leadership transfer and the choice of the transferee.
 
 use super::*;
 
 #[test]
-fn a_leader_in_the_minority_hands_the_leadership_over() {
+fn diverged_leader_transfers_leadership() {
     let mut cluster = TestCluster::new(3);
-    let wrong = cluster.leader();
-    cluster.propose(wrong, put("a", "1"));
-    let running = cluster.running(wrong);
-    let mut leader = wrong;
-    // Whoever is handed the leadership may miss its chance, and the wrong one go on leading or be elected again.
-    wait_until("another one leads", || {
+    let diverged = cluster.leader();
+    cluster.propose(diverged, put("a", "1"));
+    let running = cluster.running(diverged);
+    let mut leader = diverged;
+    // The transfer may fail, or the diverged member may be elected again.
+    wait_until("another member leads", || {
         running.runtime.block_on(running.node.quarantine());
         let next_try = Instant::now() + Duration::from_secs(1);
-        while leader == wrong && Instant::now() < next_try {
+        while leader == diverged && Instant::now() < next_try {
             std::thread::sleep(Duration::from_millis(5));
             leader = cluster.leader();
         }
-        leader != wrong
+        leader != diverged
     });
     cluster.propose(leader, put("a", "2"));
-    wait_until("it has the leader's state", || {
+    wait_until("the member has the leader's state", || {
         running.runtime.block_on(running.node.reinstall()).is_ok()
     });
     cluster.expect_equal_states();
-    cluster.crash(wrong);
+    cluster.crash(diverged);
 }
 
-/// A leader that stopped handed over to a member that had just died, where that had as much of the log as the others: nobody led
-/// until there was an election.
+/// A transfer to a member that has just crashed would leave the cluster without a leader until the
+/// next election.
 #[test]
-fn the_leadership_goes_to_a_member_that_answers() {
+fn successor_is_a_responding_member() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.leader();
     cluster.propose(leader, put("a", "1"));
     cluster.expect_equal_states();
-    // Of two that have as much, it was the last.
+    // With equal logs, the highest ID would be chosen.
     let down = if leader == 2 { 1 } else { 2 };
     cluster.crash(down);
-    wait_until("the other one is to take over", || {
+    wait_until("the live follower is the successor", || {
         let leader = cluster.leader();
         let other = 3 - leader - down;
         cluster.node(leader).raft.membership_changer().successor() == Some(other as u64 + 1)

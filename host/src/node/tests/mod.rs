@@ -1,4 +1,7 @@
-//! Members in one process, over real sockets and real files: what the end-to-end tests cannot arrange.
+//! In-process clusters with real sockets and files, for scenarios that the end-to-end tests cannot
+//! arrange.
+//!
+//! This file has the test harness. Each submodule covers one subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,7 +44,7 @@ use crate::raft::transport::client::LocalIdentity;
 use crate::raft::types::{Member, Membership};
 use crate::runtime::{BUILT_IN, ComponentRegistry, Machine, Runtime};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn machine() -> Machine {
     Runtime::new(None)
@@ -62,13 +65,13 @@ fn put(key: &str, value: &str) -> Bytes {
     request(InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() })
 }
 
-/// One member, and how to start it again.
+/// One member, and what is needed to restart it.
 struct TestMember {
     options: Box<dyn Fn() -> RaftOptions>,
     directory: tempfile::TempDir,
     peer_address: String,
     running: Option<Running>,
-    /// A machine that it cannot run.
+    /// A state machine that this member fails to load.
     forbidden: Option<MachineDigest>,
 }
 
@@ -81,30 +84,30 @@ struct Running {
 }
 
 impl Running {
-    /// Of its only client runtime.
+    /// The handle of the only client runtime.
     fn shard(&self) -> Arc<Handle> {
-        self.node.shard(0).expect("there is a shard")
+        self.node.shard(0).expect("there is a client handle")
     }
 }
 
 struct TestCluster {
     machine: Machine,
     members: Vec<TestMember>,
-    _alone: MutexGuard<'static, ()>,
+    _cluster_lock: MutexGuard<'static, ()>,
 }
 
-/// Clusters run one after the other: many at once on a small machine starve each other's heartbeats, and a test about
-/// one leader finds another.
-static ALONE: Mutex<()> = Mutex::new(());
+/// Runs clusters one at a time. On a small host, concurrent clusters starve each other's heartbeats
+/// and cause unexpected leader changes.
+static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
 impl TestCluster {
     fn new(count: usize) -> Self {
         Self::with_backends(&vec![files(); count])
     }
 
-    /// As many members as there are ways to the disk.
+    /// Starts one member for each file opener.
     fn with_backends(backends: &[FileOpener]) -> Self {
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let cluster_lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let count = backends.len() as u64;
         let reserved: Vec<TcpListener> =
             (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a port is free")).collect();
@@ -149,7 +152,8 @@ impl TestCluster {
                 forbidden: None,
             }
         });
-        let mut cluster = Self { machine: machine(), members: members.collect(), _alone: alone };
+        let mut cluster =
+            Self { machine: machine(), members: members.collect(), _cluster_lock: cluster_lock };
         drop(reserved);
         for (number, backends) in backends.iter().enumerate() {
             cluster.start(number, backends);
@@ -167,22 +171,22 @@ impl TestCluster {
             member_id: own.member_id,
             incarnation: own.data_incarnation,
         };
-        let data = DataDir::open(path, identity).expect("the data directory is ours");
+        let data = DataDir::open(path, identity).expect("the data directory opens");
         let runtime = Runtime::new(None).expect("the engine starts");
         let machines = ComponentRegistry::new(runtime, self.machine.clone(), None);
-        *machines.forbidden.lock().expect("nobody panics") = member.forbidden;
+        *machines.forbidden.lock().expect("the lock is not poisoned") = member.forbidden;
         member.running = Some(run(machines, data, options, &member.peer_address, backends));
     }
 
-    /// Ends a member without a word to anyone, as a crash of the process does.
+    /// Stops a member without notifying its peers, like a process crash.
     fn crash(&mut self, number: usize) {
-        let running = self.members[number].running.take().expect("it runs");
+        let running = self.members[number].running.take().expect("the member is running");
         running.runtime.shutdown_timeout(Duration::from_secs(5));
         running.node.join_threads();
     }
 
     fn running(&self, number: usize) -> &Running {
-        self.members[number].running.as_ref().expect("it runs")
+        self.members[number].running.as_ref().expect("the member is running")
     }
 
     fn node(&self, number: usize) -> &Arc<Node> {
@@ -190,7 +194,7 @@ impl TestCluster {
     }
 
     fn leader(&self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             for (number, member) in self.members.iter().enumerate() {
                 if let Some(running) = &member.running
@@ -214,35 +218,39 @@ impl TestCluster {
                     .to_string(),
             )
         });
-        panic!("nobody leads: {:?}", metrics.collect::<Vec<_>>());
+        panic!("no leader was elected: {:?}", metrics.collect::<Vec<_>>());
     }
 
-    /// Proposes through one member, and gives the revision.
+    /// Proposes through one member, and returns the revision.
     fn propose(&self, number: usize, command: Bytes) -> u64 {
         let running = self.running(number);
         let shard = running.shard();
-        let outcome = running.runtime.block_on(shard.propose(command)).expect("it is applied");
-        outcome.response.expect("it is not rejected");
+        let outcome =
+            running.runtime.block_on(shard.propose(command)).expect("the command is applied");
+        outcome.response.expect("the command is accepted");
         outcome.revision
     }
 
-    /// What a linearizable read of a key through one member finds.
+    /// Reads a key linearizably through one member.
     fn get(&self, number: usize, key: &str) -> Option<Bytes> {
         let running = self.running(number);
         let shard = running.shard();
-        running.runtime.block_on(shard.read_index()).expect("a quorum answers");
+        running.runtime.block_on(shard.read_index()).expect("a quorum responds");
         let range = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
         let query =
             request(InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() });
-        let answer =
-            self.machine.reader().query(&running.views.latest(), &query).expect("it answers");
-        let response = proto::etcdserverpb::RangeResponse::decode(answer.body).expect("a response");
+        let result = self
+            .machine
+            .reader()
+            .query(&running.views.latest(), &query)
+            .expect("the query succeeds");
+        let response = proto::etcdserverpb::RangeResponse::decode(result.body).expect("a response");
         response.kvs.into_iter().next().map(|kv| kv.value)
     }
 
-    /// Waits until all running members have applied the same, and compares their digests.
+    /// Waits until all running members have the same applied index, then compares their digests.
     fn expect_equal_states(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let marks: Vec<_> = self
                 .members
@@ -250,12 +258,12 @@ impl TestCluster {
                 .filter_map(|member| member.running.as_ref())
                 .map(|running| running.views.latest().mark().clone())
                 .collect();
-            let level = marks.windows(2).all(|pair| pair[0].applied == pair[1].applied);
-            if level {
+            let converged = marks.windows(2).all(|pair| pair[0].applied == pair[1].applied);
+            if converged {
                 assert!(marks.windows(2).all(|pair| pair[0].digest == pair[1].digest), "{marks:?}");
                 return;
             }
-            assert!(Instant::now() < deadline, "the members do not level: {marks:?}");
+            assert!(Instant::now() < deadline, "the members did not converge: {marks:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -278,7 +286,7 @@ fn run(
     let tables = with_host_tables(&machines.active().description().tables);
     let state = State::open(directory, backends, &tables).expect("the state opens");
     let replica =
-        RecoveredState::new(state, machines.clone()).expect("the derived tables are made");
+        RecoveredState::new(state, machines.clone()).expect("the derived tables are built");
     let views = replica.views();
     let listener = crate::raft::PeerListener { socket: bind(peer_address), acceptor: None };
     let node = runtime
@@ -290,14 +298,14 @@ fn run(
             vec![listener],
         ))
         .expect("the member starts");
-    let shard = node.shard(0).expect("there is a shard");
+    let shard = node.shard(0).expect("there is a client handle");
     runtime.spawn(async move { shard.run().await });
     Running { node, views, machines, runtime, _data: data }
 }
 
-/// The port of a member that has just crashed is free again soon.
+/// Retries, because the port of a member that has just crashed may still be in use.
 fn bind(address: &str) -> TcpListener {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match TcpListener::bind(address) {
             Ok(listener) => return listener,
@@ -308,7 +316,7 @@ fn bind(address: &str) -> TcpListener {
 }
 
 #[test]
-fn one_member_applies_what_it_acknowledges_and_has_it_after_a_crash() {
+fn single_member_keeps_acknowledged_writes_after_a_crash() {
     let mut cluster = TestCluster::new(1);
     let leader = cluster.leader();
     assert_eq!(cluster.propose(leader, put("a", "1")), 2);
@@ -322,8 +330,8 @@ fn one_member_applies_what_it_acknowledges_and_has_it_after_a_crash() {
     assert_eq!(cluster.propose(0, put("a", "3")), 4);
 }
 
-/// Changes a row of a member that does not run, as a bad disk might: the rows of a key stay readable, but say
-/// something else.
+/// Modifies a stopped member's state as a bad disk might: the rows stay readable, but their values
+/// change.
 fn corrupt(cluster: &TestCluster, number: usize) {
     let directory = cluster.members[number].directory.path().join("member");
     let tables = &cluster.machine.description().tables;
@@ -347,71 +355,71 @@ fn corrupt(cluster: &TestCluster, number: usize) {
 }
 
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
-fn a_member_in_the_minority_finds_out_and_gets_the_leaders_state() {
+fn diverged_member_detects_it_and_resyncs_from_the_leader() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.leader();
-    let wrong = (leader + 1) % 3;
+    let diverged = (leader + 1) % 3;
     cluster.propose(leader, put("a", "1"));
     cluster.expect_equal_states();
-    let verdict = |cluster: &TestCluster, number: usize| {
+    let compare = |cluster: &TestCluster, number: usize| {
         let running = cluster.running(number);
         running.runtime.block_on(running.node.compare_digests())
     };
-    wait_until("all agree", || {
-        (0..3).all(|number| verdict(&cluster, number) == DigestComparison::Agrees)
+    wait_until("all digests agree", || {
+        (0..3).all(|number| compare(&cluster, number) == DigestComparison::Agrees)
     });
 
-    cluster.crash(wrong);
-    corrupt(&cluster, wrong);
-    cluster.start(wrong, &files());
+    cluster.crash(diverged);
+    corrupt(&cluster, diverged);
+    cluster.start(diverged, &files());
     let leader = cluster.leader();
     cluster.propose(leader, put("a", "2"));
-    wait_until("the minority knows", || {
-        matches!(verdict(&cluster, wrong), DigestComparison::Differs { .. })
+    wait_until("the member detects its divergence", || {
+        matches!(compare(&cluster, diverged), DigestComparison::Differs { .. })
     });
-    for right in (0..3).filter(|number| *number != wrong) {
-        assert_eq!(verdict(&cluster, right), DigestComparison::Agrees);
+    for healthy in (0..3).filter(|number| *number != diverged) {
+        assert_eq!(compare(&cluster, healthy), DigestComparison::Agrees);
     }
 
-    let running = cluster.running(wrong);
+    let running = cluster.running(diverged);
     running.runtime.block_on(running.node.quarantine());
-    // It keeps the log, and applies nothing.
+    // The member keeps replicating the log, but applies nothing.
     let before = running.views.latest().mark().applied;
     for number in 0..300 {
         cluster.propose(leader, put("b", &number.to_string()));
     }
     assert_eq!(running.views.latest().mark().applied, before);
     let shard = running.shard();
-    let refused = running.runtime.block_on(shard.propose(put("c", "1")));
-    assert_eq!(refused.map(|_| ()), Err(crate::raft::OutOfService::Corrupt.into()));
+    let rejected = running.runtime.block_on(shard.propose(put("c", "1")));
+    assert_eq!(rejected.map(|_| ()), Err(crate::raft::OutOfService::Corrupt.into()));
 
-    wait_until("it has the leader's state", || {
+    wait_until("the member has the leader's state", || {
         running.runtime.block_on(running.node.reinstall()).is_ok()
     });
-    wait_until("it serves again", || running.node.progress.out_of_service().is_none());
-    cluster.propose(wrong, put("a", "3"));
+    wait_until("the member serves again", || running.node.progress.out_of_service().is_none());
+    cluster.propose(diverged, put("a", "3"));
     cluster.expect_equal_states();
-    assert_eq!(cluster.get(wrong, "b").unwrap(), "299");
-    wait_until("all agree again", || {
-        (0..3).all(|number| verdict(&cluster, number) == DigestComparison::Agrees)
+    assert_eq!(cluster.get(diverged, "b").unwrap(), "299");
+    wait_until("all digests agree again", || {
+        (0..3).all(|number| compare(&cluster, number) == DigestComparison::Agrees)
     });
-    // What it has now, it has after a restart.
-    cluster.crash(wrong);
-    cluster.start(wrong, &files());
+    // The repaired state survives a restart.
+    cluster.crash(diverged);
+    cluster.start(diverged, &files());
     cluster.propose(cluster.leader(), put("a", "4"));
     cluster.expect_equal_states();
 }
 
 #[test]
-fn a_member_goes_on_while_it_is_defragmented() {
+fn member_serves_during_defragmentation() {
     let cluster = TestCluster::new(1);
     let leader = cluster.leader();
     for number in 0..200 {
@@ -427,7 +435,7 @@ fn a_member_goes_on_while_it_is_defragmented() {
         cluster.propose(leader, put("during", &written.to_string()));
         written += 1;
     }
-    running.runtime.block_on(defragmenting).expect("a task").expect("it is defragmented");
+    running.runtime.block_on(defragmenting).expect("a task").expect("defragmentation succeeds");
     cluster.propose(leader, put("after", "1"));
     assert_eq!(cluster.get(leader, "key7").unwrap().len(), 2_000);
     assert_eq!(cluster.get(leader, "during").unwrap(), (written - 1).to_string());
@@ -448,7 +456,7 @@ fn followers_forward_proposals_and_reads() {
 #[test]
 fn members_learn_each_others_names_and_client_urls() {
     let cluster = TestCluster::new(3);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let members = cluster.node(0).raft.members();
         if members
@@ -464,7 +472,7 @@ fn members_learn_each_others_names_and_client_urls() {
 }
 
 #[test]
-fn another_leader_takes_over_without_losing_anything() {
+fn failover_loses_no_writes() {
     let mut cluster = TestCluster::new(3);
     for round in 0..3 {
         let leader = cluster.leader();
@@ -478,16 +486,16 @@ fn another_leader_takes_over_without_losing_anything() {
     }
 }
 
-/// A leader that has lost its leadership may have decided something that the new one would not: what was meant for one
-/// term does nothing in another, on no member.
+/// A deposed leader may have made a decision that its successor would not, so a command restricted
+/// to one term must have no effect in another, on any member.
 #[test]
-fn a_command_for_one_term_does_nothing_in_another() {
+fn term_bound_command_has_no_effect_in_another_term() {
     let mut cluster = TestCluster::new(3);
-    // Whether it was applied; none if the answer was lost, as it may be whenever the leader changes.
+    // Returns whether the command was applied, or `None` if a leader change lost the response.
     let submit = |cluster: &TestCluster, number: usize, command, term| {
         let running = cluster.running(number);
         let shard = running.shard();
-        let outcome = shard.submit(command, term).expect("there is room");
+        let outcome = shard.submit(command, term).expect("the queue has room");
         match running.runtime.block_on(outcome) {
             Ok(_) => Some(true),
             Err(ProposeError::TermOver) => Some(false),
@@ -511,7 +519,7 @@ fn a_command_for_one_term_does_nothing_in_another() {
         cluster.node(next).progress.term() > term
     });
     for through in [next, 3 - leader - next] {
-        wait_until("it says that the term is over", || {
+        wait_until("the command is rejected for its term", || {
             let is_applied = submit(&cluster, through, put("a", "too late"), term);
             assert_ne!(is_applied, Some(true), "through member {through}");
             is_applied.is_some()
@@ -522,7 +530,7 @@ fn a_command_for_one_term_does_nothing_in_another() {
     assert_eq!(cluster.get(leader, "a").unwrap(), "in its term");
 }
 
-/// A file whose syncs can be made to hang: what was written meanwhile is lost with the process.
+/// A file whose syncs can be made to hang. Unsynced writes are lost in a crash.
 #[derive(Debug)]
 struct StallingFile {
     path: std::path::PathBuf,
@@ -541,7 +549,7 @@ enum StallState {
     #[default]
     Working,
     Hanging,
-    /// The power is gone.
+    /// Syncs fail, as after a power loss.
     Dead,
 }
 
@@ -594,7 +602,7 @@ impl instar_storage::testing::StorageBackend for StallingFile {
         let state =
             self.stall.changed.wait_while(state, |state| *state == StallState::Hanging).unwrap();
         match *state {
-            StallState::Dead => Err(io::Error::other("the power is gone")),
+            StallState::Dead => Err(io::Error::other("simulated power loss")),
             _ => std::fs::write(&self.path, &*self.image.lock().unwrap()),
         }
     }
@@ -608,7 +616,8 @@ impl instar_storage::testing::StorageBackend for StallingFile {
     }
 }
 
-/// A put through a leader whose disk hangs, which then dies. Whether the put was acknowledged.
+/// Puts a key through a leader whose disk hangs, then crashes it. Returns whether the put was
+/// acknowledged.
 fn acknowledged_without_its_disk(
     cluster: &mut TestCluster,
     leader: usize,
@@ -625,7 +634,7 @@ fn acknowledged_without_its_disk(
     outcome.is_ok()
 }
 
-/// Whether a member that does not run has applied on disk what its log has lost.
+/// Whether a stopped member's state on disk includes entries that its log has lost.
 fn is_ahead_of_its_log(cluster: &TestCluster, number: usize) -> bool {
     let directory = cluster.members[number].directory.path().join("member");
     let (_, log) = Log::open(&directory, &files()).expect("the log opens");
@@ -635,22 +644,23 @@ fn is_ahead_of_its_log(cluster: &TestCluster, number: usize) -> bool {
     applied > log.last_index
 }
 
-/// openraft replicates and commits before the leader's own fsync, and by default a leader that restarts resumes its
-/// term. A leader that died with a tail that two followers had and its own disk had not then gave the same log id to
-/// another entry: the followers acknowledged without replacing theirs, and the states parted for good. With
-/// `enable_leader_restore: Some(false)` a restarted leader has to be elected, and only one with the tail can be.
+/// openraft replicates and commits before the leader's own fsync, and by default a restarted leader
+/// resumes its term. A leader that crashed with entries on two followers but not on its own disk
+/// would reuse their log IDs. The followers would acknowledge without replacing their entries, and
+/// the states would diverge permanently. With `enable_leader_restore: Some(false)` a restarted
+/// leader must win an election, which requires those entries.
 #[test]
-fn a_restarted_leader_does_not_reuse_log_ids() {
-    lose_the_end_of_a_leaders_log(Hangs::Both);
+fn restarted_leader_does_not_reuse_log_ids() {
+    lose_leader_log_tail(Hangs::Both);
 }
 
-/// For the same reason the state on a leader's disk can be ahead of its log.
+/// For the same reason, the state on a leader's disk can be ahead of its log.
 #[test]
-fn a_leader_whose_state_is_ahead_of_its_log_restarts() {
-    lose_the_end_of_a_leaders_log(Hangs::Log);
+fn leader_restarts_with_its_state_ahead_of_its_log() {
+    lose_leader_log_tail(Hangs::Log);
 }
 
-fn lose_the_end_of_a_leaders_log(hangs: Hangs) {
+fn lose_leader_log_tail(hangs: Hangs) {
     let stalls: Vec<Arc<Stall>> = (0..3).map(|_| Arc::new(Stall::default())).collect();
     let backends: Vec<FileOpener> =
         stalls.iter().map(|stall| Stall::backends(stall, hangs)).collect();
@@ -659,10 +669,11 @@ fn lose_the_end_of_a_leaders_log(hangs: Hangs) {
     cluster.propose(leader, put("a", "on every disk"));
     cluster.expect_equal_states();
 
-    // A leader whose disk hangs answers only while nobody else wants its vote: on a busy machine it takes another try.
-    let deadline = Instant::now() + PATIENCE;
+    // A leader with a hung disk responds only until it is asked for a vote, so a busy host may need
+    // retries.
+    let deadline = Instant::now() + TIMEOUT;
     while !acknowledged_without_its_disk(&mut cluster, leader, &stalls) {
-        assert!(Instant::now() < deadline, "no leader outlives its disk");
+        assert!(Instant::now() < deadline, "no leader acknowledged a put without its disk");
         cluster.start(leader, &backends[leader]);
         leader = cluster.leader();
     }
@@ -678,10 +689,10 @@ fn lose_the_end_of_a_leaders_log(hangs: Hangs) {
     }
 }
 
-/// A member whose disk fails acknowledges nothing any more, and says why. The others go on, and it catches up when it has a
-/// disk again.
+/// A member whose disk fails stops acknowledging and reports why. The others continue, and it
+/// catches up once its disk works again.
 #[test]
-fn a_member_whose_disk_fails_ends_and_the_others_go_on() {
+fn disk_failure_stops_only_that_member() {
     let stall = Arc::new(Stall::default());
     let backends = [Stall::backends(&stall, Hangs::Both), files(), files()];
     let mut cluster = TestCluster::with_backends(&backends);
@@ -693,18 +704,20 @@ fn a_member_whose_disk_fails_ends_and_the_others_go_on() {
         let running = cluster.running(member);
         let shard = running.shard();
         let proposed = shard.propose(put(key, "on two disks"));
-        running.runtime.block_on(async { tokio::time::timeout(PATIENCE, proposed).await })
+        running.runtime.block_on(async { tokio::time::timeout(TIMEOUT, proposed).await })
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !matches!(propose(1, "b"), Ok(Ok(_))) {
-        assert!(Instant::now() < deadline, "the others do not go on");
+        assert!(Instant::now() < deadline, "the other members made no progress");
     }
     let running = cluster.running(0);
     let ended = running.node.raft.ended();
-    let ended = running.runtime.block_on(async { tokio::time::timeout(PATIENCE, ended).await });
-    let Ok(ExitReason::Failed(reason)) = ended else { panic!("it has not ended: {ended:?}") };
-    assert!(reason.contains("the power is gone"), "{reason}");
-    assert!(!matches!(propose(0, "c"), Ok(Ok(_))), "it acknowledges");
+    let ended = running.runtime.block_on(async { tokio::time::timeout(TIMEOUT, ended).await });
+    let Ok(ExitReason::Failed(reason)) = ended else {
+        panic!("the member did not fail: {ended:?}")
+    };
+    assert!(reason.contains("simulated power loss"), "{reason}");
+    assert!(!matches!(propose(0, "c"), Ok(Ok(_))), "the failed member acknowledged a put");
 
     cluster.crash(0);
     stall.set(StallState::Working);
@@ -713,17 +726,18 @@ fn a_member_whose_disk_fails_ends_and_the_others_go_on() {
     assert_eq!(cluster.get(0, "b").unwrap(), "on two disks");
 }
 
-/// A leader that dies between the two steps of a change leaves a joint configuration behind, which needs two quorums
-/// for everything. The next leader makes it uniform, and who was to be removed learns of it.
+/// A leader that crashes between the two steps of a change leaves a joint configuration, which
+/// needs two quorums for everything. The next leader completes the change, and the removed member
+/// learns of it.
 #[test]
-fn a_half_done_change_is_finished_by_the_next_leader() {
+fn next_leader_finishes_an_incomplete_change() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.leader();
     let own_id = leader as u64 + 1;
     cluster.propose(leader, put("a", "1"));
     let running = cluster.running(leader);
     let raft = running.node.raft.openraft().clone();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     running.runtime.block_on(async {
         loop {
             let now = raft.metrics().borrow_watched().membership_config.membership().clone();
@@ -732,7 +746,7 @@ fn a_half_done_change_is_finished_by_the_next_leader() {
             let nodes: BTreeMap<u64, Member> =
                 now.nodes().map(|(id, member)| (*id, member.clone())).collect();
             let joint = Membership::new(vec![all, rest], nodes).expect("a membership");
-            // Refused while members still publish themselves.
+            // This is rejected while members are still publishing themselves.
             match raft.append_membership(joint, EntryPayload::Blank, []).await {
                 Ok(_) => return,
                 Err(error) => assert!(Instant::now() < deadline, "{error}"),
@@ -744,7 +758,7 @@ fn a_half_done_change_is_finished_by_the_next_leader() {
 
     let other = (leader + 1) % 3;
     while !cluster.node(other).progress.applied_membership().removed.contains(&own_id) {
-        assert!(Instant::now() < deadline, "nobody finishes the change");
+        assert!(Instant::now() < deadline, "the change was not finished");
         std::thread::sleep(Duration::from_millis(5));
     }
     let membership = cluster.node(other).progress.applied_membership();
@@ -756,13 +770,13 @@ fn a_half_done_change_is_finished_by_the_next_leader() {
     let running = cluster.running(leader);
     let ended = running
         .runtime
-        .block_on(async { tokio::time::timeout(PATIENCE, running.node.raft.ended()).await });
+        .block_on(async { tokio::time::timeout(TIMEOUT, running.node.raft.ended()).await });
     assert_eq!(ended, Ok(ExitReason::Removed));
 }
 
-/// A leader that was elected just now has not heard of everyone yet.
+/// Retries while the cluster counts as unhealthy: a new leader has not heard from all members yet.
 fn change_when_healthy(running: &Running, change: MembershipChange) -> Vec<MemberRecord> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match running.runtime.block_on(running.node.raft.change_membership(change.clone())) {
             Ok(members) => return members,
@@ -775,10 +789,11 @@ fn change_when_healthy(running: &Running, change: MembershipChange) -> Vec<Membe
     }
 }
 
-/// etcd 3.5 could apply a change of the membership, die, and come back with another one, because its store and its
-/// index were written apart. Here a member that dies at once has the change, or gets it from the log.
+/// etcd 3.5 could apply a membership change, crash, and restart with a different membership,
+/// because it wrote its store and its index separately. Here a crashed member either has the change
+/// or replays it from the log.
 #[test]
-fn a_change_of_the_membership_survives_a_crash_of_everyone() {
+fn membership_change_survives_a_full_cluster_crash() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.leader();
     let change = MembershipChange::Add {
@@ -803,7 +818,7 @@ fn a_change_of_the_membership_survives_a_crash_of_everyone() {
         assert_eq!(records.iter().map(|record| record.id).collect::<Vec<_>>(), [1, 2, 3, 9]);
         assert!(records[3].is_learner);
     }
-    // And its removal is remembered: the id does not come back.
+    // The removal is recorded too, so the ID cannot be reused.
     let running = cluster.running(leader);
     let node = &running.node;
     assert_eq!(change_when_healthy(running, MembershipChange::Remove { id: 9 }).len(), 3);
@@ -812,6 +827,6 @@ fn a_change_of_the_membership_survives_a_crash_of_everyone() {
         peer_urls: vec!["http://nobody:1".into()],
         is_learner: true,
     };
-    let refused = running.runtime.block_on(node.raft.change_membership(again)).unwrap_err();
-    assert_eq!(refused, ChangeError::Refused(ChangeRefused::MemberNotFound));
+    let rejected = running.runtime.block_on(node.raft.change_membership(again)).unwrap_err();
+    assert_eq!(rejected, ChangeError::Refused(ChangeRefused::MemberNotFound));
 }

@@ -1,19 +1,24 @@
-//! Who answers whom.
+//! Tests of the peer liveness probe.
 
 use super::*;
 
-/// A member that was down was listed as one that the active machine runs on: it had raised no alarm.
+/// A member that is down raises no alarm, so without the probe it would be listed as running the
+/// active state machine.
 #[test]
-fn who_is_down_does_not_answer() {
+fn crashed_member_fails_the_probe() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.leader();
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let answers = |cluster: &TestCluster, number: usize| {
+    let responds = |cluster: &TestCluster, number: usize| {
         let running = cluster.running(follower);
         running.runtime.block_on(running.node.raft.is_answering(number as u64 + 1))
     };
-    wait_until("all answer a follower", || (0..3).all(|number| answers(&cluster, number)));
+    wait_until("all members respond to a follower", || {
+        (0..3).all(|number| responds(&cluster, number))
+    });
     cluster.crash(other);
-    assert!(!answers(&cluster, other));
-    wait_until("the others still do", || answers(&cluster, leader) && answers(&cluster, follower));
+    assert!(!responds(&cluster, other));
+    wait_until("the live members still respond", || {
+        responds(&cluster, leader) && responds(&cluster, follower)
+    });
 }

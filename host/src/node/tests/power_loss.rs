@@ -1,6 +1,6 @@
-//! The power goes for the log and the state at once, as it does: what one of them has lost, the other has to have.
+//! Simulates power loss for the log and the state together: each must have what the other has lost.
 //!
-//! What a cut leaves of each file alone, `storage/tests/power_loss` tries out.
+//! The power-loss tests of `instar-storage` cover each file on its own.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,22 +10,22 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// Each has a key of its own, and puts these numbers one after the other.
+/// Each writer puts increasing numbers to its own key.
 const WRITERS: usize = 64;
 const PUTS: u64 = 64;
-/// How many of the moments at which something is brought to disk are tried out.
+/// The fraction of syncs at which a power cut is simulated.
 const SHARE_OF_SYNCS: f64 = 0.15;
 /// Writing continues until this many cuts have a purged log.
 const PURGED_CUTS: usize = 3;
 
-/// What was left of both files, and the number that each writer had been told of by then.
+/// The contents of both files after a power cut, and each writer's last acknowledged number.
 struct Cut {
     log: Vec<u8>,
     state: Vec<u8>,
     acknowledged: Vec<u64>,
 }
 
-/// The files of a member, and the cuts that were made.
+/// A member's files, and the power cuts recorded so far.
 #[derive(Clone, Default)]
 struct Disks {
     log: Disk,
@@ -40,7 +40,7 @@ impl Disks {
         Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { state(path) })
     }
 
-    /// Makes cuts at the syncs of one file, of which `other` is the other.
+    /// Records power cuts at the syncs of the log, or of the state if `of_log` is false.
     fn cut_at_syncs(&self, seed: u64, of_log: bool) {
         let (disks, mut random) = (self.clone(), StdRng::seed_from_u64(seed));
         let (file, other) = match of_log {
@@ -51,10 +51,10 @@ impl Disks {
             if !content.has_unsynced() || !random.random_bool(SHARE_OF_SYNCS) {
                 return;
             }
-            // First: what is acknowledged later need not be in the images.
+            // Read these first: later acknowledgements need not be in the images.
             let acknowledged = disks.acknowledged.iter().map(|it| it.load(Ordering::SeqCst));
             let acknowledged = acknowledged.collect();
-            // Both may be at a sync, and want the other's content.
+            // Do not block: both files may be syncing, and each needs the other's contents.
             let Some(rest) = other.try_with_content(|content| content.image(&mut random)) else {
                 return;
             };
@@ -76,7 +76,7 @@ fn is_purged(cut: &Cut) -> bool {
     found.purged.is_some()
 }
 
-/// Has every writer put its next `PUTS` numbers.
+/// Makes every writer put its next `PUTS` numbers.
 fn write(cluster: &TestCluster, disks: &Disks) {
     let running = cluster.running(0);
     let shard = running.shard();
@@ -86,18 +86,18 @@ fn write(cluster: &TestCluster, disks: &Disks) {
             let last = acknowledged[writer].load(Ordering::SeqCst);
             for number in last + 1..=last + PUTS {
                 let put = put(&key(writer), &number.to_string());
-                shard.propose(put).await.expect("it is applied");
+                shard.propose(put).await.expect("the put is applied");
                 acknowledged[writer].store(number, Ordering::SeqCst);
             }
         })
     });
     for writer in writers.collect::<Vec<_>>() {
-        running.runtime.block_on(writer).expect("the writer ends");
+        running.runtime.block_on(writer).expect("the writer finishes");
     }
 }
 
 #[test]
-fn what_was_acknowledged_is_in_the_log_or_in_the_state() {
+fn acknowledged_writes_survive_power_loss() {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
@@ -132,7 +132,10 @@ fn what_was_acknowledged_is_in_the_log_or_in_the_state() {
         for (writer, expected) in acknowledged.iter().enumerate() {
             let value = cluster.get(0, &key(writer));
             let value = value.map_or(0, |value| String::from_utf8_lossy(&value).parse().unwrap());
-            assert!(value >= *expected, "cut {number}: {value} is left, not {expected}");
+            assert!(
+                value >= *expected,
+                "cut {number}: found {value}, but {expected} was acknowledged"
+            );
         }
         cluster.crash(0);
     }

@@ -1,4 +1,4 @@
-//! What members find out about machines that arrive.
+//! Tests of how members compile and dry-run uploaded state machines.
 
 use std::ops::Range;
 
@@ -11,86 +11,87 @@ use crate::apply::machine::commands as machine_commands;
 use crate::apply::tests::twin;
 
 impl TestCluster {
-    fn put_piece(&self, component: &[u8], piece: Range<usize>) {
+    fn put_chunk(&self, component: &[u8], range: Range<usize>) {
         self.propose_for_host(
             self.leader(),
             Kind::PutChunk(log_pb::PutChunk {
                 digest: Bytes::copy_from_slice(&component_digest(component)),
                 size_bytes: component.len() as u64,
-                offset: piece.start as u64,
-                data: Bytes::copy_from_slice(&component[piece]),
+                offset: range.start as u64,
+                data: Bytes::copy_from_slice(&component[range]),
                 ..log_pb::PutChunk::default()
             }),
         );
     }
 
-    /// What the cluster was told of a machine by one member.
-    fn told(&self, number: usize, machine: &MachineDigest) -> Option<log_pb::Ready> {
+    /// The readiness report that one member has published for a state machine.
+    fn report(&self, number: usize, machine: &MachineDigest) -> Option<log_pb::Ready> {
         let running = self.running(self.leader());
-        let told = machine_commands::readiness(&*running.views.latest(), machine);
-        told.expect("a read").remove(&(number as u64 + 1))
+        let report = machine_commands::readiness(&*running.views.latest(), machine);
+        report.expect("a read").remove(&(number as u64 + 1))
     }
 }
 
-/// The state of its arrival was thrown away, and so the member had nothing that could be compared.
+/// The view from the time of the upload must be kept, or the dry run has nothing to compare with.
 #[test]
-fn a_machine_that_arrives_while_another_one_is_compiled_is_rehearsed_all_the_same() {
+fn machine_uploaded_during_another_compile_gets_a_dry_run() {
     let cluster = TestCluster::new(1);
     cluster.propose(cluster.leader(), put("a", "1"));
     let mut machines = [twin(), [&twin()[..], &twin()[BUILT_IN.len()..]].concat()];
-    // As the member looks at them.
+    // The order in which the member prepares them.
     machines.sort_by_key(|component| component_digest(component));
     let [first, second] = &machines;
     let half = second.len() / 2;
-    cluster.put_piece(second, 0..half);
-    cluster.put_piece(first, 0..first.len());
-    cluster.put_piece(second, half..second.len());
+    cluster.put_chunk(second, 0..half);
+    cluster.put_chunk(first, 0..first.len());
+    cluster.put_chunk(second, half..second.len());
     let second = component_digest(second);
-    wait_until("it is compiled", || cluster.told(0, &second).is_some());
-    let told = cluster.told(0, &second).expect("it is told");
-    assert!(told.rehearsal.is_some(), "{told:?}");
+    wait_until("the machine is compiled", || cluster.report(0, &second).is_some());
+    let report = cluster.report(0, &second).expect("a readiness report");
+    assert!(report.rehearsal.is_some(), "{report:?}");
 }
 
-/// What was found out on rows of one schema was not looked at again when they had another one.
+/// A dry run's result holds only for the schema that it ran on.
 #[test]
-fn a_machine_is_rehearsed_again_when_the_rows_have_another_schema() {
+fn dry_run_is_repeated_after_a_schema_change() {
     let cluster = TestCluster::new(1);
     cluster.propose(cluster.leader(), put("a", "1"));
     let first = cluster.put_machine(0, BUILT_IN.to_vec());
     let next = cluster.put_machine(0, ::machines::KV_1_1.to_vec());
     let other = cluster.put_machine(0, [::machines::KV_1_1, &twin()[BUILT_IN.len()..]].concat());
-    let told = cluster.told(0, &other).expect("it is told");
-    let rehearsal = told.rehearsal.expect("its migration was rehearsed");
+    let report = cluster.report(0, &other).expect("a readiness report");
+    let rehearsal = report.rehearsal.expect("the migration was dry-run");
     assert_eq!(rehearsal.from_schema, 1, "{rehearsal:?}");
 
     let [first, next] = [first, next].map(|digest| Bytes::copy_from_slice(&digest));
     let activate = log_pb::Activate { digest: next.clone(), expected_active: first };
     cluster.propose_for_host(0, Kind::Activate(activate));
     cluster.propose_for_host(0, Kind::Finalise(log_pb::Finalise { expected_active: next }));
-    // There is no migration any more that could be rehearsed.
-    wait_until("it is told anew", || {
-        cluster.told(0, &other).is_some_and(|told| told.rehearsal.is_none())
+    // No migration is left to dry-run.
+    wait_until("the report is updated", || {
+        cluster.report(0, &other).is_some_and(|report| report.rehearsal.is_none())
     });
 }
 
-/// What a member had found out on a damaged state outlived its repair, and the machine was refused until it was restarted.
+/// A result from a damaged state must not outlive the repair, or the state machine would be
+/// rejected until a restart.
 #[test]
-fn a_member_that_is_given_another_state_takes_back_what_it_found_out_on_its_own() {
+fn resynced_member_withdraws_its_dry_run_result() {
     let cluster = TestCluster::new(3);
     let leader = cluster.leader();
-    let wrong = (leader + 1) % 3;
+    let diverged = (leader + 1) % 3;
     cluster.propose(leader, put("a", "1"));
     let machine = cluster.put_machine(leader, twin());
-    let told = cluster.told(wrong, &machine).expect("it is told");
-    assert!(told.rehearsal.is_some(), "{told:?}");
+    let report = cluster.report(diverged, &machine).expect("a readiness report");
+    assert!(report.rehearsal.is_some(), "{report:?}");
 
-    let running = cluster.running(wrong);
+    let running = cluster.running(diverged);
     running.runtime.block_on(running.node.quarantine());
     cluster.propose(leader, put("a", "2"));
-    wait_until("it has the leader's state", || {
+    wait_until("the member has the leader's state", || {
         running.runtime.block_on(running.node.reinstall()).is_ok()
     });
-    wait_until("it has taken it back", || {
-        cluster.told(wrong, &machine).is_some_and(|told| told.rehearsal.is_none())
+    wait_until("the result is withdrawn", || {
+        cluster.report(diverged, &machine).is_some_and(|report| report.rehearsal.is_none())
     });
 }

@@ -1,4 +1,4 @@
-//! A member that is too far behind for the log, and is sent the state itself.
+//! Tests of snapshot transfer to a lagging member, and of log purging.
 
 use std::future::pending;
 
@@ -12,11 +12,12 @@ use super::*;
 use crate::raft::state_machine::snapshot_of;
 use crate::raft::transport::client::Network;
 
-/// Fewer than `LOG_PURGE_ENTRIES` never leave the log.
+/// The log is never purged by fewer than `LOG_PURGE_ENTRIES`.
 const MISSED_PUTS: u64 = 2 * limits::LOG_PURGE_ENTRIES;
 
-/// The real files, but while the gate is held nobody gets further with a snapshot than to begin the file of the new state.
-fn behind_a_gate(gate: &Arc<Mutex<()>>) -> FileOpener {
+/// Real files, except that a snapshot install blocks after creating `state.new` while `gate` is
+/// locked.
+fn gated_files(gate: &Arc<Mutex<()>>) -> FileOpener {
     let (gate, files) = (gate.clone(), files());
     Arc::new(move |path| {
         let file = files(path);
@@ -28,20 +29,21 @@ fn behind_a_gate(gate: &Arc<Mutex<()>>) -> FileOpener {
 }
 
 impl TestCluster {
-    /// Writes until the leader has let go of what a member that does not run would need.
-    fn outrun_the_log(&self) {
+    /// Writes until the leader has purged entries that a stopped member needs.
+    fn write_until_purged(&self) {
         let running = self.running(self.leader());
         let shard = running.shard();
         let puts = (0..MISSED_PUTS).map(|number| shard.propose(put("a", &number.to_string())));
         for outcome in running.runtime.block_on(join_all(puts)) {
-            outcome.expect("it is applied").response.expect("it is not rejected");
+            outcome.expect("the put is applied").response.expect("the put is accepted");
         }
-        wait_until("the log is shortened", || {
+        wait_until("the log is purged", || {
             running.node.raft.openraft().metrics().borrow_watched().purged.is_some()
         });
     }
 
-    /// Has a member send its state to another as openraft has it sent. The task ends when that one has answered.
+    /// Sends a snapshot between members as openraft would. The task ends when the receiver
+    /// responds.
     fn send_snapshot(&self, from: usize, to: usize) -> JoinHandle<()> {
         let sender = self.running(from);
         let node = sender.node.clone();
@@ -53,54 +55,53 @@ impl TestCluster {
             let mut network =
                 Network { peers: node.raft.peers().clone(), flushes: Default::default() };
             let mut connection = network.new_snapshot_client(id, &member).await;
-            let sent =
-                connection.full_snapshot(vote, snapshot, pending(), RPCOption::new(PATIENCE));
-            sent.await.expect("it is answered");
+            let sent = connection.full_snapshot(vote, snapshot, pending(), RPCOption::new(TIMEOUT));
+            sent.await.expect("the receiver responds");
         })
     }
 }
 
-/// In etcd, the file of a snapshot that was not installed yet was removed when raft had the next one, and the member panicked
-/// when it came to install the first (18055).
+/// etcd removed the file of a snapshot that was not installed yet when Raft received the next one,
+/// and then panicked installing the first (etcd issue 18055).
 #[test]
-fn a_snapshot_comes_while_another_is_installed_18055() {
+fn snapshot_arrives_during_another_install_18055() {
     let mut cluster = TestCluster::new(3);
-    let behind = (cluster.leader() + 1) % 3;
-    cluster.crash(behind);
-    cluster.outrun_the_log();
+    let lagging = (cluster.leader() + 1) % 3;
+    cluster.crash(lagging);
+    cluster.write_until_purged();
 
     let gate = Arc::new(Mutex::new(()));
-    let held = gate.lock().expect("nobody panics");
-    cluster.start(behind, &behind_a_gate(&gate));
-    let directory = cluster.members[behind].directory.path().join("member");
+    let held = gate.lock().expect("the lock is not poisoned");
+    cluster.start(lagging, &gated_files(&gate));
+    let directory = cluster.members[lagging].directory.path().join("member");
     wait_until("it begins to install the first", || directory.join("state.new").exists());
 
-    // As when the leader has lost the connection meanwhile, and tries again.
+    // As if the leader had lost the connection and retried.
     let leader = cluster.leader();
     cluster.propose(leader, put("a", "since the first"));
     let last_index = cluster.node(leader).progress.applied_index();
-    let second = cluster.send_snapshot(leader, behind);
-    wait_until("raft has the second", || {
-        cluster.node(behind).raft.openraft().metrics().borrow_watched().last_log_index
+    let second = cluster.send_snapshot(leader, lagging);
+    wait_until("raft has the second snapshot", || {
+        cluster.node(lagging).raft.openraft().metrics().borrow_watched().last_log_index
             >= Some(last_index)
     });
     drop(held);
     let runtime = &cluster.running(leader).runtime;
-    runtime.block_on(second).expect("it is installed");
+    runtime.block_on(second).expect("the second snapshot is installed");
     cluster.propose(leader, put("a", "after both"));
     cluster.expect_equal_states();
-    assert_eq!(cluster.get(behind, "a").unwrap(), "after both");
+    assert_eq!(cluster.get(lagging, "a").unwrap(), "after both");
 
-    // One that is not needed is passed over. Its file used to stay until the next start.
-    runtime.block_on(cluster.send_snapshot(leader, behind)).expect("it is answered");
+    // An unneeded snapshot is skipped, and its file is deleted.
+    runtime.block_on(cluster.send_snapshot(leader, lagging)).expect("the receiver responds");
     let left = std::fs::read_dir(directory.join("snapshot")).expect("a directory");
     assert_eq!(left.count(), 0);
 }
 
-/// A start applies entries again, which openraft takes for a snapshot. Purging up to it before the state was on disk ended the
-/// member.
+/// openraft treats entries replayed at startup as covered by a snapshot. Purging them before the
+/// state is persisted would stop the member.
 #[test]
-fn a_restart_purges_only_what_the_state_on_disk_covers() {
+fn restart_purges_only_what_the_state_on_disk_covers() {
     let mut cluster = TestCluster::new(1);
     cluster.propose(cluster.leader(), put("a", "before"));
     cluster.crash(0);

@@ -1,4 +1,4 @@
-//! A member that cannot run what the cluster runs, as a client and its peers see it.
+//! Tests of a member that cannot run the active state machine, as its clients and peers see it.
 
 use instar_storage::component_digest;
 use proto::instar::log as log_pb;
@@ -10,15 +10,15 @@ use crate::apply::tests::twin;
 use crate::raft::OutOfService;
 
 impl TestCluster {
-    /// A command of the host's own, carried out.
+    /// Proposes a host command and expects it to succeed.
     pub(super) fn propose_for_host(&self, number: usize, kind: Kind) {
         let running = self.running(number);
         let shard = running.shard();
         let outcome = running.runtime.block_on(shard.propose_for_host(kind));
-        outcome.expect("it is applied").response.expect("it is not refused");
+        outcome.expect("the command is applied").response.expect("the command is accepted");
     }
 
-    /// Brings a component into the state, and waits until every member has it compiled.
+    /// Uploads a component, and waits until every member has compiled it.
     pub(super) fn put_machine(&self, number: usize, component: Vec<u8>) -> MachineDigest {
         let digest = component_digest(&component);
         self.propose_for_host(
@@ -31,9 +31,9 @@ impl TestCluster {
             }),
         );
         let running = self.running(number);
-        wait_until("all have it compiled", || {
-            let told = machine_commands::readiness(&*running.views.latest(), &digest);
-            told.expect("a read").len() == self.members.len()
+        wait_until("all members have compiled the machine", || {
+            let reports = machine_commands::readiness(&*running.views.latest(), &digest);
+            reports.expect("a read").len() == self.members.len()
         });
         digest
     }
@@ -43,13 +43,12 @@ impl TestCluster {
     }
 }
 
-/// Such a member used to end with an error, and refused to start again. If it merely waited, raft would wait with it, and
-/// acknowledge nothing any more.
+/// A stalled member must keep acknowledging entries and must be able to restart. Blocking the apply
+/// loop would block Raft too.
 ///
-/// And nobody could see how far behind it was: of what is committed a member took notice with snapshots only, so it always was as
-/// much as is applied, and one that could not keep up refused nothing.
+/// Its commit index must also keep advancing, so that its lag is visible.
 #[test]
-fn a_member_that_cannot_run_the_active_machine_keeps_the_log_and_gets_well() {
+fn stalled_member_keeps_replicating_and_recovers() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.leader();
     let (stalled, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -57,7 +56,7 @@ fn a_member_that_cannot_run_the_active_machine_keeps_the_log_and_gets_well() {
     let first = cluster.put_machine(leader, BUILT_IN.to_vec());
     let next = cluster.put_machine(leader, twin());
     let running = cluster.running(stalled);
-    *running.machines.forbidden.lock().expect("nobody panics") = Some(next);
+    *running.machines.forbidden.lock().expect("the lock is not poisoned") = Some(next);
     cluster.propose_for_host(
         leader,
         Kind::Activate(log_pb::Activate {
@@ -65,20 +64,20 @@ fn a_member_that_cannot_run_the_active_machine_keeps_the_log_and_gets_well() {
             expected_active: Bytes::copy_from_slice(&first),
         }),
     );
-    wait_until("it is out of service", || cluster.out_of_service(stalled).is_some());
-    // Nothing is committed without its acknowledgements now.
+    wait_until("the member is out of service", || cluster.out_of_service(stalled).is_some());
+    // From here on, no entry commits without the stalled member.
     cluster.crash(other);
     let leader = cluster.leader();
     for number in 0..300 {
         cluster.propose(leader, put("b", &number.to_string()));
     }
     assert!(matches!(cluster.out_of_service(stalled), Some(OutOfService::Stalled(_))));
-    wait_until("it tells how far behind it is", || {
+    wait_until("the member reports its lag", || {
         let progress = &cluster.node(stalled).progress;
         progress.committed_index() >= progress.applied_index() + 300
     });
 
-    // It starts all the same, and as it was.
+    // The member restarts, and is still stalled.
     cluster.start(other, &files());
     cluster.members[stalled].forbidden = Some(next);
     cluster.crash(stalled);
@@ -87,8 +86,8 @@ fn a_member_that_cannot_run_the_active_machine_keeps_the_log_and_gets_well() {
     cluster.propose(cluster.leader(), put("c", "1"));
 
     let running = cluster.running(stalled);
-    *running.machines.forbidden.lock().expect("nobody panics") = None;
-    wait_until("it serves again", || cluster.out_of_service(stalled).is_none());
+    *running.machines.forbidden.lock().expect("the lock is not poisoned") = None;
+    wait_until("the member serves again", || cluster.out_of_service(stalled).is_none());
     assert_eq!(running.machines.active().digest(), next);
     assert_eq!(cluster.get(stalled, "b").unwrap(), "299");
     cluster.propose(stalled, put("c", "2"));

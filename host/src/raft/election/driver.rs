@@ -1,12 +1,13 @@
-//! Drives elections and heartbeats. openraft's own timers are off.
+//! Drives elections and heartbeats in place of openraft's timers, which are disabled.
 //!
-//! openraft derives all its timeouts from two settings, and drops a response that comes later. With settings that detect a
-//! failed leader in a second, it elects nobody on a slow disk and confirms no read over a slow link. So its timeouts are
-//! long (`wiring`), and this module decides when to campaign (`election_timer`), send heartbeats and step down. What is
-//! granted, stored and committed is still decided by openraft alone.
+//! openraft derives all its timeouts from two settings and drops responses that arrive later. With
+//! settings that detect a failed leader within a second, it elects no leader on a slow disk and
+//! confirms no read over a slow link. So its timeouts are long (`config`), and this module decides
+//! when to campaign (`timer`), send heartbeats and step down. openraft alone still decides what is
+//! granted, stored and committed.
 //!
-//! A leader steps down when no quorum has responded for two election timeouts, and transfers leadership when its disk
-//! stalls.
+//! A leader steps down when no quorum has responded for two election timeouts. It transfers
+//! leadership when its disk stalls or too many log writes are queued.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,15 +26,16 @@ use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{TypeConfig, Vote};
 
-/// The id of no member.
-const NOBODY: u64 = 0;
-/// How often a leader whose connection has closed is probed: a dying process may close its listener last.
+/// An ID that no member has.
+const NO_MEMBER: u64 = 0;
+/// How many times to probe a leader whose connection has closed: a dying process may close its
+/// listener last.
 const CRASH_PROBES: u32 = 5;
 const CRASH_PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
 type Stopped = RaftError<TypeConfig>;
 
-/// Lives on the raft runtime.
+/// The election driver. Runs on the Raft runtime.
 pub struct Elections {
     raft: Raft,
     log: LogStore,
@@ -41,9 +43,9 @@ pub struct Elections {
     progress: Arc<MemberStatus>,
     timing: Timing,
     timer: Mutex<ElectionTimer>,
-    /// The vote of the newest leader that was heard from. It may not be on disk yet.
+    /// The vote of the newest leader heard from. It may not be on disk yet.
     leader_vote: Mutex<Option<Vote>>,
-    /// The last vote that another member has asked for and was granted.
+    /// The last vote granted at another member's request.
     granted_vote: Mutex<Option<Vote>>,
     deadline_moved: Notify,
     stream_closed: Notify,
@@ -65,17 +67,18 @@ impl Elections {
         }
     }
 
-    /// Takes note of a message from a leader.
+    /// Records a message from a leader.
     ///
     /// # Errors
-    /// The higher vote that this member knows. Without an error, it has granted no higher vote so far.
+    /// Returns the higher vote if this member knows one. `Ok` means that it has granted no higher
+    /// vote so far.
     pub fn heard_leader(&self, vote: Vote) -> Result<(), Vote> {
         let known = [self.log.vote(), self.leader_vote()];
         if let Some(higher) = known.into_iter().flatten().find(|known| *known > vote) {
             return Err(higher);
         }
         if lock(&self.leader_vote).replace(vote) != Some(vote) {
-            // openraft reports a new leader only after an fsync, which may take long or never end.
+            // openraft reports a new leader only after an fsync, which may be slow or hang.
             self.progress.set_leader(vote.leader_id.term, Some(vote.leader_id.node_id), false);
         }
         self.timer().heard_leader(Instant::now());
@@ -87,7 +90,7 @@ impl Elections {
         *lock(&self.leader_vote)
     }
 
-    /// A replication stream to this member has ended; its leader may have crashed.
+    /// Reports that a replication stream to this member has ended, so the leader may have crashed.
     pub fn stream_closed(&self) {
         self.stream_closed.notify_one();
     }
@@ -99,7 +102,7 @@ impl Elections {
         if self.timer().rejects_pre_vote(self.voted_at(), Instant::now()) || !self.can_vote() {
             return Ok(self.rejection(&request));
         }
-        self.forget_leader().await?;
+        self.end_leader_lease().await?;
         let response = self.raft.pre_vote(request).await?;
         if response.vote_granted {
             self.timer().postpone(Instant::now());
@@ -118,7 +121,7 @@ impl Elections {
             if self.timer().has_leader(Instant::now()) {
                 return Ok(self.rejection(&request));
             }
-            self.forget_leader().await?;
+            self.end_leader_lease().await?;
         }
         let response = self.raft.vote(request).await?;
         if response.vote_granted {
@@ -133,7 +136,8 @@ impl Elections {
         self.log.voted_at(|vote| vote.leader_id.node_id == own_id || Some(vote) == granted)
     }
 
-    /// openraft does nothing else until a vote is on disk, so it is given none while the disk is stalled.
+    /// openraft blocks until a vote is on disk, so it gets no vote request while the disk is
+    /// stalled or backlogged.
     fn can_vote(&self) -> bool {
         self.progress.disk.stall().is_none() && !self.log.is_backlogged()
     }
@@ -143,37 +147,38 @@ impl Elections {
         VoteResponse { vote, vote_granted: false, last_log_id: self.log.last_log_id() }
     }
 
-    /// Ends openraft's leader lease, during which it would reject votes. A transfer to nobody does that and nothing else.
-    async fn forget_leader(&self) -> Result<(), Stopped> {
+    /// Ends openraft's leader lease, during which it rejects votes. A transfer to `NO_MEMBER` has
+    /// exactly that effect.
+    async fn end_leader_lease(&self) -> Result<(), Stopped> {
         let Some(vote) = self.log.vote().filter(|vote| vote.committed) else { return Ok(()) };
-        let transfer = TransferLeaderRequest::new(vote, NOBODY, None);
-        // Only the member that is to take over can refuse.
+        let transfer = TransferLeaderRequest::new(vote, NO_MEMBER, None);
+        // Only the transferee can reject a transfer.
         Ok(self.raft.handle_transfer_leader(transfer).await.map(drop)?)
     }
 
-    /// Runs until raft stops; `Node::follow_metrics` reports why it did.
+    /// Runs until Raft stops. `Consensus::follow_metrics` reports the reason.
     pub async fn run(self: Arc<Self>, membership: Arc<MembershipChanger>) {
         tokio::select! {
-            _ = self.keep_time(&membership) => {}
+            _ = self.run_timers(&membership) => {}
             () = self.detect_crashes() => {}
         }
     }
 
-    async fn keep_time(&self, membership: &MembershipChanger) -> Result<(), Stopped> {
+    async fn run_timers(&self, membership: &MembershipChanger) -> Result<(), Stopped> {
         loop {
             let vote = self.follow().await?;
             self.lead(vote, membership).await?;
         }
     }
 
-    /// Campaigns whenever it is due, until this member leads. Returns the vote that it leads by.
+    /// Campaigns whenever the timer expires, until this member leads. Returns the winning vote.
     async fn follow(&self) -> Result<Vote, Stopped> {
         let mut changes = self.raft.server_metrics();
         if self.is_only_voter() {
             self.raft.trigger().elect(false).await?;
         } else if self.log.vote().is_none() {
             // A new cluster has no leader to wait for.
-            self.timer().hurry(Instant::now(), Duration::ZERO);
+            self.timer().expedite(Instant::now(), Duration::ZERO);
         }
         loop {
             if let Some(vote) = self.leading_vote() {
@@ -183,7 +188,7 @@ impl Elections {
             if now >= self.timer().deadline(self.voted_at()) {
                 self.timer().campaigned(now);
                 if self.can_vote() {
-                    self.forget_leader().await?;
+                    self.end_leader_lease().await?;
                     self.raft.trigger().elect(true).await?;
                 }
             }
@@ -209,10 +214,11 @@ impl Elections {
         while self.leading_vote().is_some_and(|current| current.leader_id == vote.leader_id) {
             let now = Instant::now();
             let latest = self.raft.metrics().borrow_watched().last_quorum_acked;
-            // A quorum of one is never asked.
+            // A single voter gets no heartbeat responses.
             let is_only_voter = self.is_only_voter();
             if is_only_voter || std::mem::replace(&mut acknowledged, latest) != latest {
-                // openraft gives the time of the request. Up to a timeout of its age is the round trip, not silence.
+                // openraft reports when the request was sent. Up to one timeout of that age counts
+                // as round-trip time, not as silence.
                 let age = latest.filter(|_| !is_only_voter).map(|sent| sent.elapsed());
                 let silence = age.unwrap_or_default().saturating_sub(election_timeout);
                 self.progress.leader_seen(silence);
@@ -237,7 +243,8 @@ impl Elections {
         Ok(())
     }
 
-    /// None unless this member leads. openraft still says that it does while it stores the vote of its successor.
+    /// This member's vote if it leads. openraft still reports it as leader while storing its
+    /// successor's vote.
     fn leading_vote(&self) -> Option<Vote> {
         let metrics = self.raft.server_metrics();
         let current = metrics.borrow_watched();
@@ -251,37 +258,40 @@ impl Elections {
         membership.voter_ids().eq([self.peers.own_id()])
     }
 
-    /// Whether this thread ran much later than it asked to. The silence of the others proves nothing then.
+    /// Whether this thread woke much later than scheduled, in which case the peers' silence proves
+    /// nothing.
     fn was_suspended(&self, wake_at: Instant) -> bool {
         Instant::now() > wake_at + self.timing.heartbeat_interval
     }
 
-    /// openraft has no call for this. Granting the next higher vote, which nobody has asked for, has that effect, and a
-    /// member may always grant a vote. Votes are ordered by term and then by member id, so the term stays the same.
+    /// openraft has no API for stepping down. Granting the next higher vote, unrequested, has that
+    /// effect, and a member may always grant a vote. Votes are ordered by term and then by member
+    /// ID, so the term stays the same.
     async fn step_down(&self, own: Vote) -> Result<(), Stopped> {
         let term = own.leader_id.term;
         tracing::warn!(term, "stepping down: no quorum has responded for two election timeouts");
         let vote = match own.leader_id.node_id.checked_add(1) {
             Some(next_id) => Vote::new(term, next_id),
-            None => Vote::new(term + 1, NOBODY),
+            None => Vote::new(term + 1, NO_MEMBER),
         };
         let last_log_id = self.log.last_log_id();
         self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await.map(drop)
     }
 
-    /// This member cannot store a vote, so the others have to be a quorum without it.
+    /// This member cannot store a vote, so the others must form a quorum without it.
     async fn transfer_from_stalled_disk(&self, membership: &MembershipChanger) {
         if membership.others_are_a_quorum()
             && let Some(successor) = membership.successor()
         {
             tracing::warn!("this leader's disk is stalled; transferring leadership");
             if !membership.transfer(successor, self.timing.election_timeout).await {
-                tracing::warn!("no member took over in time; an election will follow");
+                tracing::warn!("leadership transfer timed out; an election will follow");
             }
         }
     }
 
-    /// A closed stream and a refused connection mean that the leader's process is gone: there is no need to wait for it.
+    /// Detects a crashed leader without waiting for a timeout: a closed stream followed by a
+    /// refused connection means that its process is gone.
     async fn detect_crashes(&self) {
         loop {
             self.stream_closed.notified().await;

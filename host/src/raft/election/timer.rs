@@ -1,4 +1,5 @@
-//! When a member campaigns, and when it refuses to vote. The caller supplies the time; nothing here waits.
+//! Decides when a member campaigns and when it rejects votes. The caller supplies the time; nothing
+//! here waits.
 //!
 //! With T for `--election-timeout`:
 //! - A member that has heard from a leader within T rejects votes and pre-votes (Raft thesis, section 4.2.3).
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 
-/// The two flags that all timing between members derives from.
+/// The two flags from which all timing between members is derived.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
     pub heartbeat_interval: Duration,
@@ -24,7 +25,7 @@ pub struct Timing {
 pub struct ElectionTimer {
     timing: Timing,
     leader_heard: Option<Instant>,
-    hurried: Option<Instant>,
+    expedited: Option<Instant>,
     /// The random part of the timeout, drawn again for each campaign.
     jitter: Duration,
     not_before: Instant,
@@ -32,27 +33,29 @@ pub struct ElectionTimer {
 
 impl ElectionTimer {
     pub fn new(timing: Timing, now: Instant) -> Self {
-        let (leader_heard, hurried, jitter) = (None, None, Duration::ZERO);
-        let mut timer = Self { timing, leader_heard, hurried, jitter, not_before: now };
+        let (leader_heard, expedited, jitter) = (None, None, Duration::ZERO);
+        let mut timer = Self { timing, leader_heard, expedited, jitter, not_before: now };
         timer.campaigned(now);
         timer
     }
 
     pub fn heard_leader(&mut self, now: Instant) {
         self.leader_heard = Some(now);
-        self.hurried = None;
+        self.expedited = None;
     }
 
-    /// The leader's process is gone. Members campaign in the order of their `rank`, so that as a rule only one has to.
+    /// Records that the leader crashed. Members campaign in order of `rank`, so that usually only
+    /// one has to.
     pub fn leader_crashed(&mut self, rank: u32, now: Instant) {
         if self.leader_heard.take().is_some() {
-            self.hurry(now, self.timing.heartbeat_interval / 2 * rank);
+            self.expedite(now, self.timing.heartbeat_interval / 2 * rank);
         }
     }
 
-    /// There is known to be no leader: campaigns after `delay`, and retries quickly for one timeout.
-    pub fn hurry(&mut self, now: Instant, delay: Duration) {
-        self.hurried = Some(now);
+    /// For when there is known to be no leader: campaigns after `delay`, and retries quickly for
+    /// one timeout.
+    pub fn expedite(&mut self, now: Instant, delay: Duration) {
+        self.expedited = Some(now);
         self.not_before = now + delay;
     }
 
@@ -60,12 +63,13 @@ impl ElectionTimer {
         self.is_recent(self.leader_heard, now)
     }
 
-    /// `voted` is when this member last stored a vote for a candidate; `now` while it is storing one.
+    /// `voted` is when this member last stored a vote for a candidate, or `now` while it is storing
+    /// one.
     pub fn rejects_pre_vote(&self, voted: Option<Instant>, now: Instant) -> bool {
         self.has_leader(now) || self.is_recent(voted, now)
     }
 
-    /// When to campaign, unless something happens before.
+    /// When to campaign, unless a leader or candidate is heard from first.
     pub fn deadline(&self, voted: Option<Instant>) -> Instant {
         let timeout = self.timing.election_timeout + self.jitter;
         let activity = self.leader_heard.max(voted);
@@ -75,15 +79,16 @@ impl ElectionTimer {
     pub fn campaigned(&mut self, now: Instant) {
         let half = self.timing.election_timeout / 2;
         self.jitter = half.mul_f64(rand::rng().random());
-        // A hurried pre-vote may fail only because the others have not noticed the crash, or have not started, yet.
-        let pause = match self.is_recent(self.hurried, now) {
+        // An expedited pre-vote may fail only because the peers have not noticed the crash, or have
+        // not started, yet.
+        let pause = match self.is_recent(self.expedited, now) {
             true => self.timing.heartbeat_interval * 2,
             false => half + self.jitter,
         };
         self.not_before = now + pause;
     }
 
-    /// Leaves time for another member's campaign, or to read messages that have queued up.
+    /// Delays the campaign, to leave time for another candidate or to read queued messages.
     pub fn postpone(&mut self, now: Instant) {
         self.not_before = self.not_before.max(now + self.timing.heartbeat_interval * 2);
     }
@@ -108,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_rejects_votes_for_one_timeout_and_campaigns_soon_after() {
+    fn follower_rejects_votes_for_one_timeout_then_campaigns() {
         let start = Instant::now();
         let timer = following(start);
         assert!(timer.rejects_pre_vote(None, start + T - BEAT));
@@ -117,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_restarts_the_timeout_once_it_is_on_disk() {
+    fn stored_vote_restarts_the_timeout() {
         let start = Instant::now();
         let timer = following(start);
         let stored = start + 5 * T;
@@ -127,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_crash_members_campaign_at_once_and_in_turn() {
+    fn members_campaign_in_rank_order_after_a_leader_crash() {
         let start = Instant::now();
         let (mut first, mut second) = (following(start), following(start));
         first.leader_crashed(0, start);

@@ -1,10 +1,14 @@
-//! When raft hears that something is on this member's disk: at once, but for a leader's entries that no follower has yet.
+//! Completes openraft's flush callbacks, delaying those that cannot lead to a commit yet.
 //!
-//! Those cannot be committed before a follower answers, which wakes raft anyway. So it hears of both together.
+//! A leader's entries cannot be committed before a follower acknowledges them, and that wakes Raft
+//! anyway. Their callbacks are therefore held until then, which saves a wake-up. All other
+//! callbacks complete immediately.
 //!
 //! Invariants:
-//! - Callbacks are delayed, never hastened, reordered or dropped; to raft that is a slow disk. No quorum is counted here.
-//! - None waits for longer than until `release` is called next, which `node` does ten times an election timeout.
+//! - Callbacks are only delayed, never completed early, reordered or dropped. To Raft this looks
+//!   like a slow disk. No quorum is counted here.
+//! - A callback is held at most until the next `release`, which `Consensus::follow_metrics` calls
+//!   ten times per election timeout.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,21 +17,22 @@ use openraft::storage::IOFlushed;
 
 use crate::raft::types::{LogId, TypeConfig};
 
-/// Shared by whoever writes the log and the streams to followers.
+/// Shared by the log writer and the replication streams.
 #[derive(Default)]
 pub struct FlushCallbacks(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
-    /// Of what is on disk, in the order in which it was written.
+    /// The callbacks of completed writes, in write order.
     callbacks: Vec<IOFlushed<TypeConfig>>,
-    /// The furthest that any follower has come. Of an earlier term it may be too far: then less is held.
+    /// The highest index that any follower has acknowledged. A value from an earlier term may be
+    /// too high, which only means that less is held.
     acknowledged_index: u64,
 }
 
 impl FlushCallbacks {
-    /// Tells how a write has ended, behind all that is held.
-    pub fn tell(&self, callbacks: Vec<IOFlushed<TypeConfig>>, failure: Option<&str>) {
+    /// Completes all held callbacks, then these with the result of their write.
+    pub fn complete(&self, callbacks: Vec<IOFlushed<TypeConfig>>, failure: Option<&str>) {
         let mut held = self.held();
         held.release();
         for callback in callbacks {
@@ -35,8 +40,9 @@ impl FlushCallbacks {
         }
     }
 
-    /// Tells that entries from `first_index` on are on disk, as soon as a follower has one of them.
-    pub fn tell_with_follower(&self, callbacks: Vec<IOFlushed<TypeConfig>>, first_index: u64) {
+    /// Completes the callbacks of entries from `first_index` on, as soon as a follower has one of
+    /// them.
+    pub fn complete_after_ack(&self, callbacks: Vec<IOFlushed<TypeConfig>>, first_index: u64) {
         let mut held = self.held();
         held.callbacks.extend(callbacks);
         if first_index <= held.acknowledged_index {
@@ -44,14 +50,15 @@ impl FlushCallbacks {
         }
     }
 
-    /// A follower has on disk what ends at `matching`.
+    /// Records that a follower has persisted the log up to `matching`.
     pub fn acknowledged(&self, matching: Option<LogId>) {
         let mut held = self.held();
         held.acknowledged_index = held.acknowledged_index.max(matching.map_or(0, |id| id.index));
         held.release();
     }
 
-    /// Tells of all that is held: this member may have ceased to lead, or to have followers, since it was written.
+    /// Completes all held callbacks. This member may have lost leadership, or its followers, since
+    /// the write.
     pub fn release(&self) {
         self.held().release();
     }
@@ -77,11 +84,11 @@ mod tests {
     use super::*;
     use crate::raft::types::LeaderId;
 
-    /// A callback, and a look at whether it was told of success.
+    /// Returns a callback, and a function that polls whether it completed successfully.
     fn callback() -> (Vec<IOFlushed<TypeConfig>>, impl FnMut() -> Option<bool>) {
-        let (flushed, mut told) = TypeConfig::oneshot();
-        let look = move || (&mut told).now_or_never().map(|told| matches!(told, Ok(Ok(()))));
-        (vec![IOFlushed::signal(flushed)], look)
+        let (flushed, mut result) = TypeConfig::oneshot();
+        let poll = move || (&mut result).now_or_never().map(|result| matches!(result, Ok(Ok(()))));
+        (vec![IOFlushed::signal(flushed)], poll)
     }
 
     fn entry(index: u64) -> Option<LogId> {
@@ -89,35 +96,35 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_held_until_a_follower_answers_or_anything_else_is_told() {
-        let ways: [fn(&FlushCallbacks); 3] = [
+    fn callbacks_are_held_until_an_ack_a_later_write_or_a_release() {
+        let triggers: [fn(&FlushCallbacks); 3] = [
             |flushes| flushes.acknowledged(entry(7)),
-            |flushes| flushes.tell(Vec::new(), Some("a later write has failed")),
+            |flushes| flushes.complete(Vec::new(), Some("a later write has failed")),
             FlushCallbacks::release,
         ];
-        for end_wait in ways {
-            let (flushes, (callbacks, mut told)) = (FlushCallbacks::default(), callback());
+        for end_wait in triggers {
+            let (flushes, (callbacks, mut result)) = (FlushCallbacks::default(), callback());
             flushes.acknowledged(entry(6));
-            flushes.tell_with_follower(callbacks, 7);
-            assert_eq!(told(), None);
+            flushes.complete_after_ack(callbacks, 7);
+            assert_eq!(result(), None);
             end_wait(&flushes);
-            assert_eq!(told(), Some(true));
+            assert_eq!(result(), Some(true));
         }
     }
 
     #[test]
-    fn what_a_follower_had_first_is_told_at_once() {
-        let (flushes, (callbacks, mut told)) = (FlushCallbacks::default(), callback());
+    fn already_acknowledged_entries_complete_immediately() {
+        let (flushes, (callbacks, mut result)) = (FlushCallbacks::default(), callback());
         flushes.acknowledged(entry(7));
         flushes.acknowledged(entry(3));
-        flushes.tell_with_follower(callbacks, 7);
-        assert_eq!(told(), Some(true));
+        flushes.complete_after_ack(callbacks, 7);
+        assert_eq!(result(), Some(true));
     }
 
     #[test]
-    fn a_failure_is_told_as_one() {
-        let (callbacks, mut told) = callback();
-        FlushCallbacks::default().tell(callbacks, Some("no disk"));
-        assert_eq!(told(), Some(false));
+    fn failed_write_completes_with_an_error() {
+        let (callbacks, mut result) = callback();
+        FlushCallbacks::default().complete(callbacks, Some("no disk"));
+        assert_eq!(result(), Some(false));
     }
 }

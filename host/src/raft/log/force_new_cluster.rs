@@ -1,8 +1,8 @@
-//! `--force-new-cluster`: makes a member the only one of its cluster, for when the others are lost for good.
+//! `--force-new-cluster`: makes this member the only one, for when the others are permanently lost.
 //!
-//! A membership of it alone is put behind its log, and all of it counts as committed: nobody is left who could
-//! contradict. Of the last entries a member may not know yet that they are committed, and they may have been
-//! acknowledged; so none is dropped, where etcd drops them. The others count as removed from then on.
+//! A single-member configuration is appended, and the whole log is marked committed, since no other
+//! member can contradict it. The last entries may have been committed and acknowledged without this
+//! member knowing, so unlike etcd it drops none. The other members count as removed from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::raft::types::{
     self, Entry, LeaderId, LogId, Member, MemberAttributes, Membership, StoredMembership, Vote,
 };
 
-/// Adds to the log, and says what it holds then. An empty one is no cluster to take over, and stays as it is.
+/// Appends the new membership and returns the resulting log state. An empty log is left unchanged.
 pub fn force_new_cluster(
     log: &mut Log,
     mut recovered: Recovered,
@@ -27,7 +27,8 @@ pub fn force_new_cluster(
 ) -> Result<Recovered, StartError> {
     let Some(last) = recovered.last.max(applied) else { return Ok(recovered) };
     if recovered.last < applied {
-        // A majority commits without this member's disk, so its state may be ahead of its log. The state covers the gap.
+        // A majority can commit without this member's disk, so its state may be ahead of its log.
+        // The state covers the gap.
         let purge_through = Some((last.index, types::log_id_to_row(&last)));
         let batch = LogBatch { purge_through, ..LogBatch::default() };
         log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
@@ -55,7 +56,7 @@ pub fn force_new_cluster(
     tracing::warn!(
         member = format!("{own_id:x}"),
         index = log_id.index,
-        "forced a new cluster of this member alone; remove --force-new-cluster from now on"
+        "forced a new single-member cluster; remove --force-new-cluster before the next start"
     );
     Ok(Recovered {
         vote: Some(vote),
@@ -65,7 +66,7 @@ pub fn force_new_cluster(
     })
 }
 
-/// The membership after the entries that are not applied yet.
+/// The membership after the unapplied entries in `range`.
 fn last_membership(
     log: &Log,
     range: std::ops::Range<u64>,

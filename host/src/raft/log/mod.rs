@@ -1,4 +1,7 @@
-//! HEADER
+//! The Raft log as openraft uses it, on top of the log file in `instar-storage`.
+//!
+//! [`store`] implements openraft's storage traits and caches the log's tail, and [`writer`] writes
+//! to disk with group commit. [`recovery`] and [`force_new_cluster`] run before Raft starts.
 
 pub(crate) mod flush_callbacks;
 pub(crate) mod force_new_cluster;

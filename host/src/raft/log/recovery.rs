@@ -10,7 +10,7 @@ use super::store::Recovered;
 use crate::raft::error::StartError;
 use crate::raft::types::{self, DecodeError, Entry, LeaderId, LogId, Member};
 
-/// Decodes what the log keeps of raft's own.
+/// Decodes the vote and the committed, purged and last log IDs.
 pub fn recover(log: &Log, state: &LogState) -> Result<Recovered, StartError> {
     let bad_row = |error: DecodeError| StartError::Log(format!("a row of it {error}"));
     let log_id = |row: &Bytes| types::log_id_from_row(row).map_err(bad_row);
@@ -33,10 +33,10 @@ pub fn recover(log: &Log, state: &LogState) -> Result<Recovered, StartError> {
     })
 }
 
-/// Gives a new cluster its first membership. Every member does it, with the same members.
+/// Writes a new cluster's first membership. Every member does this, with the same members.
 ///
-/// `Raft::initialize` writes the same entry, but then campaigns without a pre-vote: a member that starts last would depose the
-/// leader of the others.
+/// `Raft::initialize` writes the same entry, but then campaigns without a pre-vote, so a member
+/// that starts late would depose an existing leader.
 pub fn begin_log(
     log: &mut Log,
     own_id: u64,

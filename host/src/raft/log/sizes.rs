@@ -1,4 +1,4 @@
-//! How many bytes the end of the raft log has, from one sample per mebibyte.
+//! Estimates the size of a suffix of the Raft log, from one sample per MiB.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ const SAMPLE_BYTES: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub struct LogSizes {
     appended_bytes: u64,
-    /// An index, and how many bytes had been appended before that entry. Both ascend.
+    /// Pairs of an index and the bytes appended before that entry. Both increase.
     samples: VecDeque<(u64, u64)>,
 }
 
@@ -29,7 +29,7 @@ impl LogSizes {
         self.samples.drain(..self.first_after(through));
     }
 
-    /// Too low by about one sample at most.
+    /// The bytes appended after `index`. Underestimates by at most about one sample.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.samples.get(self.first_after(index)).map_or(0, |(_, at)| self.appended_bytes - at)
     }

@@ -1,15 +1,20 @@
-//! The raft log as openraft sees it.
+//! openraft's log storage: an in-memory tail in front of the log file.
 //!
-//! Writes reach the disk in the order they are made, by way of the log thread but for small ones of a member without followers
-//! (`log_thread`). What has been appended can be read at once, from the tail kept here in memory; the callback that lets it
-//! count comes when it is on disk.
+//! Writes reach the disk in order, through the [`LogWriter`]. An appended entry can be read from
+//! the tail immediately, but counts towards a quorum only when its flush callback completes.
 //!
-//! Invariants:
-//! - The tail is contiguous, and holds every entry that is not on disk yet.
-//! - A vote and a truncation have returned only when they are on disk. That the same vote has won is written with the next
-//!   entries: a member that loses this fact in a crash only waits for the leader to say it again.
-//! - Nothing is purged that the state on disk does not cover: the snapshot that openraft purges for is taken from
-//!   state that was made durable first (`state_machine`), and `purge` checks it again.
+//! Invariants, checked before each write:
+//! - The log is contiguous, and its log IDs increase. The tail holds every entry that is not on
+//!   disk yet.
+//! - The vote, and with it the term, never decreases. Neither do the commit index and the purge
+//!   point.
+//! - A truncation never removes a committed or purged entry.
+//! - The log is purged only as far as the state on disk covers it. The snapshot that triggers a
+//!   purge persists the state first (`state_machine`), and `purge` checks again.
+//!
+//! `save_vote` and `truncate_after` return only when the write is on disk. The exception is marking
+//! the stored vote as committed, which is written with the next entries: a member that loses this
+//! in a crash learns it again from the leader.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -43,17 +48,17 @@ pub struct Recovered {
     pub last: Option<LogId>,
 }
 
-/// The handle that openraft writes through and reads from. Clones are further readers.
+/// The handle that openraft writes and reads through. Clones serve as additional readers.
 #[derive(Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    thread: LogWriter,
+    writer: LogWriter,
     disk: LogReader,
     tail: Mutex<Tail>,
-    /// Up to which index the state on disk covers the log; written by the apply thread.
+    /// The state on disk covers the log up to this index. Written by the apply thread.
     durable_applied_index: Arc<AtomicU64>,
     progress: Arc<MemberStatus>,
 }
@@ -63,32 +68,32 @@ struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
     sizes: LogSizes,
-    /// Set before it is on disk, and so before anyone learns that it was granted.
+    /// Set before the vote is on disk, and therefore before any peer learns that it was granted.
     vote: Option<Vote>,
     vote_write: VoteWrite,
     committed: Option<LogId>,
     last_purged: Option<LogId>,
     last: Option<LogId>,
-    /// The highest index that is known to be on disk. Only entries up to it may leave the tail.
+    /// The highest index known to be on disk. Only entries up to it may be evicted from the tail.
     flushed_index: u64,
 }
 
-/// How far the latest vote is on its way to the disk.
+/// The write status of the latest vote.
 #[derive(Default, Clone, Copy)]
 enum VoteWrite {
-    /// It is that of a leader, or was stored before this start.
+    /// The vote is for an established leader, or was stored before this start.
     #[default]
     Settled,
-    /// It is a candidate's.
+    /// A vote for a candidate is being written.
     InFlight,
     Stored(Instant),
-    /// The vote on disk has won, which goes with the next entries.
+    /// The vote on disk has won. That fact is written with the next entries.
     Deferred,
 }
 
 impl LogStore {
     pub fn new(
-        thread: LogWriter,
+        writer: LogWriter,
         disk: LogReader,
         recovered: Recovered,
         durable_applied_index: Arc<AtomicU64>,
@@ -102,10 +107,10 @@ impl LogStore {
             flushed_index: recovered.last.map_or(0, |log_id| log_id.index),
             ..Tail::default()
         };
-        tail.tell_first_index();
+        tail.report_first_index();
         Self {
             shared: Arc::new(Shared {
-                thread,
+                writer,
                 disk,
                 tail: Mutex::new(tail),
                 durable_applied_index,
@@ -123,7 +128,8 @@ impl LogStore {
         self.tail().vote
     }
 
-    /// When a vote for a candidate that has not won yet reached the disk, if it `counts`; now, while any is being written.
+    /// When the vote for a candidate that has not won yet reached the disk, if `counts` accepts it.
+    /// Returns the current time while any such vote is being written.
     pub fn voted_at(&self, counts: impl FnOnce(Vote) -> bool) -> Option<Instant> {
         let tail = self.tail();
         match tail.vote_write {
@@ -133,7 +139,7 @@ impl LogStore {
         }
     }
 
-    /// Up to which entry the state on disk covers the log.
+    /// The index up to which the state on disk covers the log.
     pub fn durable_applied_index(&self) -> u64 {
         self.shared.durable_applied_index.load(Ordering::Acquire)
     }
@@ -142,43 +148,44 @@ impl LogStore {
         self.tail().last
     }
 
-    /// About how many bytes this process has appended after an entry.
+    /// Roughly how many bytes this process has appended after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.tail().sizes.bytes_after(index)
     }
 
-    /// Whether so many writes wait for the disk that raft will soon have to wait as well.
+    /// Whether so many writes are queued that Raft will soon block on the queue.
     pub fn is_backlogged(&self) -> bool {
-        self.shared.thread.queued() >= limits::LOG_TASKS as u64 / 2
+        self.shared.writer.queued() >= limits::LOG_TASKS as u64 / 2
     }
 
-    /// Sends a task to the log thread and waits until it is on disk.
+    /// Sends a task to the writer thread and waits until it is on disk.
     async fn write_through(
         &self,
         make: impl FnOnce(IOFlushed<TypeConfig>) -> LogTask,
     ) -> io::Result<()> {
         let (flushed, on_disk) = TypeConfig::oneshot();
-        self.shared.thread.send(make(IOFlushed::signal(flushed)))?;
+        self.shared.writer.send(make(IOFlushed::signal(flushed)))?;
         on_disk.await.map_err(|_| stopped())?
     }
 
-    /// Entries from one index on, at most up to another: as many as are worth one read, and one at least if there is any.
+    /// Reads a bounded chunk of `first..=last`, with at least one entry if the range has any.
     pub fn portion(&self, first: u64, last: u64) -> io::Result<Vec<Entry>> {
         self.read(first, last + 1, limits::APPEND_REQUEST_BYTES)
     }
 
-    /// The first entries of `start..end`; none if the log ends before them. Whoever is to apply them must not take a gap for
-    /// that: raft counts what it was not given as applied.
-    fn next_portion(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    /// Reads the first chunk of `start..end`, which is empty only if the log ends before `start`. A
+    /// gap is an error, because Raft would count the missing entries as applied.
+    fn next_chunk(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, limits::APPEND_REQUEST_BYTES)?;
-        let is_due = start < end && self.tail().last.is_some_and(|last| start <= last.index);
-        if entries.is_empty() && is_due {
+        let should_exist = start < end && self.tail().last.is_some_and(|last| start <= last.index);
+        if entries.is_empty() && should_exist {
             return Err(io::Error::other(format!("entry {start} is missing from the raft log")));
         }
         Ok(entries)
     }
 
-    /// The entries of `start..end`, until `max_bytes` are exceeded; at least one if the range has any.
+    /// Reads `start..end` until `max_bytes` is exceeded, with at least one entry if the range has
+    /// any.
     fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         if start >= end {
             return Ok(Vec::new());
@@ -209,7 +216,7 @@ impl LogStore {
 }
 
 impl Tail {
-    /// The index of the first entry held, or the one that the next entry will have.
+    /// The index of the first cached entry, or of the next entry if the tail is empty.
     fn first_index(&self) -> u64 {
         match self.entries.front() {
             Some(entry) => entry.log_id.index,
@@ -217,7 +224,7 @@ impl Tail {
         }
     }
 
-    /// None if it has let go of the first of them.
+    /// Returns nothing if `start` has been evicted.
     fn read(&self, start: u64, end: u64, max_bytes: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let Some(skip) = start.checked_sub(self.first_index()) else { return Vec::new() };
@@ -238,7 +245,7 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Lets go of the oldest entries that are on disk, down to the limit.
+    /// Evicts the oldest flushed entries until the tail is within its size limit.
     fn shrink(&mut self) {
         while self.bytes > limits::LOG_TAIL_BYTES {
             let Some(entry) = self.entries.front() else { return };
@@ -268,7 +275,7 @@ impl Tail {
         self.vote
     }
 
-    fn tell_first_index(&self) {
+    fn report_first_index(&self) {
         let first = self.last_purged.map_or(0, |purged| purged.index + 1);
         metrics().log_first_index.set(i64::try_from(first).unwrap_or(i64::MAX));
     }
@@ -281,30 +288,33 @@ impl Tail {
         }
         self.last_purged = Some(through);
         self.sizes.purge(through.index);
-        self.tell_first_index();
+        self.report_first_index();
         if self.last.is_none_or(|last| last.index < through.index) {
             self.last = Some(through);
         }
     }
 }
 
-/// What an entry counts for in memory and on the wire: its request, and about as much as everything else takes.
+/// An entry's approximate size in memory and on the wire: its request plus a fixed overhead.
 fn size(entry: &Entry) -> usize {
-    const REST_BYTES: usize = 96;
+    const OVERHEAD_BYTES: usize = 96;
     match &entry.payload {
-        EntryPayload::Normal(command) => REST_BYTES + command.request.len(),
-        _ => REST_BYTES,
+        EntryPayload::Normal(command) => OVERHEAD_BYTES + command.request.len(),
+        _ => OVERHEAD_BYTES,
     }
 }
 
 fn decode(index: u64, row: Bytes) -> io::Result<Entry> {
     let bad = |error: types::DecodeError| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} of the raft log {error}"))
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("cannot decode entry {index} of the raft log: {error}"),
+        )
     };
     types::entry_from_row(row).map_err(bad)
 }
 
-/// The first index of a range, and the one behind its last.
+/// Converts a range to its inclusive start and exclusive end.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(index) => *index,
@@ -324,7 +334,8 @@ fn stopped() -> io::Error {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    /// In bounded portions: what a restarted member has to apply again need not fit into memory.
+    /// Reads in bounded chunks, because the entries to replay after a restart may not fit in
+    /// memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -332,9 +343,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let portions =
+        let chunks =
             stream::unfold((self.clone(), bounds(&range)), |(store, (start, end))| async move {
-                let portion = match store.next_portion(start, end) {
+                let portion = match store.next_chunk(start, end) {
                     Ok(entries) if entries.is_empty() => return None,
                     Ok(entries) => entries,
                     Err(error) => return Some((vec![Err(error)], (store, (end, end)))),
@@ -342,7 +353,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 let next = portion.last().map_or(end, |entry| entry.log_id.index + 1);
                 Some((portion.into_iter().map(Ok).collect(), (store, (next, end))))
             });
-        Box::pin(portions.flat_map(stream::iter))
+        Box::pin(chunks.flat_map(stream::iter))
     }
 
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
@@ -378,7 +389,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut tail = self.tail();
             let before = tail.vote.replace(*vote);
-            // This saves an election two of its five fsyncs in a row.
+            // This saves two of an election's five sequential fsyncs.
             if vote.committed && before.is_some_and(|before| before.leader_id == vote.leader_id) {
                 tail.vote_write = VoteWrite::Deferred;
                 return Ok(());
@@ -393,11 +404,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Not worth an fsync of its own: it goes to disk with what is written next.
+    /// Not worth its own fsync: the commit index is written with the next frame.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
         self.tail().committed = Some(committed);
-        self.shared.thread.note_committed(committed.index, types::log_id_to_row(&committed));
+        self.shared.writer.note_committed(committed.index, types::log_id_to_row(&committed));
         Ok(())
     }
 
@@ -416,18 +427,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             for entry in &entries {
                 tail.append(entry.clone());
             }
-            tail.flushed_index = tail.flushed_index.max(self.shared.thread.flushed_index());
+            tail.flushed_index = tail.flushed_index.max(self.shared.writer.flushed_index());
             tail.shrink();
             tail.take_deferred_vote().as_ref().map(types::vote_to_row)
         };
         let is_small = entries.len() <= limits::LOG_QUICK_ENTRIES;
         let task = LogTask::Append { entries, vote, flushed: callback };
         let progress = &self.shared.progress;
-        // Followers are sent the entries meanwhile, and are to hear that their leader lives.
+        // A leader with followers must not block here: it has to replicate and send heartbeats
+        // meanwhile.
         if !is_small || progress.is_leader() && !progress.is_alone() {
-            return self.shared.thread.send(task);
+            return self.shared.writer.send(task);
         }
-        self.shared.thread.carry_out(task).or_else(|task| self.shared.thread.send(task))
+        self.shared.writer.write_inline(task).or_else(|task| self.shared.writer.send(task))
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
@@ -446,7 +458,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         self.tail().purge(log_id);
         let row = types::log_id_to_row(&log_id);
-        self.shared.thread.send(LogTask::Purge { through: log_id.index, row })
+        self.shared.writer.send(LogTask::Purge { through: log_id.index, row })
     }
 }
 
@@ -455,10 +467,10 @@ mod tests {
     use super::*;
     use instar_storage::{Log, files};
 
-    /// The apply thread reads the log while raft appends to it. What the tail let go of meanwhile was passed over in silence:
-    /// a member that made up for entries that it could not run would have lacked some.
+    /// The apply thread reads the log while Raft appends to it. Silently skipping evicted entries
+    /// would make a member that replays after a stall miss some.
     #[test]
-    fn a_tail_gives_nothing_in_place_of_what_it_let_go_of() {
+    fn tail_returns_nothing_for_evicted_entries() {
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let mut tail = Tail::default();
         for index in 5..8 {
@@ -473,22 +485,22 @@ mod tests {
         assert_eq!(read(4), Vec::<u64>::new());
     }
 
-    /// Raft was told of the end of the entries where one was missing, and counted all of them as applied.
+    /// If a gap ended the stream, Raft would count all requested entries as applied.
     #[tokio::test]
-    async fn a_missing_entry_is_an_error_and_not_the_end() {
+    async fn missing_entry_is_an_error() {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("the log opens");
         let disk = log.reader();
         let progress = Arc::new(MemberStatus::new(0));
-        let (thread, _) = LogWriter::start(log, Arc::default(), Arc::default(), progress.clone())
+        let (writer, _) = LogWriter::start(log, Arc::default(), Arc::default(), progress.clone())
             .expect("a thread");
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let last = Some(LogId { leader_id, index: 7 });
         let recovered = Recovered { last, ..Recovered::default() };
-        let mut store = LogStore::new(thread, disk, recovered, Arc::default(), progress);
+        let mut store = LogStore::new(writer, disk, recovered, Arc::default(), progress);
         let missing: Vec<_> = store.entries_stream(5..8).await.collect().await;
         assert!(matches!(&missing[..], [Err(_)]), "{missing:?}");
-        let behind: Vec<_> = store.entries_stream(8..9).await.collect().await;
-        assert!(behind.is_empty(), "{behind:?}");
+        let past_end: Vec<_> = store.entries_stream(8..9).await.collect().await;
+        assert!(past_end.is_empty(), "{past_end:?}");
     }
 }

@@ -1,100 +1,103 @@
-//! When the log thread has to write: at once, but for entries that a quorum has on disk already (`thrift`).
+//! Decides when the log writer syncs: immediately, except for entries that a quorum has already
+//! persisted (`transport::lazy_replication`).
 //!
-//! Those wait for others to share an fsync with. They are acknowledged no earlier than any entry is, when they are on
-//! disk, so nothing that raft promises depends on what is decided here.
+//! Those entries are deferred so that they can share an fsync. Like all entries they are
+//! acknowledged only once on disk, so Raft's guarantees do not depend on this module.
 //!
-//! Invariant: no task waits for longer than the log thread's patience, nor behind `limits::LOG_UNHURRIED_TASKS` others,
-//! nor once a later one is due.
+//! Invariant: a task is deferred for no longer than the writer's timeout, only while fewer than
+//! `limits::LOG_UNHURRIED_TASKS` are queued, and only until a later task is due.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use instar_config::limits;
 
-/// Counts the tasks of the log thread, in the order in which they are sent.
+/// Counts the log writer's tasks, in the order in which they are sent.
 #[derive(Default)]
 pub struct SyncScheduler {
     tasks: Mutex<Tasks>,
-    hurried: Condvar,
+    wake: Condvar,
 }
 
 #[derive(Default)]
 struct Tasks {
     sent: u64,
-    /// So many, from the first on, are waited for.
+    /// The first `due` tasks must be written without delay.
     due: u64,
     written: u64,
-    /// Up to this entry the appends that are expected may wait.
-    unhurried_index: Option<u64>,
-    /// Whether the log thread has to be told when something is due: to tell nobody is a system call as well.
+    /// Upcoming appends up to this index may be deferred.
+    deferrable_index: Option<u64>,
+    /// Whether the writer is waiting on the condition variable. Notifying costs a system call even
+    /// without a waiter.
     is_lingering: bool,
 }
 
 impl SyncScheduler {
-    /// Says that the entries up to this one, which are about to be appended, may wait.
-    pub fn expect_unhurried(&self, last_index: u64) {
-        self.tasks().unhurried_index = Some(last_index);
+    /// Marks the upcoming entries up to `last_index` as deferrable.
+    pub fn expect_deferrable(&self, last_index: u64) {
+        self.tasks().deferrable_index = Some(last_index);
     }
 
-    /// Has all that waits written now, and what is expected as soon as it comes.
+    /// Makes all queued and expected tasks due.
     pub fn hurry(&self) {
         let mut tasks = self.tasks();
-        tasks.unhurried_index = None;
+        tasks.deferrable_index = None;
         tasks.due = tasks.sent;
         if tasks.is_lingering {
             drop(tasks);
-            self.hurried.notify_one();
+            self.wake.notify_one();
         }
     }
 
-    /// Counts a task, which `send` queues; `last_index` is that of its entries, if it has any.
+    /// Counts a task and calls `send` to queue it. `last_index` is its last entry, if any.
     pub fn send<T>(&self, last_index: Option<u64>, send: impl FnOnce() -> T) -> T {
         let mut tasks = self.tasks();
         tasks.sent += 1;
-        let is_expected = last_index.is_some() && last_index <= tasks.unhurried_index;
-        tasks.unhurried_index.take_if(|index| Some(*index) <= last_index);
+        let is_expected = last_index.is_some() && last_index <= tasks.deferrable_index;
+        tasks.deferrable_index.take_if(|index| Some(*index) <= last_index);
         let may_wait = is_expected && tasks.sent - tasks.written < limits::LOG_UNHURRIED_TASKS;
         if !may_wait {
             tasks.due = tasks.sent;
         }
         let must_wake = !may_wait && tasks.is_lingering;
-        // A full queue waits for the thread, which needs the lock.
+        // Unlock first: `send` blocks on a full queue until the writer, which needs the lock,
+        // drains it.
         drop(tasks);
         let sent = send();
         if must_wake {
-            // Not before: it is to share the frame of those that have waited.
-            self.hurried.notify_one();
+            // Wake only after sending, so that this task shares a frame with the deferred ones.
+            self.wake.notify_one();
         }
         sent
     }
 
-    /// How many tasks are not on disk yet.
+    /// The number of tasks that are not on disk yet.
     pub fn queued(&self) -> u64 {
         let tasks = self.tasks();
         tasks.sent - tasks.written
     }
 
-    /// Whether all that was sent is on disk, and nothing is expected that may wait.
+    /// Whether all tasks are on disk and no deferrable append is expected.
     pub fn is_idle(&self) -> bool {
         let tasks = self.tasks();
-        tasks.sent == tasks.written && tasks.unhurried_index.is_none()
+        tasks.sent == tasks.written && tasks.deferrable_index.is_none()
     }
 
-    /// For the log thread, which has a task: returns when that is due, or after `patience`.
-    pub fn linger(&self, patience: Duration) {
+    /// Called by the writer when it has a task. Returns when a task is due, or after `timeout`.
+    pub fn linger(&self, timeout: Duration) {
         let may_wait = |tasks: &mut Tasks| tasks.due <= tasks.written;
         let mut tasks = self.tasks();
         if may_wait(&mut tasks) {
             tasks.is_lingering = true;
-            let waited = self.hurried.wait_timeout_while(tasks, patience, may_wait);
+            let waited = self.wake.wait_timeout_while(tasks, timeout, may_wait);
             (tasks, _) = waited.unwrap_or_else(PoisonError::into_inner);
             tasks.is_lingering = false;
-            // Also those for which the next frame has no room.
+            // This includes tasks that do not fit in the next frame.
             tasks.due = tasks.sent;
         }
     }
 
-    /// For the log thread: so many more tasks are on disk.
+    /// Called by the writer after `tasks` more tasks have reached the disk.
     pub fn wrote(&self, tasks: u64) {
         self.tasks().written += tasks;
     }
@@ -108,60 +111,62 @@ impl SyncScheduler {
 mod tests {
     use super::*;
 
-    fn is_due(pace: &SyncScheduler) -> bool {
-        let tasks = pace.tasks();
+    fn is_due(scheduler: &SyncScheduler) -> bool {
+        let tasks = scheduler.tasks();
         tasks.due > tasks.written
     }
 
-    fn with_unhurried(appends: u64) -> SyncScheduler {
-        let pace = SyncScheduler::default();
+    fn with_deferred(appends: u64) -> SyncScheduler {
+        let scheduler = SyncScheduler::default();
         for index in 1..=appends {
-            pace.expect_unhurried(index);
-            pace.send(Some(index), || ());
+            scheduler.expect_deferrable(index);
+            scheduler.send(Some(index), || ());
         }
-        pace
+        scheduler
     }
 
     #[test]
-    fn only_what_is_expected_waits_and_not_much_of_it() {
-        assert!(!is_due(&with_unhurried(limits::LOG_UNHURRIED_TASKS - 1)));
-        assert!(is_due(&with_unhurried(limits::LOG_UNHURRIED_TASKS)));
-        // A vote, other entries, and the same index once more, as from another leader.
+    fn only_a_bounded_number_of_expected_appends_is_deferred() {
+        assert!(!is_due(&with_deferred(limits::LOG_UNHURRIED_TASKS - 1)));
+        assert!(is_due(&with_deferred(limits::LOG_UNHURRIED_TASKS)));
+        // A vote, later entries, and the same index again, as from a new leader.
         for last_index in [None, Some(2), Some(1)] {
-            let pace = with_unhurried(1);
-            pace.send(last_index, || ());
-            assert!(is_due(&pace), "{last_index:?}");
+            let scheduler = with_deferred(1);
+            scheduler.send(last_index, || ());
+            assert!(is_due(&scheduler), "{last_index:?}");
         }
     }
 
-    /// openraft answers a heartbeat when all before it is on disk, also what it had not yet handed to the log when that came.
+    /// openraft answers a heartbeat only when all earlier entries are on disk, including those that
+    /// it had not yet passed to the log when the heartbeat arrived.
     #[test]
-    fn what_was_expected_before_somebody_hurried_does_not_wait() {
-        let pace = SyncScheduler::default();
-        pace.expect_unhurried(1);
-        pace.hurry();
-        pace.send(Some(1), || ());
-        assert!(is_due(&pace));
+    fn flush_request_also_covers_expected_appends() {
+        let scheduler = SyncScheduler::default();
+        scheduler.expect_deferrable(1);
+        scheduler.hurry();
+        scheduler.send(Some(1), || ());
+        assert!(is_due(&scheduler));
     }
 
     #[test]
-    fn the_thread_lingers_until_something_is_due_or_its_patience_ends() {
-        let ways: [fn(&SyncScheduler); 2] = [SyncScheduler::hurry, |pace| pace.send(None, || ())];
-        for make_due in ways {
-            let pace = with_unhurried(1);
+    fn writer_lingers_until_a_task_is_due_or_the_timeout() {
+        let triggers: [fn(&SyncScheduler); 2] =
+            [SyncScheduler::hurry, |scheduler| scheduler.send(None, || ())];
+        for make_due in triggers {
+            let scheduler = with_deferred(1);
             std::thread::scope(|scope| {
-                scope.spawn(|| pace.linger(Duration::MAX));
-                while !pace.tasks().is_lingering {
+                scope.spawn(|| scheduler.linger(Duration::MAX));
+                while !scheduler.tasks().is_lingering {
                     std::thread::yield_now();
                 }
-                make_due(&pace);
+                make_due(&scheduler);
             });
         }
-        let pace = with_unhurried(2);
-        pace.linger(Duration::ZERO);
-        pace.wrote(1);
-        assert!(is_due(&pace) && !pace.is_idle(), "the second one has waited as well");
-        pace.wrote(1);
-        assert!(pace.is_idle());
+        let scheduler = with_deferred(2);
+        scheduler.linger(Duration::ZERO);
+        scheduler.wrote(1);
+        assert!(is_due(&scheduler) && !scheduler.is_idle(), "the second task is due too");
+        scheduler.wrote(1);
+        assert!(scheduler.is_idle());
     }
 }

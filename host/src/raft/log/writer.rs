@@ -1,16 +1,22 @@
-//! The thread that owns the log file.
+//! The thread that writes the log file.
 //!
-//! It takes whatever has queued up while the disk was busy and makes it one frame and one fsync (group commit). Where nothing is
-//! queued and the disk is quick, raft writes small things itself on a member without followers: to wake the thread, and to be woken
-//! by it, takes half as long as the disk. This member's clients wait for the disk then; its leader would for any answer.
-//! Entries that nobody waits for stay queued for a while (`log_pace`).
+//! It combines all tasks that queued up while the disk was busy into one frame and one fsync (group
+//! commit). Deferrable entries stay queued for a while (`sync_scheduler`).
+//!
+//! When the queue is empty and the disk is fast, the Raft thread writes small appends inline,
+//! unless it has followers to serve: waking the writer and being woken by it would take half as
+//! long as the write. This member's clients then wait for the disk, as its leader does for any
+//! response.
 //!
 //! Invariants:
-//! - Raft's thread alone sends tasks and carries them out, so none can come between a look at the queue and a write.
-//! - Tasks are carried out in the order in which they were sent, and their callbacks run in that order, each after the
-//!   fsync that covers it: openraft takes a callback for proof of everything before it. A leader's may wait (`flushes`).
-//! - After the first error nothing is written any more, every further task fails, and the member ends: raft hears of it with
-//!   the next task that has a callback only, and a purge has none.
+//! - Only the Raft thread sends tasks or writes inline, so no task can arrive between checking the
+//!   queue and writing.
+//! - Tasks are written in order, and their callbacks run in that order, each after the fsync that
+//!   covers it: openraft treats a callback as proof of all earlier writes. A leader's callbacks may
+//!   be delayed (`flush_callbacks`).
+//! - After the first error nothing more is written, all later tasks fail, and the member stops. The
+//!   writer reports the failure itself, because Raft would only see it through a callback, and a
+//!   purge has none.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,11 +36,11 @@ use crate::metrics::metrics;
 use crate::raft::status::MemberStatus;
 use crate::raft::types::{self, Entry, TypeConfig};
 
-/// One thing to write.
+/// One write to the log.
 pub enum LogTask {
     Append {
         entries: Vec<Entry>,
-        /// A vote that has waited for a frame to go with.
+        /// A deferred vote, to be written in the same frame.
         vote: Option<Bytes>,
         flushed: IOFlushed<TypeConfig>,
     },
@@ -53,19 +59,19 @@ pub enum LogTask {
     },
 }
 
-/// A handle to the thread; it ends when the last handle is gone.
+/// A handle to the writer thread, which exits when the last handle is dropped.
 #[derive(Clone)]
 pub struct LogWriter {
-    // Before `tasks`: the thread is the last one to have it, and closes the file.
+    // Declared before `tasks`, so that the thread holds the last reference and closes the file.
     writer: Arc<Mutex<Writer>>,
-    pace: Arc<SyncScheduler>,
+    scheduler: Arc<SyncScheduler>,
     tasks: SyncSender<LogTask>,
     committed: Arc<Committed>,
     flushed_index: Arc<AtomicU64>,
 }
 
-/// The index that is committed and its row, until something is written that it can go with: it is not worth waking the
-/// thread.
+/// The commit index and its encoded log ID, held until the next write. It is not worth waking the
+/// thread for.
 #[derive(Default)]
 struct Committed(Mutex<Option<(u64, Bytes)>>);
 
@@ -74,7 +80,8 @@ impl Committed {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((index, row));
     }
 
-    /// The row, if the log is as long: a log must not say that entries are committed which it lacks.
+    /// Takes the record if the log reaches the commit index. A log must not mark entries that it
+    /// lacks as committed.
     fn take(&self, last_index: u64) -> Option<Bytes> {
         let mut noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         noted.take_if(|(index, _)| *index <= last_index).map(|(_, row)| row)
@@ -85,7 +92,7 @@ impl LogWriter {
     /// Starts the thread. Join the handle to be sure that the file is closed.
     pub fn start(
         log: Log,
-        pace: Arc<SyncScheduler>,
+        scheduler: Arc<SyncScheduler>,
         flushes: Arc<FlushCallbacks>,
         progress: Arc<MemberStatus>,
     ) -> io::Result<(Self, JoinHandle<()>)> {
@@ -99,34 +106,35 @@ impl LogWriter {
             committed: committed.clone(),
             flushed_index: flushed_index.clone(),
             failure: None,
-            took: Duration::MAX,
+            last_write_duration: Duration::MAX,
         }));
-        let (writing, pacing) = (writer.clone(), pace.clone());
+        let (thread_writer, thread_scheduler) = (writer.clone(), scheduler.clone());
         let handle = std::thread::Builder::new()
             .name("log".into())
-            .spawn(move || run(&writing, &receiver, &pacing))?;
-        Ok((Self { writer, pace, tasks: sender, committed, flushed_index }, handle))
+            .spawn(move || run(&thread_writer, &receiver, &thread_scheduler))?;
+        Ok((Self { writer, scheduler, tasks: sender, committed, flushed_index }, handle))
     }
 
-    /// Queues a task. The queue is bounded, but openraft itself never has more than a few hundred appends under way.
+    /// Queues a task. The queue is bounded, but openraft has at most a few hundred appends in
+    /// flight.
     pub fn send(&self, task: LogTask) -> io::Result<()> {
         let last_index = match &task {
             LogTask::Append { entries, .. } => entries.last().map(|entry| entry.log_id.index),
             _ => None,
         };
-        self.pace
+        self.scheduler
             .send(last_index, || self.tasks.send(task).map_err(drop))
             .map_err(|()| io::Error::new(io::ErrorKind::BrokenPipe, "the log thread has stopped"))
     }
 
-    /// Carries a task out here and now, and returns when it is on disk. Gives it back if others are queued, or the disk took long
-    /// the last time.
-    pub fn carry_out(&self, task: LogTask) -> Result<(), LogTask> {
-        if !self.pace.is_idle() {
+    /// Writes a task on the calling thread and returns when it is on disk. Returns the task instead
+    /// if others are queued or the last write was slow.
+    pub fn write_inline(&self, task: LogTask) -> Result<(), LogTask> {
+        if !self.scheduler.is_idle() {
             return Err(task);
         }
         let Ok(mut writer) = self.writer.try_lock() else { return Err(task) };
-        if writer.took > limits::LOG_QUICK_WRITE {
+        if writer.last_write_duration > limits::LOG_QUICK_WRITE {
             return Err(task);
         }
         let mut frame = Frame::default();
@@ -139,17 +147,17 @@ impl LogWriter {
         }
     }
 
-    /// How many tasks are not on disk yet.
+    /// The number of tasks that are not on disk yet.
     pub fn queued(&self) -> u64 {
-        self.pace.queued()
+        self.scheduler.queued()
     }
 
-    /// Has the row of the committed index written with whatever is written next, or at the end.
+    /// Schedules the commit index to be written with the next frame, or at shutdown.
     pub fn note_committed(&self, index: u64, row: Bytes) {
         self.committed.note(index, row);
     }
 
-    /// The highest index that this run has brought to disk.
+    /// The highest index that this process has persisted.
     pub fn flushed_index(&self) -> u64 {
         self.flushed_index.load(Ordering::Acquire)
     }
@@ -158,16 +166,16 @@ impl LogWriter {
 struct Writer {
     log: Log,
     flushes: Arc<FlushCallbacks>,
-    /// Told when the disk has failed.
+    /// Receives the failure if a write fails.
     progress: Arc<MemberStatus>,
     committed: Arc<Committed>,
     flushed_index: Arc<AtomicU64>,
     failure: Option<String>,
-    /// How long the last write was.
-    took: Duration,
+    /// The duration of the last write.
+    last_write_duration: Duration,
 }
 
-/// A frame in the making, and who wants to know when it is on disk.
+/// A frame under construction, and the callbacks to complete once it is on disk.
 #[derive(Default)]
 struct Frame {
     batch: LogBatch,
@@ -176,14 +184,14 @@ struct Frame {
     last_index: Option<u64>,
 }
 
-/// The thread: until nobody can send it anything any more.
-fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, pace: &SyncScheduler) {
+/// The writer thread's loop. Returns when all senders are gone.
+fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, scheduler: &SyncScheduler) {
     let writer = || writer.lock().unwrap_or_else(PoisonError::into_inner);
     let mut held_back = None;
     loop {
         let mut frame = Frame::default();
         let Some(task) = held_back.take().or_else(|| tasks.recv().ok()) else { break };
-        pace.linger(limits::LOG_UNHURRIED_TIME);
+        scheduler.linger(limits::LOG_UNHURRIED_TIME);
         let mut count = 1;
         held_back = frame.add(task);
         while held_back.is_none() && frame.bytes < limits::LOG_FRAME_BYTES {
@@ -194,13 +202,13 @@ fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, pace: &SyncScheduler) 
             count += u64::from(held_back.is_none());
         }
         writer().write(frame);
-        pace.wrote(count);
+        scheduler.wrote(count);
     }
     writer().write_committed();
 }
 
 impl Writer {
-    /// Writes the committed index alone, if it is not written.
+    /// Writes a pending commit index in a frame of its own.
     fn write_committed(&mut self) {
         let committed = self.committed.take(self.flushed_index.load(Ordering::Acquire));
         if committed.is_some() {
@@ -235,30 +243,31 @@ impl Writer {
                 .wal_write_seconds
                 .observe(self.log.last_write_time().as_secs_f64());
         }
-        self.took = began.elapsed();
+        self.last_write_duration = began.elapsed();
         if self.failure.is_none()
             && let Some(index) = frame.last_index
         {
             self.flushed_index.store(index, Ordering::Release);
         }
-        match frame.first_of_entries_alone() {
+        match frame.first_index_if_append_only() {
             Some(index) if self.failure.is_none() && self.progress.needs_followers() => {
-                self.flushes.tell_with_follower(frame.flushed, index);
+                self.flushes.complete_after_ack(frame.flushed, index);
             }
-            _ => self.flushes.tell(frame.flushed, self.failure.as_deref()),
+            _ => self.flushes.complete(frame.flushed, self.failure.as_deref()),
         }
     }
 }
 
 impl Frame {
-    /// The index of its first entry, unless raft waits for something else that it has.
-    fn first_of_entries_alone(&self) -> Option<u64> {
+    /// The index of the first entry, unless the frame also has a vote or truncation that Raft waits
+    /// for.
+    fn first_index_if_append_only(&self) -> Option<u64> {
         let (index, _) = self.batch.entries.first()?;
         (self.batch.vote.is_none() && self.batch.truncate_from.is_none()).then_some(*index)
     }
 
-    /// Takes the task in, or gives it back when it must not share a frame with what is there already: within one
-    /// frame a truncation comes first, and a purge last.
+    /// Adds the task, or returns it if it needs a new frame. Within a frame, a truncation takes
+    /// effect first and a purge last.
     fn add(&mut self, task: LogTask) -> Option<LogTask> {
         match task {
             LogTask::Append { .. } if self.batch.purge_through.is_some() => return Some(task),
@@ -316,11 +325,10 @@ mod tests {
         LogTask::Append { vote: None, entries, flushed: IOFlushed::signal(flushed) }
     }
 
-    /// `machine_kills::at_every_step`, seed 2829291040149770522: a member that was behind had installed a snapshot, and
-    /// its log was to be purged far beyond its end. The next entries shared a frame with that, came first in it, and so
-    /// "entry 2332 follows where entry 2078 should be": the member stopped for good.
+    /// After a snapshot install the log is purged far beyond its end. If the next entries shared
+    /// that frame they would be written before the purge, leave a gap, and stop the member.
     #[test]
-    fn entries_behind_a_snapshot_wait_until_the_log_is_purged() {
+    fn entries_after_a_purge_go_into_the_next_frame() {
         let mut frame = Frame::default();
         assert!(frame.add(append(2_077)).is_none());
         let purge = LogTask::Purge { through: 2_331, row: Bytes::new() };
@@ -330,32 +338,33 @@ mod tests {
         assert!(Frame::default().add(held_back).is_none());
     }
 
-    /// What is written at once must not overtake what is queued.
+    /// An inline write must not overtake queued tasks.
     #[tokio::test]
-    async fn a_task_is_carried_out_at_once_where_nothing_waits_and_the_disk_is_quick() {
+    async fn inline_write_requires_an_empty_queue_and_a_fast_disk() {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("a log");
         let (thread, handle) =
             LogWriter::start(log, Arc::default(), Arc::default(), progress()).expect("a thread");
-        assert!(thread.carry_out(append(1)).is_err(), "nobody knows yet how quick the disk is");
+        assert!(thread.write_inline(append(1)).is_err(), "the disk's speed is not known yet");
         let (flushed, on_disk) = TypeConfig::oneshot();
         let vote = LogTask::Vote { row: Bytes::new(), flushed: IOFlushed::signal(flushed) };
         thread.send(vote).expect("a thread");
         on_disk.await.expect("an answer").expect("a write");
-        while !thread.pace.is_idle() {
+        while !thread.scheduler.is_idle() {
             std::thread::yield_now();
         }
-        thread.writer.lock().expect("no panic").took = Duration::ZERO;
-        assert!(thread.carry_out(append(1)).is_ok());
+        thread.writer.lock().expect("no panic").last_write_duration = Duration::ZERO;
+        assert!(thread.write_inline(append(1)).is_ok());
         assert_eq!(thread.flushed_index(), 1);
-        thread.pace.send(None, || ());
-        assert!(thread.carry_out(append(2)).is_err(), "something is queued");
+        thread.scheduler.send(None, || ());
+        assert!(thread.write_inline(append(2)).is_err(), "a task is queued");
         drop(thread);
         handle.join().expect("no panic");
     }
-    /// That was only logged: where nobody wrote, the member went on, and ended over the next entry.
+    /// A purge has no callback, so an idle member would not notice the failure until its next
+    /// append.
     #[tokio::test]
-    async fn a_member_ends_where_its_log_cannot_be_purged() {
+    async fn failed_purge_stops_the_member() {
         let disk = Disk::default();
         let (log, _) = Log::open(Path::new(""), &disk.backends()).expect("a log");
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });

@@ -1,4 +1,4 @@
-//! The checks, beside what etcd does in the same situation.
+//! Tests that the membership checks match etcd's.
 
 use std::collections::BTreeMap;
 
@@ -26,22 +26,22 @@ fn add(id: u64, is_learner: bool) -> MembershipChange {
 
 fn checked(
     members: &[MemberRecord],
-    in_touch: &[u64],
+    active: &[u64],
     change: &MembershipChange,
 ) -> Result<(), ChangeRefused> {
-    let situation = Situation {
+    let view = ClusterView {
         own_id: OWN,
         members,
         removed: &BTreeSet::from([66]),
-        in_touch: in_touch.iter().copied().collect(),
+        active: active.iter().copied().collect(),
         last_index: 100,
         matched_index: 95,
     };
-    situation.check(change, &ChangePolicy { strict: true, max_learners: 1 })
+    view.check(change, &ChangePolicy { strict: true, max_learners: 1 })
 }
 
 #[test]
-fn a_cluster_grows_one_started_member_at_a_time() {
+fn cluster_grows_one_started_member_at_a_time() {
     assert_eq!(checked(&voters(1), &[], &add(2, false)), Ok(()));
     let mut two = voters(2);
     two[1].name.clear();
@@ -51,7 +51,7 @@ fn a_cluster_grows_one_started_member_at_a_time() {
 }
 
 #[test]
-fn an_addition_that_endangers_the_quorum_is_refused() {
+fn addition_that_endangers_the_quorum_is_rejected() {
     assert_eq!(checked(&voters(3), &[2], &add(4, false)), Err(ChangeRefused::Unhealthy));
     assert_eq!(checked(&voters(3), &[2], &add(4, true)), Err(ChangeRefused::Unhealthy));
     assert_eq!(checked(&voters(5), &[2, 3, 4], &add(6, false)), Ok(()));
@@ -59,26 +59,26 @@ fn an_addition_that_endangers_the_quorum_is_refused() {
 }
 
 #[test]
-fn without_strict_checks_only_the_change_itself_counts() {
+fn non_strict_policy_skips_the_quorum_checks() {
     let policy = ChangePolicy { strict: false, max_learners: 1 };
     let removed = BTreeSet::new();
-    let situation = Situation {
+    let view = ClusterView {
         own_id: OWN,
         members: &voters(3),
         removed: &removed,
-        in_touch: BTreeSet::new(),
+        active: BTreeSet::new(),
         last_index: 0,
         matched_index: 0,
     };
-    assert_eq!(situation.check(&add(4, false), &policy), Ok(()));
-    assert_eq!(situation.check(&MembershipChange::Remove { id: 2 }, &policy), Ok(()));
-    let alone = Situation { members: &voters(1), ..situation };
+    assert_eq!(view.check(&add(4, false), &policy), Ok(()));
+    assert_eq!(view.check(&MembershipChange::Remove { id: 2 }, &policy), Ok(()));
+    let alone = ClusterView { members: &voters(1), ..view };
     let last = alone.check(&MembershipChange::Remove { id: 1 }, &policy);
     assert_eq!(last, Err(ChangeRefused::NotEnoughStarted));
 }
 
 #[test]
-fn ids_and_urls_are_unique_and_a_removed_id_does_not_come_back() {
+fn ids_and_urls_are_unique_and_removed_ids_are_not_reused() {
     let all = [2, 3];
     assert_eq!(checked(&voters(3), &all, &add(2, false)), Err(ChangeRefused::MemberExists));
     assert_eq!(checked(&voters(3), &all, &add(66, false)), Err(ChangeRefused::MemberNotFound));
@@ -108,11 +108,11 @@ fn learners_are_limited_and_promoted_when_in_sync() {
     assert_eq!(checked(&members, &[2, 3], &promote(2)), Err(ChangeRefused::NotALearner));
     assert_eq!(checked(&members, &[2, 3], &promote(9)), Err(ChangeRefused::MemberNotFound));
     let removed = BTreeSet::new();
-    let late = Situation {
+    let late = ClusterView {
         own_id: OWN,
         members: &members,
         removed: &removed,
-        in_touch: BTreeSet::from([2, 3]),
+        active: BTreeSet::from([2, 3]),
         last_index: 100,
         matched_index: 89,
     };
@@ -121,12 +121,12 @@ fn learners_are_limited_and_promoted_when_in_sync() {
 }
 
 #[test]
-fn a_removal_leaves_a_quorum_that_works() {
+fn removal_must_leave_a_working_quorum() {
     let remove = |id| MembershipChange::Remove { id };
     assert_eq!(checked(&voters(1), &[], &remove(1)), Err(ChangeRefused::NotEnoughStarted));
     assert_eq!(checked(&voters(3), &[2, 3], &remove(2)), Ok(()));
     assert_eq!(checked(&voters(3), &[2, 3], &remove(OWN)), Ok(()));
-    assert_eq!(checked(&voters(3), &[2], &remove(3)), Ok(()), "it is down");
+    assert_eq!(checked(&voters(3), &[2], &remove(3)), Ok(()), "member 3 is down");
     assert_eq!(checked(&voters(3), &[2], &remove(2)), Err(ChangeRefused::Unhealthy));
     assert_eq!(checked(&voters(3), &[2, 3], &remove(9)), Err(ChangeRefused::MemberNotFound));
     let mut half = voters(2);
@@ -142,10 +142,11 @@ fn stored(ids: &[u64]) -> StoredMembership {
     StoredMembership::new(None, Membership::new(vec![voters], members).unwrap())
 }
 
-/// etcd forgot removed members when it migrated its membership between stores (3.5's "zombie members"): here the set
-/// is part of the one membership there is, in the transaction of the state.
+/// etcd lost removed members when it migrated its membership between stores (the "zombie members"
+/// of 3.5). Here the set is part of the only membership record, which is written in the state's
+/// transaction.
 #[test]
-fn whoever_disappears_is_remembered_on_disk() {
+fn removed_members_are_persisted() {
     let mut membership = AppliedMembership::default();
     membership.advance(stored(&[1, 2, 3]));
     assert!(membership.removed.is_empty());

@@ -1,4 +1,4 @@
-//! The peer requests that concern the state machine, which consensus passes on.
+//! The trait through which consensus passes on peer requests for the state machine.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -9,7 +9,7 @@ use crate::raft::read::leadership_check::ReadState;
 /// Why a handler could not respond. The peer receives it as `Unavailable`.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Answers peers. Every caller has passed the identity check, except in `join_requirements`.
+/// Serves peer requests. Every caller has passed the identity check, except in `join_requirements`.
 pub trait PeerHandler: Send + Sync + 'static {
     /// The state digests at those of `indices` that this member still has.
     fn digests(&self, indices: &[u64]) -> Vec<pb::Digest>;

@@ -1,8 +1,10 @@
-//! Answers the leader's heartbeats without waiting for the disk.
+//! Responds to the leader's heartbeats without waiting for the disk.
 //!
-//! openraft answers a heartbeat only when every earlier entry is on disk, so a slow disk would look like a dead member and
-//! delay every read. A heartbeat only has to prove that this member has granted no higher vote, and a vote is recorded in
-//! memory before it is stored or granted (`LogStore::vote`). openraft is given a heartbeat afterwards, if it carries news.
+//! openraft responds to a heartbeat only when all earlier entries are on disk, so a slow disk would
+//! look like a dead member and delay every read. A response only has to prove that this member has
+//! granted no higher vote, and a vote is recorded in memory before it is stored or granted
+//! (`LogStore::vote`). The heartbeat is forwarded to openraft afterwards, if it differs from the
+//! previous one.
 
 use std::sync::Arc;
 
@@ -28,10 +30,10 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// To be called on the raft runtime.
+    /// Must be called on the Raft runtime.
     pub fn start(raft: Raft, progress: Arc<MemberStatus>) -> Self {
-        let (latest, news) = watch::channel(None);
-        tokio::spawn(forward(news, raft, progress));
+        let (latest, updates) = watch::channel(None);
+        tokio::spawn(forward(updates, raft, progress));
         Self { latest }
     }
 
@@ -48,12 +50,12 @@ impl Heartbeats {
 }
 
 async fn forward(
-    mut news: watch::Receiver<Option<Heartbeat>>,
+    mut updates: watch::Receiver<Option<Heartbeat>>,
     raft: Raft,
     progress: Arc<MemberStatus>,
 ) {
-    while news.changed().await.is_ok() {
-        let Some(heartbeat) = *news.borrow_and_update() else { continue };
+    while updates.changed().await.is_ok() {
+        let Some(heartbeat) = *updates.borrow_and_update() else { continue };
         let request = AppendEntriesRequest {
             vote: heartbeat.vote,
             prev_log_id: heartbeat.acknowledged,
@@ -61,14 +63,14 @@ async fn forward(
             leader_commit: heartbeat.committed,
         };
         match raft.append_entries(request).await {
-            // It may have lost votes too, so it cannot simply be sent the entries again.
+            // The member may also have lost votes, so resending the entries would not be safe.
             Ok(AppendEntriesResponse::Conflict) => progress.fail(format!(
                 "its raft log lacks entry {}, which it has acknowledged to the leader: the data directory is an older \
                  copy, or the disk has lost writes; {REPLACE_MEMBER}",
                 heartbeat.acknowledged.map_or(0, |log_id| log_id.index)
             )),
             Ok(_) => {}
-            // Raft has stopped, and `Node::follow_metrics` reports why.
+            // Raft has stopped. `Consensus::follow_metrics` reports the reason.
             Err(_) => return,
         }
     }

@@ -1,4 +1,5 @@
-//! The connections that peers make, of which there may be so many at once: whoever finds the port may make some.
+//! Accepts peer connections. Their number is limited, because anyone who reaches the port can
+//! connect.
 
 use std::io;
 use std::pin::Pin;
@@ -14,14 +15,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::{Connected, TcpIncoming};
 
-/// Accepts connections, each as long as there is a slot for it; others are closed at once. Handshakes go on beside each
-/// other, and nobody waits for one that takes long.
+/// Accepts connections while slots are free, and closes any others immediately. TLS handshakes run
+/// concurrently, so a slow one delays no other.
 pub fn accept(
     listener: TcpListener,
     acceptor: Option<Arc<Acceptor>>,
     slots: Arc<Semaphore>,
 ) -> impl Stream<Item = io::Result<PeerStream>> + Send {
-    // One whose other end is gone must not keep its slot.
+    // TCP keepalive frees the slot of a connection whose other end is gone.
     let incoming = TcpIncoming::from(listener)
         .with_nodelay(Some(true))
         .with_keepalive(Some(limits::TCP_KEEPALIVE))
@@ -33,11 +34,11 @@ pub fn accept(
                 (Ok(stream), Ok(slot)) => Some((stream, slot)),
                 (Ok(_), Err(_)) => {
                     let limit = limits::PEER_CONNECTIONS;
-                    tracing::warn!(limit, "too many connections of peers, one was refused");
+                    tracing::warn!(limit, "too many peer connections; rejected one");
                     None
                 }
                 (Err(error), _) => {
-                    tracing::warn!(%error, "accepting a peer failed, and is tried again");
+                    tracing::warn!(%error, "cannot accept a peer connection; retrying");
                     tokio::time::sleep(limits::ACCEPT_PAUSE).await;
                     None
                 }
@@ -45,14 +46,14 @@ pub fn accept(
         }
     });
     accepted
-        .map(move |(stream, slot)| begin(stream, slot, acceptor.clone()))
-        // One more than there are slots: whoever is to be refused need not wait for it.
+        .map(move |(stream, slot)| handshake(stream, slot, acceptor.clone()))
+        // One more than the slots, so that excess connections are still rejected without delay.
         .buffer_unordered(limits::PEER_CONNECTIONS + 1)
         .filter_map(std::future::ready)
 }
 
-/// None if the peer could not be taken for one.
-async fn begin(
+/// Performs the TLS handshake, if any. Returns `None` if it fails.
+async fn handshake(
     stream: TcpStream,
     slot: OwnedSemaphorePermit,
     acceptor: Option<Arc<Acceptor>>,
@@ -62,15 +63,15 @@ async fn begin(
         None => ServerStream::Plain(stream),
         Some(acceptor) => acceptor.accept(stream, remote).await?,
     };
-    let silence = Some(Box::pin(sleep(limits::PEER_SILENCE)));
-    Some(Ok(PeerStream { stream, silence, _slot: slot }))
+    let first_read_timeout = Some(Box::pin(sleep(limits::PEER_SILENCE)));
+    Some(Ok(PeerStream { stream, first_read_timeout, _slot: slot }))
 }
 
-/// A connection, and its slot.
+/// A connection that holds a slot.
 pub struct PeerStream {
     stream: ServerStream<TcpStream>,
-    /// The end of one that has said nothing yet: later there is HTTP/2's own keep-alive.
-    silence: Option<Pin<Box<Sleep>>>,
+    /// The timeout for the first read. After that, HTTP/2 keepalive takes over.
+    first_read_timeout: Option<Pin<Box<Sleep>>>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -86,14 +87,14 @@ impl AsyncRead for PeerStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(silence) = &mut self.silence
-            && silence.as_mut().poll(cx).is_ready()
+        if let Some(first_read_timeout) = &mut self.first_read_timeout
+            && first_read_timeout.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if read.is_ready() {
-            self.silence = None;
+            self.first_read_timeout = None;
         }
         read
     }
@@ -136,21 +137,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_too_many_is_closed_and_a_slot_comes_back() {
+    async fn excess_connection_is_closed_and_slots_are_reused() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let connect = || async { TcpStream::connect(address).await.expect("it is listened") };
+        let connect =
+            || async { TcpStream::connect(address).await.expect("the connection succeeds") };
         let mut accepted = accept(listener, None, Arc::new(Semaphore::new(1))).boxed();
 
         let _first = connect().await;
-        let slot = accepted.next().await.expect("it goes on").expect("a connection");
+        let slot = accepted.next().await.expect("the stream is open").expect("a connection");
         let mut second = connect().await;
         tokio::select! {
-            _ = accepted.next() => panic!("there was no slot"),
-            read = second.read_u8() => assert!(read.is_err(), "it is closed"),
+            _ = accepted.next() => panic!("accepted a connection without a free slot"),
+            read = second.read_u8() => assert!(read.is_err(), "the connection is closed"),
         }
         drop(slot);
         let _third = connect().await;
-        accepted.next().await.expect("it goes on").expect("a connection");
+        accepted.next().await.expect("the stream is open").expect("a connection");
     }
 }

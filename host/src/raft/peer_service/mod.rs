@@ -1,8 +1,9 @@
-//! The server side of the peer connections.
+//! The gRPC service that a member offers to its peers.
 //!
-//! Nothing of a message is looked at before its identity has been checked: openraft itself knows neither clusters nor
-//! data directories, and would take a stranger's vote. `Members` and `/version` alone are open: they change nothing, and
-//! whoever wants to join has no identity yet.
+//! Invariant: a message's identity is checked before anything else in it is used. openraft knows
+//! nothing about clusters or data directories, and would accept a vote from any sender. Only
+//! `Members` and `/version` skip the check: they are read-only, and a joining member has no
+//! identity yet.
 
 mod append;
 mod handler;
@@ -47,10 +48,10 @@ use heartbeats::Heartbeats;
 
 pub use handler::{HandlerError, PeerHandler};
 
-/// What answers the peers.
+/// The implementation of the `Peer` gRPC service.
 pub struct PeerService {
     pub raft: Raft,
-    pub confirmer: Arc<LeadershipCheck>,
+    pub leadership_check: Arc<LeadershipCheck>,
     pub elections: Arc<Elections>,
     pub heartbeats: Heartbeats,
     pub progress: Arc<MemberStatus>,
@@ -59,20 +60,20 @@ pub struct PeerService {
     pub proposals: mpsc::Sender<Vec<Proposal>>,
     pub request_timeout: Duration,
     pub views: Views,
-    /// Who this member is to its peers.
+    /// Provides this member's identity.
     pub peers: Arc<Peers>,
     pub handler: Arc<dyn PeerHandler>,
 }
 
-/// Where peers connect.
+/// A socket that peers connect to.
 #[derive(Debug)]
 pub struct PeerListener {
     pub socket: TcpListener,
-    /// None if it is without TLS.
+    /// `None` without TLS.
     pub acceptor: Option<Arc<Acceptor>>,
 }
 
-/// Serves peers on these listeners for as long as the runtime lives.
+/// Serves peers on these listeners until the runtime stops.
 ///
 /// # Errors
 /// A listener cannot be made non-blocking.
@@ -99,24 +100,25 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
         tokio::spawn(async move {
             let ended = router.serve_with_incoming(incoming).await;
             let reason = ended.err().map(|error| format!(": {error}")).unwrap_or_default();
-            progress.fail(format!("peers are not listened to any more{reason}"));
+            progress.fail(format!("the peer listener stopped{reason}"));
         });
     }
     Ok(())
 }
 
-/// The messages of peers, and `/version`, which etcd's members have here for whoever asks.
+/// Routes the peer service and `/version`, which etcd also serves on its peer port.
 fn routes(server: PeerServer<PeerService>, progress: Arc<MemberStatus>) -> Routes {
     let version = move || {
         let body = versions(progress.applied_index());
         async move { ([(CONTENT_TYPE, "application/json")], body) }
     };
-    let nothing = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
+    let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
     let peers = Routes::new(server).into_axum_router();
-    peers.route("/version", get(version)).fallback(nothing).layer(from_fn(reject_browsers)).into()
+    peers.route("/version", get(version)).fallback(not_found).layer(from_fn(reject_browsers)).into()
 }
 
-/// A web page may POST to any address without asking, and tonic would take that for a call. No peer sends `Origin`.
+/// A web page can POST to any address without a preflight, and tonic would treat that as a call.
+/// Peers never send `Origin`.
 async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::response::Response {
     if request.method() != Method::GET && request.headers().contains_key(ORIGIN) {
         return (StatusCode::FORBIDDEN, "the peer port does not serve browsers\n").into_response();
@@ -124,69 +126,70 @@ async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::r
     next.run(request).await
 }
 
-/// What a stream is answered with.
-type Answers<Answer> = Pin<Box<dyn Stream<Item = Result<Answer, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Checks who speaks. Each refusal tells the other side's operator what is wrong.
+/// Checks the sender's identity. Each rejection tells the sender's operator what is wrong.
 #[derive(Clone)]
-struct Doorkeeper {
+struct IdentityCheck {
     peers: Arc<Peers>,
     request_timeout: Duration,
 }
 
-impl Doorkeeper {
+impl IdentityCheck {
     fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
-        let identity =
-            identity.ok_or_else(|| Status::invalid_argument("the message names no sender"))?;
-        let Peers { own, progress, echoes, .. } = &*self.peers;
+        let identity = identity
+            .ok_or_else(|| Status::invalid_argument("the message has no sender identity"))?;
+        let Peers { own, progress, timestamps, .. } = &*self.peers;
         let from = identity.from_member_id;
         if identity.cluster_id != own.cluster_id {
             return Err(Status::permission_denied(format!(
-                "cluster ID mismatch: member {from:x} is of cluster {:x}, this member of {:x}; \
-                 check --initial-cluster and --initial-cluster-token of both",
+                "cluster ID mismatch: member {from:x} belongs to cluster {:x}, this member to \
+                 {:x}; check --initial-cluster and --initial-cluster-token on both",
                 identity.cluster_id, own.cluster_id
             )));
         }
         if identity.to_member_id != own.member_id {
             return Err(Status::permission_denied(format!(
-                "member {from:x} looks for member {:x} here, but this is {:x}; check the peer URLs",
+                "member {from:x} expected member {:x} at this address, but this is {:x}; check \
+                 the peer URLs",
                 identity.to_member_id, own.member_id
             )));
         }
         if from == own.member_id {
             return Err(Status::permission_denied(
-                "this member does not talk to itself; check the peer URLs",
+                "this member connected to itself; check the peer URLs",
             ));
         }
         if progress.applied_membership().removed.contains(&from) {
-            // No other refusal has this code: see `PeerError::expulsion`.
+            // No other rejection uses this code: see `PeerError::eviction`.
             return Err(Status::not_found(format!(
                 "member {from:x} has been permanently removed from the cluster"
             )));
         }
-        // A member that is not known may be new: it can lead before this member has heard of it.
+        // An unknown member may be new: it can become leader before this member learns of it.
         if let Some(member) = progress.membership().get_node(&from) {
             let known = &member.attributes().data_incarnation;
             if !known.is_empty() && *known != identity.data_incarnation {
                 return Err(Status::data_loss(format!(
-                    "member {from:x} has lost its data since it joined, and with it what it voted and \
-                     acknowledged; remove it from the cluster and add it as a new member"
+                    "member {from:x} has lost its data since it joined, including its votes and \
+                     acknowledged entries; remove it from the cluster and add it as a new member"
                 )));
             }
         }
-        echoes.hear(from, identity.clock_ms);
+        timestamps.hear(from, identity.clock_ms);
         Ok(from)
     }
 
-    /// How long whoever wants something done by this message still waits for it; none if nobody can be.
-    fn patience(&self, identity: Option<&pb::Identity>) -> Option<Duration> {
-        let age = self.peers.echoes.age(identity?.heard_clock_ms);
+    /// The time left before the client behind this message times out. `None` if it may have
+    /// already.
+    fn time_left(&self, identity: Option<&pb::Identity>) -> Option<Duration> {
+        let age = self.peers.timestamps.age(identity?.heard_clock_ms);
         self.request_timeout.checked_sub(age)
     }
 }
 
 fn invalid(error: DecodeError) -> Status {
-    Status::invalid_argument(format!("the message {error}"))
+    Status::invalid_argument(format!("cannot decode the message: {error}"))
 }
 
 fn stopped(error: impl std::fmt::Display) -> Status {
@@ -209,45 +212,45 @@ fn vote_response(response: openraft::raft::VoteResponse<TypeConfig>) -> pb::Vote
     }
 }
 
-/// What a follower's clients want done, each for as long as it is waited for.
-fn proposals_from_pb(message: pb::ProposeRequest, patience: Duration) -> Vec<Proposal> {
+/// Decodes forwarded commands. Each deadline is the command's own timeout, capped at `time_left`.
+fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Vec<Proposal> {
     let now = Instant::now();
     let timeouts = message.timeouts_ms.into_iter().map(|ms| Duration::from_millis(ms.into()));
-    // Of an earlier version's commands nobody says how long they are waited for.
-    let timeouts = timeouts.chain(std::iter::repeat(patience));
+    // Older versions send no timeouts.
+    let timeouts = timeouts.chain(std::iter::repeat(time_left));
     let proposal = |(command, timeout): (_, Duration)| Proposal {
         command: types::command_from_pb(command),
-        deadline: now + timeout.min(patience),
+        deadline: now + timeout.min(time_left),
     };
     message.commands.into_iter().zip(timeouts).map(proposal).collect()
 }
 
 impl PeerService {
-    fn doorkeeper(&self) -> Doorkeeper {
-        Doorkeeper { peers: self.peers.clone(), request_timeout: self.request_timeout }
+    fn identity_check(&self) -> IdentityCheck {
+        IdentityCheck { peers: self.peers.clone(), request_timeout: self.request_timeout }
     }
 
-    /// Whether others may take this member's state for the cluster's.
+    /// Whether this member leads and is in service, so that its state is authoritative.
     fn serves_as_leader(&self) -> bool {
         self.raft.is_leader() && self.progress.out_of_service().is_none()
     }
 
-    /// The same, as a quorum has confirmed it.
+    /// Like `serves_as_leader`, but confirmed by a quorum.
     async fn confirm(&self) -> Option<ReadState> {
-        if self.serves_as_leader() { self.confirmer.confirm().await } else { None }
+        if self.serves_as_leader() { self.leadership_check.confirm().await } else { None }
     }
 
     fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
-        self.doorkeeper().admit(identity)
+        self.identity_check().admit(identity)
     }
 }
 
 #[tonic::async_trait]
 impl Peer for PeerService {
-    type AppendStream = Answers<pb::AppendResponse>;
-    type FetchSnapshotStream = Answers<pb::SnapshotRequest>;
-    type ProposeStream = Answers<pb::ProposeResponse>;
-    type ReadIndexStream = Answers<pb::ReadIndexResponse>;
+    type AppendStream = ResponseStream<pb::AppendResponse>;
+    type FetchSnapshotStream = ResponseStream<pb::SnapshotRequest>;
+    type ProposeStream = ResponseStream<pb::ProposeResponse>;
+    type ReadIndexStream = ResponseStream<pb::ReadIndexResponse>;
 
     async fn append(
         &self,
@@ -288,7 +291,9 @@ impl Peer for PeerService {
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?.and_then(|message| message.part);
         let Some(pb::snapshot_request::Part::Header(header)) = first else {
-            return Err(Status::invalid_argument("a snapshot begins with its header"));
+            return Err(Status::invalid_argument(
+                "the snapshot stream does not start with a header",
+            ));
         };
         let from = self.admit(header.identity.as_ref())?;
         let received =
@@ -348,12 +353,13 @@ impl Peer for PeerService {
         request: Request<pb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let from = self.admit(request.into_inner().identity.as_ref())?;
-        // A follower's state will do for a repair: the leader may be the damaged member, or there may be none.
-        if let Some(why) = self.progress.out_of_service() {
-            return Err(Status::failed_precondition(why.to_string()));
+        // Followers serve this too: the leader may be the damaged member, or there may be no
+        // leader.
+        if let Some(reason) = self.progress.out_of_service() {
+            return Err(Status::failed_precondition(reason.to_string()));
         }
         let snapshot = snapshot_of(self.views.latest()).map_err(stopped)?;
-        let snapshot = snapshot.ok_or_else(|| stopped("nothing was applied yet"))?;
+        let snapshot = snapshot.ok_or_else(|| stopped("no entry has been applied yet"))?;
         let vote = self.raft.metrics().borrow_watched().vote;
         let identity = self.peers.identity(from);
         let (parts, report) =
@@ -378,7 +384,7 @@ impl Peer for PeerService {
             message.to_member_id,
             types::optional_log_id_from_pb(message.last_log_id).map_err(invalid)?,
         );
-        // Whoever takes over waits until its log is on disk.
+        // The transferee waits until its log is on disk.
         self.log_pace.hurry();
         let answer = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
         let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
@@ -389,51 +395,52 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
-        let doorkeeper = self.doorkeeper();
+        let identity_check = self.identity_check();
         let (progress, proposals) = (self.progress.clone(), self.proposals.clone());
         let election_timeout = self.peers.election_timeout;
-        let answers = request.into_inner().and_then(move |message| {
-            let patience = doorkeeper
+        let responses = request.into_inner().and_then(move |message| {
+            let time_left = identity_check
                 .admit(message.identity.as_ref())
-                .map(|_| doorkeeper.patience(message.identity.as_ref()));
-            // Otherwise they wait at the follower, which knows whether their clients still do.
+                .map(|_| identity_check.time_left(message.identity.as_ref()));
+            // Rejected proposals wait at the follower, which knows whether their clients are still
+            // there.
             let is_leader =
                 progress.is_leader() && progress.leader_id_within(election_timeout * 2).is_some();
             let proposals = proposals.clone();
             async move {
-                let patience = patience?.filter(|_| is_leader);
-                if let Some(patience) = patience {
-                    let batch = proposals_from_pb(message, patience);
+                let time_left = time_left?.filter(|_| is_leader);
+                if let Some(time_left) = time_left {
+                    let batch = proposals_from_pb(message, time_left);
                     proposals.send(batch).await.map_err(stopped)?;
                 }
-                Ok(pb::ProposeResponse { accepted: patience.is_some() })
+                Ok(pb::ProposeResponse { accepted: time_left.is_some() })
             }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn read_index(
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<Self::ReadIndexStream>, Status> {
-        let doorkeeper = self.doorkeeper();
-        let (raft, confirmer) = (self.raft.clone(), self.confirmer.clone());
-        let answers = request.into_inner().and_then(move |message| {
-            let admitted = doorkeeper.admit(message.identity.as_ref());
-            let (is_leader, confirmer) = (raft.is_leader(), confirmer.clone());
+        let identity_check = self.identity_check();
+        let (raft, leadership_check) = (self.raft.clone(), self.leadership_check.clone());
+        let responses = request.into_inner().and_then(move |message| {
+            let admitted = identity_check.admit(message.identity.as_ref());
+            let (is_leader, leadership_check) = (raft.is_leader(), leadership_check.clone());
             async move {
                 admitted?;
-                let confirmed = if is_leader { confirmer.confirm().await } else { None };
+                let confirmed = if is_leader { leadership_check.confirm().await } else { None };
                 Ok(pb::ReadIndexResponse {
                     confirmed: confirmed.is_some(),
                     index: confirmed.map_or(0, |confirmed| confirmed.index),
                 })
             }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
-    /// Whoever keeps the leases' time answers, once it is certain that this member leads.
+    /// Passes the request to the lessor, once a quorum has confirmed that this member leads.
     async fn lease_times(
         &self,
         request: Request<pb::LeaseTimesRequest>,
@@ -458,7 +465,7 @@ impl Peer for PeerService {
         let member = message.member.ok_or_else(|| invalid(DecodeError::Missing("member")))?;
         let (id, member) = types::member_from_pb(member);
         if id != from {
-            return Err(Status::permission_denied("a member publishes itself and no other"));
+            return Err(Status::permission_denied("a member can only publish its own attributes"));
         }
         let accepted = self.membership.set_attributes(id, member).await;
         Ok(Response::new(pb::PublishResponse { accepted }))
@@ -470,12 +477,12 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::ChangeMembershipResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        let Some(patience) = self.doorkeeper().patience(message.identity.as_ref()) else {
+        let Some(time_left) = self.identity_check().time_left(message.identity.as_ref()) else {
             return Ok(Response::new(change_messages::attempt_to_pb(Attempt::NotNow)));
         };
         let change = message.change.ok_or_else(|| invalid(DecodeError::Missing("change")))?;
         let change = change_messages::change_from_pb(change);
-        let attempt = tokio::time::timeout(patience, self.membership.change(&change));
+        let attempt = tokio::time::timeout(time_left, self.membership.change(&change));
         let attempt = attempt.await.unwrap_or(Attempt::Unknown);
         Ok(Response::new(change_messages::attempt_to_pb(attempt)))
     }

@@ -1,11 +1,14 @@
-//! When proposals are worth sending: Nagle's algorithm (RFC 896) with a bound of time.
+//! Batches proposals, using Nagle's algorithm (RFC 896) with a time limit.
 //!
-//! A batch costs the log an fsync, every member a transaction and an instance of the machine, and each pair of members a
-//! message, however few commands it has. So what comes while earlier batches are under way waits until it is as much as
-//! they are together, or for some time. A client that is alone never waits; many clients have two batches under way at any
-//! time, so neither the disk nor the processors rest. How long it waits at most grows with what is under way: a few commands
-//! are soon answered, unless the network is slow, where waiting would not help; a thousand clients wait for the processors,
-//! which larger batches relieve by a seventh.
+//! However few commands it has, a batch costs one fsync, one transaction and one state machine
+//! instance per member, and one message per pair of members. So proposals that arrive while earlier
+//! batches are in flight wait until they are as many as those in flight, or until a timeout. A
+//! single client never waits. Many clients keep two batches in flight, so that both the disk and
+//! the CPUs stay busy.
+//!
+//! The timeout grows with the number in flight. A few commands complete quickly unless the network
+//! is slow, and then waiting would not help. A thousand clients are CPU-bound, and larger batches
+//! save a seventh of the CPU time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,27 +21,27 @@ use crate::raft::types::Proposal;
 
 /// The proposals that have not been sent yet.
 #[derive(Default)]
-pub struct Gathering {
+pub struct Batcher {
     proposals: Vec<Proposal>,
     since: Option<Instant>,
     batches: Arc<Batches>,
 }
 
-/// The batches that are under way.
+/// The batches in flight.
 #[derive(Default)]
 struct Batches {
-    /// The proposals in them.
+    /// Their total number of proposals.
     proposals: AtomicUsize,
     ended: Notify,
 }
 
-/// A batch of so many proposals on its way, until this is dropped.
-pub struct UnderWay {
+/// Counts a batch as in flight until dropped.
+pub struct InFlightBatch {
     batches: Arc<Batches>,
     proposals: usize,
 }
 
-impl Gathering {
+impl Batcher {
     pub fn add(&mut self, proposals: Vec<Proposal>, now: Instant) {
         if proposals.is_empty() {
             return;
@@ -51,34 +54,35 @@ impl Gathering {
         }
     }
 
-    /// What there is, if it is worth sending.
+    /// Takes the pending proposals if they are due to be sent.
     pub fn take(&mut self, now: Instant) -> Option<Vec<Proposal>> {
         let since = self.since?;
-        let under_way = self.batches.proposals.load(Ordering::Acquire);
-        let is_due = self.proposals.len() >= under_way.min(limits::GATHERED_PROPOSALS)
-            || now.saturating_duration_since(since) >= patience(under_way);
+        let in_flight = self.batches.proposals.load(Ordering::Acquire);
+        let is_due = self.proposals.len() >= in_flight.min(limits::GATHERED_PROPOSALS)
+            || now.saturating_duration_since(since) >= max_delay(in_flight);
         is_due.then(|| {
             self.since = None;
             std::mem::take(&mut self.proposals)
         })
     }
 
-    /// Whether nothing waits here, and no batch is in flight.
+    /// Whether no proposal is pending or in flight.
     pub fn is_empty(&self) -> bool {
         self.proposals.is_empty() && self.batches.proposals.load(Ordering::Acquire) == 0
     }
 
-    /// Counts a batch of so many proposals.
-    pub fn sent(&self, proposals: usize) -> UnderWay {
+    /// Registers a batch of this size as in flight.
+    pub fn sent(&self, proposals: usize) -> InFlightBatch {
         self.batches.proposals.fetch_add(proposals, Ordering::AcqRel);
-        UnderWay { batches: self.batches.clone(), proposals }
+        InFlightBatch { batches: self.batches.clone(), proposals }
     }
 
-    /// Waits until time alone makes it worth sending what there is, or a batch has ended; for ever while there is nothing.
+    /// Waits until the pending proposals time out or a batch completes. Never returns while none is
+    /// pending.
     pub async fn changed(&self) {
         let Some(since) = self.since else { return std::future::pending().await };
-        let under_way = self.batches.proposals.load(Ordering::Acquire);
-        let due_at = tokio::time::Instant::from_std(since + patience(under_way));
+        let in_flight = self.batches.proposals.load(Ordering::Acquire);
+        let due_at = tokio::time::Instant::from_std(since + max_delay(in_flight));
         tokio::select! {
             () = self.batches.ended.notified() => {}
             () = tokio::time::sleep_until(due_at) => {}
@@ -86,16 +90,16 @@ impl Gathering {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightBatch {
     fn drop(&mut self) {
         self.batches.proposals.fetch_sub(self.proposals, Ordering::AcqRel);
         self.batches.ended.notify_one();
     }
 }
 
-/// How long proposals may wait for others while so many are under way.
-fn patience(under_way: usize) -> Duration {
-    let longer = under_way as f64 / limits::GATHER_UNHURRIED as f64;
+/// How long pending proposals may wait while `in_flight` others are in flight.
+fn max_delay(in_flight: usize) -> Duration {
+    let longer = in_flight as f64 / limits::GATHER_UNHURRIED as f64;
     limits::GATHER_TIME.mul_f64(1.0 + longer).min(limits::GATHER_TIME_MOST)
 }
 
@@ -111,72 +115,72 @@ mod tests {
         std::iter::repeat_with(proposal).take(count).collect()
     }
 
-    fn taken(gathering: &mut Gathering, now: Instant) -> Option<usize> {
-        gathering.take(now).map(|batch| batch.len())
+    fn taken(batcher: &mut Batcher, now: Instant) -> Option<usize> {
+        batcher.take(now).map(|batch| batch.len())
     }
 
     #[test]
-    fn a_client_that_is_alone_does_not_wait() {
+    fn single_client_does_not_wait() {
         let now = Instant::now();
-        let mut gathering = Gathering::default();
-        assert_eq!(taken(&mut gathering, now), None, "there is nothing");
-        gathering.add(proposals(1, now), now);
-        assert_eq!(taken(&mut gathering, now), Some(1));
-        drop(gathering.sent(1));
-        gathering.add(proposals(1, now), now);
-        assert_eq!(taken(&mut gathering, now), Some(1), "the batch before has ended");
+        let mut batcher = Batcher::default();
+        assert_eq!(taken(&mut batcher, now), None, "nothing is pending");
+        batcher.add(proposals(1, now), now);
+        assert_eq!(taken(&mut batcher, now), Some(1));
+        drop(batcher.sent(1));
+        batcher.add(proposals(1, now), now);
+        assert_eq!(taken(&mut batcher, now), Some(1), "the previous batch has completed");
     }
 
     #[test]
-    fn what_comes_while_a_batch_is_under_way_goes_together() {
+    fn proposals_accumulate_while_a_batch_is_in_flight() {
         let now = Instant::now();
-        let mut gathering = Gathering::default();
-        let under_way = gathering.sent(4);
-        gathering.add(proposals(1, now), now);
-        gathering.add(proposals(2, now), now + limits::GATHER_TIME / 2);
-        assert_eq!(taken(&mut gathering, now + limits::GATHER_TIME / 2), None);
-        drop(under_way);
-        assert_eq!(taken(&mut gathering, now + limits::GATHER_TIME / 2), Some(3));
+        let mut batcher = Batcher::default();
+        let in_flight = batcher.sent(4);
+        batcher.add(proposals(1, now), now);
+        batcher.add(proposals(2, now), now + limits::GATHER_TIME / 2);
+        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME / 2), None);
+        drop(in_flight);
+        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME / 2), Some(3));
     }
 
     #[test]
-    fn as_many_as_are_under_way_do_not_wait() {
+    fn batch_is_sent_once_it_matches_the_number_in_flight() {
         let now = Instant::now();
-        let mut gathering = Gathering::default();
-        let _under_way = gathering.sent(4);
-        gathering.add(proposals(4, now), now);
-        assert_eq!(taken(&mut gathering, now), Some(4));
-        let _more = gathering.sent(1_000_000);
-        gathering.add(proposals(limits::GATHERED_PROPOSALS, now), now);
-        assert_eq!(taken(&mut gathering, now), Some(limits::GATHERED_PROPOSALS));
+        let mut batcher = Batcher::default();
+        let _in_flight = batcher.sent(4);
+        batcher.add(proposals(4, now), now);
+        assert_eq!(taken(&mut batcher, now), Some(4));
+        let _more = batcher.sent(1_000_000);
+        batcher.add(proposals(limits::GATHERED_PROPOSALS, now), now);
+        assert_eq!(taken(&mut batcher, now), Some(limits::GATHERED_PROPOSALS));
     }
 
     #[test]
-    fn the_more_are_under_way_the_longer_the_others_wait() {
+    fn delay_grows_with_the_number_in_flight() {
         let now = Instant::now();
-        let mut gathering = Gathering::default();
-        let _under_way = gathering.sent(limits::GATHER_UNHURRIED);
-        gathering.add(proposals(1, now), now);
-        assert_eq!(taken(&mut gathering, now + limits::GATHER_TIME), None);
-        assert_eq!(taken(&mut gathering, now + limits::GATHER_TIME * 2), Some(1));
-        let _more = gathering.sent(1_000_000);
-        gathering.add(proposals(1, now), now);
-        assert_eq!(taken(&mut gathering, now + limits::GATHER_TIME * 2), None);
-        assert_eq!(taken(&mut gathering, now + limits::GATHER_TIME_MOST), Some(1));
+        let mut batcher = Batcher::default();
+        let _in_flight = batcher.sent(limits::GATHER_UNHURRIED);
+        batcher.add(proposals(1, now), now);
+        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME), None);
+        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME * 2), Some(1));
+        let _more = batcher.sent(1_000_000);
+        batcher.add(proposals(1, now), now);
+        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME * 2), None);
+        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME_MOST), Some(1));
     }
 
     #[tokio::test]
-    async fn the_end_of_a_batch_and_the_time_are_told() {
+    async fn changed_wakes_on_batch_completion_and_on_timeout() {
         let now = Instant::now();
-        let mut gathering = Gathering::default();
-        let under_way = gathering.sent(2);
-        gathering.add(proposals(1, now), now + Duration::from_secs(3_600));
-        drop(under_way);
-        gathering.changed().await;
-        assert!(gathering.take(now).is_some());
-        let _under_way = gathering.sent(2);
-        gathering.add(proposals(1, now), now);
-        gathering.changed().await;
+        let mut batcher = Batcher::default();
+        let in_flight = batcher.sent(2);
+        batcher.add(proposals(1, now), now + Duration::from_secs(3_600));
+        drop(in_flight);
+        batcher.changed().await;
+        assert!(batcher.take(now).is_some());
+        let _in_flight = batcher.sent(2);
+        batcher.add(proposals(1, now), now);
+        batcher.changed().await;
         assert!(now.elapsed() >= limits::GATHER_TIME);
     }
 }

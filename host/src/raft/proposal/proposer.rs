@@ -1,9 +1,11 @@
-//! Brings proposals into the log: here when this member leads, through the leader when it does not.
+//! Appends proposals to the log if this member leads, and forwards them to the leader otherwise.
 //!
-//! A command is tried again only while it is certain that no log has it. As soon as a peer may have taken it in, its
-//! waiter gets the outcome from the apply thread, or an error that says that the outcome is unknown: so nothing is
-//! ever applied twice. Nor does one outlive its waiter: after the deadline that it came with it is proposed nowhere,
-//! and it is not retried once its client has left.
+//! Invariants:
+//! - No command is applied twice. It is retried only while it is certain that no log has it. Once a
+//!   peer may have accepted it, its waiter gets either the outcome from the apply thread or an
+//!   error that means "outcome unknown".
+//! - No command outlives its waiter. It is never proposed after its deadline, and is not retried
+//!   once its client is gone.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,8 +17,8 @@ use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::batcher::{Gathering, UnderWay};
-use super::retry_queue::Parked;
+use super::batcher::{Batcher, InFlightBatch};
+use super::retry_queue::RetryQueue;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::error::ProposeError;
 use crate::raft::handle::RaftHandles;
@@ -25,38 +27,40 @@ use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{Command, Proposal, TypeConfig};
 
-/// How often a member that is stopping checks whether it still holds proposals.
+/// How often a stopping member checks whether it still holds proposals.
 const DRAIN_POLL: Duration = Duration::from_millis(2);
 
-/// What went wrong with a command that was handed to openraft.
+/// Why a command failed after it was passed to openraft or to the leader.
 #[derive(Debug)]
 pub enum Failure {
-    /// No log has it.
-    NotTaken(Proposal),
-    /// It was in this member's log, and another leader's log replaced it. It may have been committed before.
+    /// No log has it, so it can be retried.
+    NotAccepted(Proposal),
+    /// It was in this member's log until another leader's entries replaced it. It may have been
+    /// committed first.
     Unknown(Command),
 }
 
 impl Failure {
-    /// Success needs no telling: the outcome takes its own way back, from the apply thread.
-    fn of_write(proposal: Proposal, result: WriteResult<TypeConfig>) -> Option<Self> {
+    /// Returns `None` on success, because the apply thread delivers the outcome.
+    fn from_write(proposal: Proposal, result: WriteResult<TypeConfig>) -> Option<Self> {
         match result {
             Ok(_) => None,
-            Err(ClientWriteError::ForwardToLeader(_)) => Some(Self::NotTaken(proposal)),
+            Err(ClientWriteError::ForwardToLeader(_)) => Some(Self::NotAccepted(proposal)),
             Err(_) => Some(Self::Unknown(proposal.command)),
         }
     }
 }
 
-/// The task that proposes. It runs on the raft runtime.
+/// The proposing task. Runs on the Raft runtime.
 pub struct Proposer<R> {
     pub raft: Raft,
     pub peers: Arc<Peers>,
     pub progress: Arc<MemberStatus>,
     pub clock: Arc<ReplicatedClock>,
     pub shards: Arc<RaftHandles<R>>,
-    /// How long a leader may be silent, or a quorum if this member leads, before nothing is proposed to it any more.
-    pub leader_patience: Duration,
+    /// Proposing pauses after this long without contact with the leader (on the leader, with a
+    /// quorum).
+    pub leader_timeout: Duration,
 }
 
 impl<R: Send + 'static> Proposer<R> {
@@ -66,19 +70,19 @@ impl<R: Send + 'static> Proposer<R> {
         mut proposals: mpsc::Receiver<Vec<Proposal>>,
         mut drains: mpsc::Receiver<oneshot::Sender<()>>,
     ) {
-        // Each is a command that somebody waits for, here or where it was forwarded from: of each client runtime of the
-        // cluster there are no more than `limits::PROPOSALS_PER_SHARD`.
+        // Bounded in effect: each failure has a waiter on some member, and every client runtime
+        // limits its waiters (`Waiters::is_full`).
         let (failures, mut failed) = mpsc::unbounded_channel();
         let forwards = Arc::new(Semaphore::new(limits::FORWARDED_BATCHES));
-        let mut parked = Parked::default();
-        let mut gathering = Gathering::default();
+        let mut retries = RetryQueue::default();
+        let mut batcher = Batcher::default();
         let mut drain: Option<oneshot::Sender<()>> = None;
         loop {
             let is_drained = |_: &mut _| {
                 proposals.is_empty()
                     && failed.is_empty()
-                    && parked.is_empty()
-                    && gathering.is_empty()
+                    && retries.is_empty()
+                    && batcher.is_empty()
             };
             if let Some(drained) = drain.take_if(is_drained) {
                 // The caller may have timed out.
@@ -91,11 +95,11 @@ impl<R: Send + 'static> Proposer<R> {
                     None => return,
                 },
                 Some(failure) = failed.recv() => failures_now.push(failure),
-                () = parked.rested() => {
-                    received = parked.take();
+                () = retries.retry_due() => {
+                    received = retries.take();
                     received.retain(|proposal| !self.shards.forget_if_abandoned(proposal.command.origin));
                 }
-                () = gathering.changed() => {}
+                () = batcher.changed() => {}
                 Some(request) = drains.recv() => drain = Some(request),
                 () = async { tokio::time::sleep(DRAIN_POLL).await }, if drain.is_some() => {}
             }
@@ -107,29 +111,29 @@ impl<R: Send + 'static> Proposer<R> {
             }
             let now = Instant::now();
             if !failures_now.is_empty() {
-                self.park(self.not_taken(failures_now), &mut parked, now);
+                self.queue_retries(self.retryable(failures_now), &mut retries, now);
             }
-            gathering.add(received, now);
-            let Some(mut batch) = gathering.take(now) else { continue };
+            batcher.add(received, now);
+            let Some(mut batch) = batcher.take(now) else { continue };
             batch.retain(|proposal| proposal.deadline > now);
-            let under_way = gathering.sent(batch.len());
-            let unsent = self.route(batch, under_way, &failures, &forwards).await;
-            self.park(unsent, &mut parked, now);
+            let in_flight = batcher.sent(batch.len());
+            let unsent = self.route(batch, in_flight, &failures, &forwards).await;
+            self.queue_retries(unsent, &mut retries, now);
         }
     }
 
-    /// Sends the batch where it can be proposed. What comes back could not be sent anywhere yet.
+    /// Appends or forwards the batch. Returns the proposals that could not be sent yet.
     async fn route(
         &self,
         batch: Vec<Proposal>,
-        under_way: UnderWay,
+        in_flight: InFlightBatch,
         failures: &mpsc::UnboundedSender<Failure>,
         forwards: &Arc<Semaphore>,
     ) -> Vec<Proposal> {
-        let leader_id = self.progress.leader_id_within(self.leader_patience);
+        let leader_id = self.progress.leader_id_within(self.leader_timeout);
         let Some(leader_id) = leader_id.filter(|_| !batch.is_empty()) else { return batch };
         if leader_id == self.peers.own_id() && self.raft.is_leader() {
-            self.propose(batch, under_way, failures).await;
+            self.propose(batch, in_flight, failures).await;
             return Vec::new();
         }
         if leader_id == self.peers.own_id() {
@@ -141,10 +145,11 @@ impl<R: Send + 'static> Proposer<R> {
         let latest = batch.iter().map(|proposal| proposal.deadline).max();
         let latest = latest.unwrap_or_else(Instant::now);
         tokio::spawn(async move {
-            // By then nobody waits for any of them: a leader that hangs must not keep the permit from the next one.
+            // By then all waiters have timed out. A hung leader must not hold a permit that its
+            // successor needs.
             let forwarding = forward(&peers, &shards, leader_id, batch, &failures);
             drop(tokio::time::timeout_at(latest.into(), forwarding).await);
-            drop((permit, under_way));
+            drop((permit, in_flight));
         });
         Vec::new()
     }
@@ -152,72 +157,73 @@ impl<R: Send + 'static> Proposer<R> {
     async fn propose(
         &self,
         batch: Vec<Proposal>,
-        under_way: UnderWay,
+        in_flight: InFlightBatch,
         failures: &mpsc::UnboundedSender<Failure>,
     ) {
-        let under_way = Arc::new(under_way);
+        let in_flight = Arc::new(in_flight);
         let time_ms = self.clock.now_ms();
         let mut rest = batch;
         while !rest.is_empty() {
-            let behind = rest.split_off(chunk_length(&rest));
+            let remainder = rest.split_off(chunk_length(&rest));
             let command = |proposal: &Proposal| Command { time_ms, ..proposal.command.clone() };
             let commands: Vec<Command> = rest.iter().map(command).collect();
-            // openraft runs its whole engine once a message: so one message for all, not one each.
+            // openraft runs its whole engine once per message, so send all commands in one.
             let Ok(results) = self.raft.client_write_many(commands).await else {
-                // openraft has stopped; `node` ends the process, and says why.
+                // openraft has stopped. `Consensus::follow_metrics` reports the reason.
                 return;
             };
-            tokio::spawn(report_failures(rest, results, failures.clone(), under_way.clone()));
-            rest = behind;
+            tokio::spawn(report_failures(rest, results, failures.clone(), in_flight.clone()));
+            rest = remainder;
         }
     }
 
-    /// What no log has, of what has failed. The waiters of the rest are told.
-    fn not_taken(&self, failures: Vec<Failure>) -> Vec<Proposal> {
-        let (mut not_taken, mut unknown) = (Vec::new(), Vec::new());
+    /// Returns the proposals that can be retried, and fails the waiters of the others.
+    fn retryable(&self, failures: Vec<Failure>) -> Vec<Proposal> {
+        let (mut retryable, mut unknown) = (Vec::new(), Vec::new());
         for failure in failures {
             match failure {
-                Failure::NotTaken(proposal) => not_taken.push(proposal),
+                Failure::NotAccepted(proposal) => retryable.push(proposal),
                 Failure::Unknown(command) => unknown.push(command.origin),
             }
         }
         self.shards.fail(unknown, ProposeError::LeaderLost);
-        not_taken
+        retryable
     }
 
-    /// Keeps proposals until they can be tried again. Those for one term are not: others of that term may have come into
-    /// the log meanwhile, before which they were handed over.
-    fn park(&self, proposals: Vec<Proposal>, parked: &mut Parked, now: Instant) {
+    /// Queues proposals for a retry. Those restricted to one term fail instead: later commands of
+    /// that term may already be in the log, so a retry would reorder them.
+    fn queue_retries(&self, proposals: Vec<Proposal>, retries: &mut RetryQueue, now: Instant) {
         if proposals.is_empty() {
             return;
         }
-        let (of_one_term, proposals): (Vec<_>, Vec<_>) =
+        let (term_bound, proposals): (Vec<_>, Vec<_>) =
             proposals.into_iter().partition(|proposal| proposal.command.only_in_term != 0);
-        let origins = of_one_term.iter().map(|proposal| proposal.command.origin);
+        let origins = term_bound.iter().map(|proposal| proposal.command.origin);
         self.shards.fail(origins, ProposeError::TermOver);
-        let refused = parked.add(proposals, now);
-        self.shards.fail(refused.late, ProposeError::NotProposed);
-        self.shards.fail(refused.without_room, ProposeError::TooManyRequests);
+        let rejected = retries.add(proposals, now);
+        self.shards.fail(rejected.late, ProposeError::NotProposed);
+        self.shards.fail(rejected.without_room, ProposeError::TooManyRequests);
     }
 }
 
-/// Gives back the commands of one message that came to nothing; they may still be worth another try.
+/// Reports the failed commands of one openraft message back to the proposer.
 async fn report_failures(
     proposals: Vec<Proposal>,
     mut results: BoxStream<'static, Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>,
     failures: mpsc::UnboundedSender<Failure>,
-    _under_way: Arc<UnderWay>,
+    _in_flight: Arc<InFlightBatch>,
 ) {
     for proposal in proposals {
-        // Without results openraft has stopped, and the waiters are told so.
+        // The results end when openraft stops. The waiters are notified separately.
         let Some(Ok(result)) = results.next().await else { return };
-        if let Some(failure) = Failure::of_write(proposal, result) {
+        if let Some(failure) = Failure::from_write(proposal, result) {
             drop(failures.send(failure));
         }
     }
 }
 
-/// Hands a batch to the leader. Proposals that it certainly did not take in are returned as failures to be retried.
+/// Forwards a batch to the leader. Proposals that it certainly did not accept are reported for a
+/// retry.
 async fn forward<R: Send + 'static>(
     peers: &Peers,
     shards: &RaftHandles<R>,
@@ -245,11 +251,11 @@ async fn forward<R: Send + 'static>(
 
 fn retry_later(batch: Vec<Proposal>, failures: &mpsc::UnboundedSender<Failure>) {
     for proposal in batch {
-        drop(failures.send(Failure::NotTaken(proposal)));
+        drop(failures.send(Failure::NotAccepted(proposal)));
     }
 }
 
-/// How many of the commands fit into one message; at least one.
+/// The number of commands that fit in one message, at least one.
 fn chunk_length(batch: &[Proposal]) -> usize {
     let mut bytes = 0;
     let fits = |proposal: &&Proposal| {

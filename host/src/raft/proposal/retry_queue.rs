@@ -1,7 +1,7 @@
-//! Commands that no log has, and that nobody can take now: there is no leader, or it has lost its quorum.
+//! Holds commands that no log has accepted, while there is no leader or the leader has no quorum.
 //!
-//! They wait no longer than their waiters do, who are told of it and may have written something else since; and no more of
-//! them than `limits::PARKED_PROPOSALS_BYTES`.
+//! A command never stays past its deadline, because its client may write something newer after the
+//! timeout. The queue holds at most `limits::PARKED_PROPOSALS_BYTES`.
 
 use std::time::{Duration, Instant};
 
@@ -9,58 +9,59 @@ use instar_config::limits;
 
 use crate::raft::types::{Proposal, ProposalId};
 
-/// How long they rest before they are tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Whoever waits no longer than this is told that no log has his command, before he gives up without knowing.
-const GIVEN_UP_BEFORE: Duration = Duration::from_millis(50);
+/// A command this close to its deadline fails as not proposed, so that its client gets a definite
+/// answer instead of a timeout.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 
-/// Whose commands are not kept.
+/// The commands that were not queued.
 #[derive(Default)]
-pub struct Refused {
-    /// There is no time left to try them again.
+pub struct Rejected {
+    /// Too close to their deadline for a retry.
     pub late: Vec<ProposalId>,
     pub without_room: Vec<ProposalId>,
 }
 
 #[derive(Default)]
-pub struct Parked {
+pub struct RetryQueue {
     proposals: Vec<Proposal>,
     bytes: usize,
     retry_at: Option<Instant>,
 }
 
-impl Parked {
-    /// Adds those that somebody still waits for long enough. Gives back who has to be told that his is not kept.
-    pub fn add(&mut self, proposals: impl IntoIterator<Item = Proposal>, now: Instant) -> Refused {
-        let mut refused = Refused::default();
+impl RetryQueue {
+    /// Queues the proposals that have time left and fit. Returns the others, whose waiters must be
+    /// notified.
+    pub fn add(&mut self, proposals: impl IntoIterator<Item = Proposal>, now: Instant) -> Rejected {
+        let mut rejected = Rejected::default();
         for proposal in proposals {
-            if proposal.deadline <= now + GIVEN_UP_BEFORE {
-                refused.late.push(proposal.command.origin);
+            if proposal.deadline <= now + DEADLINE_MARGIN {
+                rejected.late.push(proposal.command.origin);
                 continue;
             }
             let bytes = size_of::<Proposal>() + proposal.command.request.len();
             if self.bytes + bytes > limits::PARKED_PROPOSALS_BYTES {
-                refused.without_room.push(proposal.command.origin);
+                rejected.without_room.push(proposal.command.origin);
                 continue;
             }
             self.bytes += bytes;
             self.proposals.push(proposal);
             self.retry_at.get_or_insert(now + RETRY_DELAY);
         }
-        refused
+        rejected
     }
 
     pub fn is_empty(&self) -> bool {
         self.proposals.is_empty()
     }
 
-    /// All of them, to be tried again.
+    /// Removes all proposals, for a retry.
     pub fn take(&mut self) -> Vec<Proposal> {
         std::mem::take(self).proposals
     }
 
-    /// Waits until they have rested; for ever while there are none.
-    pub async fn rested(&self) {
+    /// Waits until a retry is due. Never returns while the queue is empty.
+    pub async fn retry_due(&self) {
         match self.retry_at {
             Some(retry_at) => tokio::time::sleep_until(retry_at.into()).await,
             None => std::future::pending().await,
@@ -80,42 +81,42 @@ mod tests {
         Proposal { command: Command { origin, request, ..Command::default() }, deadline }
     }
 
-    fn parked(parked: &mut Parked) -> Vec<u64> {
-        parked.take().iter().map(|proposal| proposal.command.origin.request_id).collect()
+    fn queued(queued: &mut RetryQueue) -> Vec<u64> {
+        queued.take().iter().map(|proposal| proposal.command.origin.request_id).collect()
     }
 
     fn ids(origins: &[ProposalId]) -> Vec<u64> {
         origins.iter().map(|origin| origin.request_id).collect()
     }
 
-    /// A leader without a quorum once gave what it could not propose a new deadline with every try: what clients had been
-    /// told "timed out" of was kept for ever, and applied when the quorum was back, over whatever was newer.
+    /// If each retry renewed the deadline, a write that had timed out for its client could be
+    /// applied when the quorum returns, and overwrite newer data.
     #[tokio::test]
-    async fn nothing_outlives_its_waiter() {
-        let (now, mut waiting) = (Instant::now(), Parked::default());
+    async fn retries_keep_the_original_deadline() {
+        let (now, mut queue) = (Instant::now(), RetryQueue::default());
         let deadline = now + Duration::from_secs(1);
-        assert!(waiting.add([proposal(1, Bytes::new(), deadline)], now).late.is_empty());
-        waiting.rested().await;
-        let tried = waiting.take();
+        assert!(queue.add([proposal(1, Bytes::new(), deadline)], now).late.is_empty());
+        queue.retry_due().await;
+        let tried = queue.take();
         assert_eq!(tried[0].deadline, deadline);
-        // While he still waits: who is not told cannot know that it is safe to try again.
-        let refused = waiting.add(tried, deadline - Duration::from_millis(30));
-        assert_eq!(ids(&refused.late), [1]);
-        assert_eq!(parked(&mut waiting), [0; 0]);
+        // It is rejected before the deadline, so that the client knows that a retry is safe.
+        let rejected = queue.add(tried, deadline - Duration::from_millis(30));
+        assert_eq!(ids(&rejected.late), [1]);
+        assert_eq!(queued(&mut queue), [0; 0]);
     }
 
     #[test]
-    fn beyond_the_bound_they_are_refused() {
-        let (now, mut waiting) = (Instant::now(), Parked::default());
+    fn proposals_over_the_size_limit_are_rejected() {
+        let (now, mut queue) = (Instant::now(), RetryQueue::default());
         let deadline = now + Duration::from_secs(1);
         let large = Bytes::from(vec![0; limits::PARKED_PROPOSALS_BYTES / 2]);
         let proposals = || {
             let large = [1, 2].map(|id| proposal(id, large.clone(), deadline));
             large.into_iter().chain([proposal(3, Bytes::new(), deadline)])
         };
-        let refused = waiting.add(proposals(), now);
-        assert_eq!(ids(&refused.without_room), [2]);
-        assert_eq!(parked(&mut waiting), [1, 3]);
-        assert_eq!(waiting.add(proposals(), now).without_room.len(), 1, "there is room again");
+        let rejected = queue.add(proposals(), now);
+        assert_eq!(ids(&rejected.without_room), [2]);
+        assert_eq!(queued(&mut queue), [1, 3]);
+        assert_eq!(queue.add(proposals(), now).without_room.len(), 1, "there is room again");
     }
 }

@@ -1,4 +1,5 @@
-//! What only the leader can tell: this member once a quorum has confirmed that it leads, or another one, which is asked.
+//! Sends a request to the current leader: locally, after a quorum confirms that this member leads,
+//! or to a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,54 +11,56 @@ use crate::raft::state_machine::Raft;
 use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::{PeerError, Peers};
 
-/// How long to wait for a leader to appear before looking again.
-const LEADER_POLL: Duration = Duration::from_millis(10);
+/// The delay before retrying when there is no leader, or it gave no response.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Whoever leads. To be asked on the raft runtime.
+/// A client for the current leader. Must be used on the Raft runtime.
 #[derive(Clone)]
 pub struct LeaderClient {
     pub raft: Raft,
-    pub confirmer: Arc<LeadershipCheck>,
+    pub leadership_check: Arc<LeadershipCheck>,
     pub peers: Arc<Peers>,
     pub progress: Arc<MemberStatus>,
 }
 
 impl LeaderClient {
-    /// Asks until there is an answer; the caller limits the time. `own` is this member's if it leads. `ask` puts the question to
-    /// another one, which gives none if it could not confirm that it leads.
-    pub async fn ask<Answer, Asking>(
+    /// Retries until there is a response; the caller sets the timeout. `local` produces the
+    /// response if this member leads. `remote` queries another leader, and returns `None` if that
+    /// one could not confirm its leadership.
+    pub async fn ask<Response, Pending>(
         &self,
-        own: impl Fn(ReadState) -> Answer,
-        ask: impl Fn(u64) -> Asking,
-    ) -> Answer
+        local: impl Fn(ReadState) -> Response,
+        remote: impl Fn(u64) -> Pending,
+    ) -> Response
     where
-        Asking: Future<Output = Result<Option<Answer>, PeerError>>,
+        Pending: Future<Output = Result<Option<Response>, PeerError>>,
     {
         loop {
-            let answer = match self.progress.leader_id() {
+            let response = match self.progress.leader_id() {
                 Some(leader_id) if leader_id != self.peers.own_id() => {
-                    // No timeout: it would have to be longer than any round trip. A dead connection fails by its pings.
+                    // No timeout, since it would have to exceed any round trip. Pings detect a dead
+                    // connection.
                     tokio::select! {
-                        answer = ask(leader_id) => answer.unwrap_or_else(|error| {
-                            logging::debug!(error = %error, "the leader gave no answer");
+                        response = remote(leader_id) => response.unwrap_or_else(|error| {
+                            logging::debug!(error = %error, "request to the leader failed");
                             None
                         }),
                         () = self.replaced(leader_id) => None,
                     }
                 }
-                _ if self.raft.is_leader() => self.confirmer.confirm().await.map(&own),
+                _ if self.raft.is_leader() => self.leadership_check.confirm().await.map(&local),
                 _ => None,
             };
-            match answer {
-                Some(answer) => return answer,
-                None => tokio::time::sleep(LEADER_POLL).await,
+            match response {
+                Some(response) => return response,
+                None => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
     async fn replaced(&self, leader_id: u64) {
         while self.progress.leader_id() == Some(leader_id) {
-            tokio::time::sleep(LEADER_POLL).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Asks a quorum whether this member still leads.
+//! Confirms with a quorum that this member still leads.
 //!
-//! There is one question at a time, whoever asks: this member's reads, those of its peers, leases. Who asks while one is
-//! under way shares the next, which begins after he asked; an answer to an earlier question would prove nothing to him.
+//! Local reads, peers' reads and lease requests share one check at a time. A caller that arrives
+//! during a check waits for the next one, because a check that began before its request proves
+//! nothing about it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -14,68 +15,68 @@ use tokio::sync::oneshot;
 use crate::raft::state_machine::Raft;
 use crate::raft::transport::client::Peers;
 
-/// That this member leads.
+/// The result of a successful leadership check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadState {
     pub term: u64,
-    /// What has to be applied where a linearizable read is answered; never older than the leader's first entry.
+    /// The index to apply before serving a linearizable read. Never below the leader's first entry.
     pub index: u64,
 }
 
-/// To be used on the raft runtime.
+/// Must be used on the Raft runtime.
 pub struct LeadershipCheck {
     raft: Raft,
     peers: Arc<Peers>,
-    questions: Mutex<Questions>,
+    callers: Mutex<Callers>,
 }
 
 #[derive(Default)]
-struct Questions {
+struct Callers {
     waiting: Vec<oneshot::Sender<Option<ReadState>>>,
-    /// Whether somebody sees to those that wait.
-    asking: bool,
+    /// Whether a task is serving the waiters.
+    is_running: bool,
 }
 
 impl LeadershipCheck {
     pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
-        Self { raft, peers, questions: Mutex::default() }
+        Self { raft, peers, callers: Mutex::default() }
     }
 
-    /// None if a quorum did not confirm it, in time or at all.
+    /// Returns `None` if a quorum did not confirm leadership in time.
     pub async fn confirm(self: &Arc<Self>) -> Option<ReadState> {
-        let (reply, answer) = oneshot::channel();
-        let asking = {
-            let mut questions = self.questions();
-            questions.waiting.push(reply);
-            std::mem::replace(&mut questions.asking, true)
+        let (reply, response) = oneshot::channel();
+        let is_running = {
+            let mut callers = self.callers();
+            callers.waiting.push(reply);
+            std::mem::replace(&mut callers.is_running, true)
         };
-        if !asking {
-            // Not by the caller itself, who may give up while others wait.
-            tokio::spawn(self.clone().ask());
+        if !is_running {
+            // Run in a separate task, because this caller may be cancelled while others wait.
+            tokio::spawn(self.clone().run());
         }
-        answer.await.ok().flatten()
+        response.await.ok().flatten()
     }
 
-    async fn ask(self: Arc<Self>) {
+    async fn run(self: Arc<Self>) {
         loop {
             let waiting = {
-                let mut questions = self.questions();
-                questions.asking = !questions.waiting.is_empty();
-                std::mem::take(&mut questions.waiting)
+                let mut callers = self.callers();
+                callers.is_running = !callers.waiting.is_empty();
+                std::mem::take(&mut callers.waiting)
             };
             if waiting.is_empty() {
                 return;
             }
-            let confirmed = self.ask_once().await;
+            let confirmed = self.check_once().await;
             for reply in waiting {
-                // Who has given up listens no longer.
+                // The caller may have timed out.
                 let _ = reply.send(confirmed);
             }
         }
     }
 
-    async fn ask_once(&self) -> Option<ReadState> {
-        // Any later heartbeat answers it too, and a leader that steps down ends the wait.
+    async fn check_once(&self) -> Option<ReadState> {
+        // Any later heartbeat also confirms it, and stepping down ends the wait.
         let election_timeout = self.peers.election_timeout;
         let option =
             LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(election_timeout * 3);
@@ -92,7 +93,7 @@ impl LeadershipCheck {
         }
     }
 
-    fn questions(&self) -> MutexGuard<'_, Questions> {
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn callers(&self) -> MutexGuard<'_, Callers> {
+        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,9 @@
-//! Linearizable reads, by ReadIndex and nothing else.
+//! Linearizable reads, using ReadIndex only.
 //!
-//! A lease would be stale after a voter restarts (`docs/` of openraft notwithstanding: it was reproduced), so each
-//! round asks a quorum. One round serves every read that was waiting when it began; on a follower the leader is asked
-//! for the index, and the read waits until it is applied here.
+//! Lease reads are not used: despite openraft's documentation, they were shown to return stale data
+//! after a voter restarts. Each round therefore contacts a quorum, and serves all reads that were
+//! waiting when it began. A follower gets the index from the leader, and waits until it has applied
+//! it.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::metrics::metrics;
 use crate::raft::error::ProposeError;
 use crate::raft::handle::ReadIndexBatch;
 
-/// The task that makes the rounds, until every sender is gone. It runs on the raft runtime.
-pub async fn make_rounds(
+/// Runs ReadIndex rounds on the Raft runtime until all senders are gone.
+pub async fn serve_reads(
     leader: LeaderClient,
     request_timeout: Duration,
     mut rounds: mpsc::Receiver<ReadIndexBatch>,
@@ -34,7 +35,7 @@ pub async fn make_rounds(
             .map_err(|_| ProposeError::TimedOut)
             .inspect_err(|_| metrics().operations.slow_read_indexes.inc());
         for round in waiting {
-            // A shard whose runtime has ended has no readers left.
+            // A handle whose runtime has stopped has no readers left.
             drop(round.reply.send(result.clone()));
         }
     }

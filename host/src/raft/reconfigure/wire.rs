@@ -1,4 +1,4 @@
-//! A change of the membership, and what became of it, as members tell each other.
+//! The protobuf encoding of forwarded membership changes and their outcomes.
 
 use proto::instar::log::Member as MemberMessage;
 use proto::instar::peer as pb;
@@ -46,21 +46,21 @@ const REFUSALS: [(Outcome, ChangeRefused); 8] = [
 ];
 
 pub fn attempt_to_pb(attempt: Attempt) -> pb::ChangeMembershipResponse {
-    let answer = |outcome: Outcome| pb::ChangeMembershipResponse {
+    let response = |outcome: Outcome| pb::ChangeMembershipResponse {
         outcome: outcome.into(),
         ..pb::ChangeMembershipResponse::default()
     };
     match attempt {
-        Attempt::NotNow => answer(Outcome::NotNow),
-        Attempt::Unknown => answer(Outcome::Unknown),
+        Attempt::NotNow => response(Outcome::NotNow),
+        Attempt::Unknown => response(Outcome::Unknown),
         Attempt::Refused(refused) => {
             let named = REFUSALS.iter().find(|(_, each)| *each == refused);
-            answer(named.map_or(Outcome::NotNow, |(outcome, _)| *outcome))
+            response(named.map_or(Outcome::NotNow, |(outcome, _)| *outcome))
         }
         Attempt::Changed(Changed { members, log_index }) => pb::ChangeMembershipResponse {
             members: members.into_iter().map(record_to_pb).collect(),
             log_index,
-            ..answer(Outcome::Changed)
+            ..response(Outcome::Changed)
         },
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_and_outcomes_survive_the_way() {
+    fn changes_and_outcomes_round_trip() {
         let peer_urls = vec!["http://a:1".to_owned(), "http://b:2".to_owned()];
         let changes = [
             MembershipChange::Add { id: 7, peer_urls: peer_urls.clone(), is_learner: true },

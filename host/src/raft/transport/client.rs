@@ -1,8 +1,9 @@
-//! The client side of the peer connections.
+//! The client for requests to peers.
 //!
-//! Each purpose has a connection of its own, so that a heartbeat never queues behind a snapshot. Every message names
-//! the cluster, both members and this member's data, because the receiver checks them first. A peer that cannot be
-//! reached is `Unreachable`, which makes openraft back off.
+//! Each purpose has its own connection, so that a heartbeat never queues behind a snapshot. Every
+//! message carries the cluster ID, both member IDs and this member's data incarnation, which the
+//! receiver checks first. A failed request is reported to openraft as `Unreachable`, which makes it
+//! back off.
 
 mod append;
 mod connection;
@@ -24,11 +25,11 @@ pub use self::connection::Network;
 use instar_config::limits;
 
 use super::connector::{self, PeerConnector};
-use super::lazy_replication::SpareSeats;
-use super::message_age::Echoes;
+use super::lazy_replication::LazyPermits;
+use super::message_age::PeerTimestamps;
 use super::peer_state::PeerState;
 use super::snapshot::{self as snapshot_stream, Received};
-use super::stream_pool::Dialogues;
+use super::stream_pool::StreamPool;
 use crate::raft::membership::MembershipChange;
 use crate::raft::reconfigure::changer::Attempt;
 use crate::raft::reconfigure::wire as change_messages;
@@ -39,17 +40,17 @@ use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership, 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     Append,
-    /// Also votes and leadership transfers.
+    /// Also carries votes and leadership transfers.
     Heartbeat,
     Snapshot,
-    /// Proposals for the leader.
+    /// Proposals forwarded to the leader.
     Forward,
     Request,
 }
 
 impl Purpose {
-    /// How long a ping may stay unanswered; none where it could queue behind any amount of data. Heartbeats watch over
-    /// those connections (`peer_state`).
+    /// The HTTP/2 ping timeout. `None` where a ping could queue behind any amount of data;
+    /// heartbeats monitor those connections instead (`peer_state`).
     fn ping_timeout(self, election_timeout: Duration) -> Option<Duration> {
         match self {
             Self::Append | Self::Snapshot => None,
@@ -59,22 +60,22 @@ impl Purpose {
     }
 }
 
-/// Why a peer gave no answer.
+/// Why a request to a peer failed.
 #[derive(Debug, Error)]
 pub enum PeerError {
     #[error("member {0:x} is not in the membership")]
     Unknown(u64),
-    #[error("the peer URL {url} of member {member_id:x} cannot be used: {reason}")]
+    #[error("invalid peer URL {url} for member {member_id:x}: {reason}")]
     BadUrl { member_id: u64, url: String, reason: String },
     #[error("{}", describe(.0))]
     Status(#[from] Box<tonic::Status>),
-    #[error("an answer of a peer {0}")]
+    #[error("cannot decode the peer's response: {0}")]
     Decode(#[from] DecodeError),
-    #[error("cannot make or read the snapshot: {0}")]
+    #[error("snapshot transfer failed: {0}")]
     Snapshot(#[from] io::Error),
-    #[error("there is no leader to ask")]
+    #[error("there is no leader")]
     NoLeader,
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
     #[error("the peer does not answer heartbeats, or makes no progress")]
     Stalled,
@@ -87,8 +88,9 @@ pub fn describe(status: &tonic::Status) -> String {
 }
 
 impl PeerError {
-    /// Whether the peer says that this member is none any more: `peer_service` has these codes for nothing else.
-    pub fn expulsion(&self) -> Option<EvictionReason> {
+    /// Whether the peer reports that this member was evicted. `peer_service` uses these codes for
+    /// nothing else.
+    pub fn eviction(&self) -> Option<EvictionReason> {
         match self {
             Self::Status(status) if status.code() == tonic::Code::NotFound => {
                 Some(EvictionReason::Removed)
@@ -100,7 +102,7 @@ impl PeerError {
         }
     }
 
-    /// Whether the peer certainly never saw the request: there was no connection, and none could be made.
+    /// Whether the peer certainly never saw the request, because no connection could be made.
     pub fn was_never_sent(&self) -> bool {
         let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
         let mut source = std::error::Error::source(status.as_ref());
@@ -124,7 +126,7 @@ impl From<tonic::Status> for PeerError {
 impl From<PeerError> for RPCError<TypeConfig> {
     fn from(error: PeerError) -> Self {
         match error {
-            // The peer is there and said something wrong: no reason to back off, but none to hurry either.
+            // The peer is reachable but sent a malformed response, so no backoff is needed.
             PeerError::Decode(_) => Self::Network(NetworkError::new(&error)),
             _ => Self::Unreachable(Unreachable::new(&error)),
         }
@@ -137,7 +139,7 @@ impl From<PeerError> for StreamingError<TypeConfig> {
     }
 }
 
-/// Who this member is, to its peers.
+/// The identity that this member presents to its peers.
 #[derive(Debug, Clone)]
 pub struct LocalIdentity {
     pub cluster_id: u64,
@@ -148,17 +150,17 @@ pub struct LocalIdentity {
 /// The connections to all peers.
 pub struct Peers {
     pub own: LocalIdentity,
-    pub echoes: Echoes,
+    pub timestamps: PeerTimestamps,
     pub progress: Arc<MemberStatus>,
     pub election_timeout: Duration,
-    /// Where snapshots lie while they are sent or received.
+    /// The directory for snapshots that are being sent or received.
     pub snapshot_directory: std::path::PathBuf,
     connector: Arc<PeerConnector>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
-    heartbeats: Dialogues<pb::AppendRequest, pb::AppendResponse>,
-    proposals: Dialogues<pb::ProposeRequest, pb::ProposeResponse>,
-    read_indexes: Dialogues<pb::ReadIndexRequest, pb::ReadIndexResponse>,
-    spare_seats: Arc<SpareSeats>,
+    heartbeats: StreamPool<pb::AppendRequest, pb::AppendResponse>,
+    proposals: StreamPool<pb::ProposeRequest, pb::ProposeResponse>,
+    read_indexes: StreamPool<pb::ReadIndexRequest, pb::ReadIndexResponse>,
+    lazy_permits: Arc<LazyPermits>,
     states: Mutex<BTreeMap<u64, Arc<PeerState>>>,
 }
 
@@ -172,16 +174,16 @@ impl Peers {
     ) -> Self {
         Self {
             own,
-            echoes: Echoes::new(),
-            spare_seats: Arc::new(SpareSeats::new(progress.clone())),
+            timestamps: PeerTimestamps::new(),
+            lazy_permits: Arc::new(LazyPermits::new(progress.clone())),
             progress,
             election_timeout,
             snapshot_directory,
             connector,
             channels: Mutex::default(),
-            heartbeats: Dialogues::default(),
-            proposals: Dialogues::default(),
-            read_indexes: Dialogues::default(),
+            heartbeats: StreamPool::default(),
+            proposals: StreamPool::default(),
+            read_indexes: StreamPool::default(),
             states: Mutex::default(),
         }
     }
@@ -195,7 +197,7 @@ impl Peers {
         self.own.member_id
     }
 
-    /// Asks the leader to take proposals in; false if it says that it does not lead.
+    /// Forwards proposals to the leader. Returns false if it did not accept them.
     pub async fn propose(&self, leader_id: u64, batch: &[Proposal]) -> Result<bool, PeerError> {
         let now = Instant::now();
         let timeout_ms = |proposal: &Proposal| {
@@ -210,20 +212,20 @@ impl Peers {
         };
         let mut client = self.client(leader_id, Purpose::Forward)?;
         let open = |requests| async move { Ok(client.propose(requests).await?.into_inner()) };
-        Ok(self.proposals.ask(leader_id, request, open).await?.accepted)
+        Ok(self.proposals.call(leader_id, request, open).await?.accepted)
     }
 
-    /// Asks the leader for the index that a linearizable read has to wait for; none if it could not confirm that it
-    /// leads.
+    /// Asks the leader for the read index. `None` if it could not confirm its leadership.
     pub async fn read_index(&self, leader_id: u64) -> Result<Option<u64>, PeerError> {
         let request = pb::ReadIndexRequest { identity: Some(self.identity(leader_id)) };
         let mut client = self.client(leader_id, Purpose::Request)?;
         let open = |requests| async move { Ok(client.read_index(requests).await?.into_inner()) };
-        let response = self.read_indexes.ask(leader_id, request, open).await?;
+        let response = self.read_indexes.call(leader_id, request, open).await?;
         Ok(response.confirmed.then_some(response.index))
     }
 
-    /// Asks the leader for the time of leases; none if it could not confirm that it leads.
+    /// Asks the leader to renew leases or report their TTLs. `None` if it could not confirm its
+    /// leadership.
     pub async fn lease_times(
         &self,
         leader_id: u64,
@@ -234,7 +236,7 @@ impl Peers {
         let response =
             self.client(leader_id, Purpose::Request)?.lease_times(request).await?.into_inner();
         if response.confirmed && response.times.len() != count {
-            return Err(DecodeError::Missing("times of all leases").into());
+            return Err(DecodeError::Missing("lease TTLs").into());
         }
         Ok(response.confirmed.then_some(response))
     }
@@ -249,7 +251,7 @@ impl Peers {
         Ok(response.into_inner().accepted)
     }
 
-    /// Asks a peer for its state digests of these indices; it answers those that it has kept.
+    /// Asks a peer for its state digests at these indices. It returns those that it still has.
     pub async fn digests(
         &self,
         peer_id: u64,
@@ -263,7 +265,7 @@ impl Peers {
         Ok(response.into_inner().digests)
     }
 
-    /// Asks a peer what its binary supports; none if that binary is too old to know the request.
+    /// Asks a peer what its binary supports. `None` if that binary is too old to know the request.
     pub async fn describe(&self, peer_id: u64) -> Result<Option<pb::DescribeResponse>, PeerError> {
         let request = pb::DescribeRequest { identity: Some(self.identity(peer_id)) };
         match self.client(peer_id, Purpose::Request)?.describe(request).await {
@@ -273,7 +275,7 @@ impl Peers {
         }
     }
 
-    /// Asks the leader's machine; none if it could not confirm that it leads.
+    /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
     pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
         let request =
             pb::QueryRequest { identity: Some(self.identity(leader_id)), query, applied_index: 0 };
@@ -281,7 +283,7 @@ impl Peers {
         Ok(response.answered.then_some(response.answer))
     }
 
-    /// Asks a peer's own machine; none if it has no answer (`LocalQueries`).
+    /// Runs a query on a peer's local state (`LocalQueries`). `None` if it has no result.
     pub async fn local_query(
         &self,
         peer_id: u64,
@@ -295,7 +297,7 @@ impl Peers {
         Ok(response.answered.then_some(response.answer))
     }
 
-    /// Asks a peer for a snapshot of its state. It takes as long as it makes progress.
+    /// Fetches a snapshot of a peer's state. There is no timeout while the transfer makes progress.
     pub async fn fetch_snapshot(&self, peer_id: u64) -> Result<Received, PeerError> {
         let request = pb::FetchSnapshotRequest { identity: Some(self.identity(peer_id)) };
         let mut client = self.client(peer_id, Purpose::Snapshot)?;
@@ -307,7 +309,7 @@ impl Peers {
             };
             Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
         };
-        // The peer sends nothing while it writes its file, so it is asked whether it lives.
+        // The peer sends nothing while it writes the file, so probe it separately.
         let fetched = tokio::select! {
             fetched = fetching => fetched,
             () = self.wait_silent(peer_id) => Err(PeerError::Stalled),
@@ -315,7 +317,7 @@ impl Peers {
         fetched.inspect_err(|_| self.disconnect(peer_id, Purpose::Snapshot))
     }
 
-    /// Waits until a peer has answered nothing for `limits::TRANSFER_STALL`.
+    /// Waits until a peer has not responded to probes for `limits::TRANSFER_STALL`.
     async fn wait_silent(&self, peer_id: u64) {
         let answered = || async {
             loop {
@@ -342,7 +344,7 @@ impl Peers {
         Ok(change_messages::attempt_from_pb(response.into_inner()))
     }
 
-    /// Forgets the connections to members that are no longer there.
+    /// Drops the connections to removed members.
     pub fn retain(&self, membership: &StoredMembership) {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let is_member = |id: u64| membership.get_node(&id).is_some();
@@ -364,8 +366,8 @@ impl Peers {
             from_member_id: self.own.member_id,
             to_member_id,
             data_incarnation: bytes::Bytes::copy_from_slice(&self.own.data_incarnation),
-            clock_ms: self.echoes.clock_ms(),
-            heard_clock_ms: self.echoes.heard_ms(to_member_id),
+            clock_ms: self.timestamps.clock_ms(),
+            heard_clock_ms: self.timestamps.heard_ms(to_member_id),
         }
     }
 
@@ -396,7 +398,7 @@ impl Peers {
             .max_encoding_message_size(limits::PEER_MESSAGE_BYTES))
     }
 
-    /// A connection that is made when it is first used.
+    /// Creates a channel that connects on first use.
     fn connect(&self, member_id: u64, url: &str, purpose: Purpose) -> Result<Channel, PeerError> {
         let endpoint = self.connector.endpoint(url).map_err(|error| PeerError::BadUrl {
             member_id,

@@ -1,4 +1,4 @@
-//! How a member connects to the others.
+//! Creates connections to peers, with or without TLS.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use instar_net::tls::{CertificateError, Connector};
 use tonic::transport::{Channel, Endpoint, Error};
 use tower::{BoxError, Service, service_fn};
 
-const SECURE: &str = "https://";
+const HTTPS_PREFIX: &str = "https://";
 
 pub fn is_secure(url: &str) -> bool {
-    url.starts_with(SECURE)
+    url.starts_with(HTTPS_PREFIX)
 }
 
-/// Makes the connections to peers.
+/// The TLS settings and source address for peer connections.
 pub struct PeerConnector {
-    /// For peers whose URLs are of TLS.
+    /// For peers with `https` URLs.
     connector: Connector,
-    /// Where the connections come from; none: the system decides.
+    /// The source address, or `None` to let the OS choose.
     local_address: Option<IpAddr>,
 }
 
 impl PeerConnector {
     /// # Errors
-    /// Certificates that cannot be used.
+    /// The certificates cannot be loaded.
     pub fn new(
         security: &TransportSecurity,
         local_address: Option<IpAddr>,
@@ -35,27 +35,28 @@ impl PeerConnector {
         Ok(Self { connector: Connector::new(security)?, local_address })
     }
 
-    /// Where a peer is. Tonic is told of no TLS: its own knows the files only as they were when it began.
+    /// The endpoint of a peer URL. It never enables tonic's TLS, which cannot reload certificates.
     pub fn endpoint(&self, url: &str) -> Result<Endpoint, Error> {
-        let endpoint = match url.strip_prefix(SECURE) {
-            Some(place) => Endpoint::from_shared(format!("http://{place}")),
+        let endpoint = match url.strip_prefix(HTTPS_PREFIX) {
+            Some(address) => Endpoint::from_shared(format!("http://{address}")),
             None => Endpoint::from_shared(url.to_owned()),
         };
         Ok(endpoint?.local_address(self.local_address))
     }
 
-    /// A connection that is made when it is first used, each time with the certificates that there are then.
+    /// Creates a TLS channel that connects on first use. Each reconnect uses the current
+    /// certificates.
     pub fn secured(self: &Arc<Self>, endpoint: &Endpoint) -> Channel {
         let connector = self.clone();
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.set_keepalive(endpoint.get_tcp_keepalive());
         tcp.set_local_address(self.local_address);
-        endpoint.connect_with_connector_lazy(service_fn(move |place: Uri| {
-            let (connector, connecting) = (connector.clone(), tcp.call(place.clone()));
+        endpoint.connect_with_connector_lazy(service_fn(move |address: Uri| {
+            let (connector, connecting) = (connector.clone(), tcp.call(address.clone()));
             async move {
-                // An IPv6 address stands in brackets.
-                let host = place.host().unwrap_or_default().trim_matches(['[', ']']);
+                // An IPv6 address is enclosed in brackets.
+                let host = address.host().unwrap_or_default().trim_matches(['[', ']']);
                 let stream = connecting.await?.into_inner();
                 Ok::<_, BoxError>(TokioIo::new(connector.connector.connect(host, stream).await?))
             }
@@ -71,27 +72,27 @@ mod tests {
 
     use super::*;
 
-    /// A peer that looks at where a connection comes from, as one does that checks certificates, sees the address that
-    /// `--feature-gates=SetMemberLocalAddr=true` has chosen, with TLS and without. For long it was the system's choice.
+    /// A peer that checks certificates also checks the source address. It must see the one chosen
+    /// by `--feature-gates=SetMemberLocalAddr=true`, with and without TLS.
     #[tokio::test]
-    async fn connections_come_from_the_members_own_address() {
+    async fn connections_use_the_configured_source_address() {
         let own = "127.0.0.7".parse().expect("an address");
         let connector = PeerConnector::new(&TransportSecurity::default(), Some(own));
-        let connector = Arc::new(connector.expect("it needs no files"));
+        let connector = Arc::new(connector.expect("no certificate files are needed"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let place = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the listener is bound");
         for scheme in ["http", "https"] {
-            let url = format!("{scheme}://{place}");
+            let url = format!("{scheme}://{address}");
             let endpoint = connector.endpoint(&url).expect("a URL");
             let channel = match is_secure(&url) {
                 true => connector.secured(&endpoint),
                 false => endpoint.connect_lazy(),
             };
             let mut client = PeerClient::new(channel);
-            let asked = tokio::spawn(async move { client.members(MembersRequest {}).await });
-            let (_, from) = listener.accept().await.expect("somebody connects");
+            let request = tokio::spawn(async move { client.members(MembersRequest {}).await });
+            let (_, from) = listener.accept().await.expect("the client connects");
             assert_eq!(from.ip(), own, "{url}");
-            asked.abort();
+            request.abort();
         }
     }
 }

@@ -1,24 +1,27 @@
-//! Entries go at once to the followers that a quorum needs, and to the others when they are committed.
+//! Lazy replication: entries go immediately to the followers that a quorum needs, and to the others
+//! once committed.
 //!
-//! A write costs a follower two messages (the entry, and that it is committed), an fsync and an answer. One that is *spare*
-//! gets one message that says both. It applies the entry as early as it would have, and brings it to disk together with the
-//! next ones (`log_pace`).
+//! A write normally costs a follower two messages (the entry, then the commit index), an fsync and
+//! a response. A *lazy* follower gets one message with both. It applies the entry just as early,
+//! and persists it together with later ones (`log::sync_scheduler`).
 //!
 //! ```text
-//!               a write is committed soon, and before the follower has answered
-//!     needed ──────────────────────────────────────────────────────────────────> spare
+//!               a write commits quickly, before the follower has responded
+//!      eager ──────────────────────────────────────────────────────────────────> lazy
 //!            <──────────────────────────────────────────────────────────────────
-//!               a write is not committed soon without it; or after many writes
+//!               a write does not commit quickly without it, or after many writes
 //! ```
 //!
-//! "Soon" is `limits::THRIFT_PATIENCE`: so much later are the writes under way when a needed member stalls or dies. Where
-//! disks, networks or processors are slower than that, nobody is spare.
+//! "Quickly" means within `limits::THRIFT_PATIENCE`, which is also the extra latency of the writes
+//! in flight when an eager follower stalls or dies. If disks, network or CPUs are slower than that,
+//! no follower is lazy.
 //!
 //! Invariants:
-//! - Entries are delayed, never reordered or dropped; to raft that is a slow network. No quorum is counted here.
-//! - No commit index is held back.
-//! - A request without entries is left out only where one that ends at the same entry has yet to be sent: the answer to
-//!   that one is younger than both, and may vouch for them (`acknowledgements`).
+//! - Entries are only delayed, never reordered or dropped. To Raft this looks like a slow network.
+//!   No quorum is counted here.
+//! - A commit index is never delayed.
+//! - An empty request is omitted only if a request that ends at the same entry is still unsent. The
+//!   response to that one is newer than both, so it may confirm both (`append_acks`).
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,38 +39,40 @@ mod tests;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// A request that is to be sent now.
+/// A request that is due to be sent.
 pub struct Paced {
     pub request: Request,
-    /// Whether a quorum has its entries on disk, and nobody waits for the answer.
-    pub is_unhurried: bool,
+    /// Whether a quorum has already persisted its entries, so that the follower may defer its
+    /// fsync.
+    pub is_deferrable: bool,
 }
 
-/// Of one append stream.
+/// The lazy replication state of one append stream.
 #[derive(Clone)]
-pub struct Thrift(Arc<Mutex<Follower>>);
+pub struct LazyReplication(Arc<Mutex<Follower>>);
 
-impl Thrift {
-    pub fn new(member_id: u64, seats: Arc<SpareSeats>) -> Self {
-        let (standing, held) = (Standing::Needed, VecDeque::new());
-        let follower = Follower { member_id, seats, standing, held, committed: None, told: None };
+impl LazyReplication {
+    pub fn new(member_id: u64, permits: Arc<LazyPermits>) -> Self {
+        let (mode, held) = (Mode::Eager, VecDeque::new());
+        let follower =
+            Follower { member_id, permits, mode, held, committed: None, sent_commit: None };
         Self(Arc::new(Mutex::new(follower)))
     }
 
-    /// openraft's requests, each when it is to be sent.
+    /// Yields each of openraft's requests when it is due.
     pub fn pace(self, requests: impl Stream<Item = Request> + Unpin) -> impl Stream<Item = Paced> {
         stream::unfold((self, requests.fuse()), |(thrift, mut requests)| async move {
             let paced = thrift.next(&mut requests).await?;
-            thrift.follower().told = paced.request.leader_commit;
+            thrift.follower().sent_commit = paced.request.leader_commit;
             Some((paced, (thrift, requests)))
         })
     }
 
-    /// The follower has on disk what ends at `matching`.
+    /// Records that the follower has persisted the log up to `matching`.
     pub fn acknowledged(&self, matching: Option<LogId>) {
         let mut follower = self.follower();
-        if matches!(follower.standing, Standing::Racing { end, .. } if end <= matching) {
-            follower.standing = Standing::Needed;
+        if matches!(follower.mode, Mode::Probing { end, .. } if end <= matching) {
+            follower.mode = Mode::Eager;
         }
     }
 
@@ -82,11 +87,11 @@ impl Thrift {
                 Some(deadline) => timeout_at(deadline, requests.next()).await.ok().flatten(),
             };
             let Some(request) = request else {
-                self.follower().standing = Standing::Needed;
+                self.follower().mode = Mode::Eager;
                 continue;
             };
             if let Some(request) = self.follower().take(request) {
-                return Some(Paced { request, is_unhurried: false });
+                return Some(Paced { request, is_deferrable: false });
             }
         }
     }
@@ -98,99 +103,101 @@ impl Thrift {
 
 struct Follower {
     member_id: u64,
-    seats: Arc<SpareSeats>,
-    standing: Standing,
-    /// Requests with entries, and when each is sent at the latest.
+    permits: Arc<LazyPermits>,
+    mode: Mode,
+    /// Delayed requests with entries, and the deadline for sending each.
     held: VecDeque<(Request, Instant)>,
     /// The latest commit index, and the latest one that was sent.
     committed: Option<LogId>,
-    told: Option<LogId>,
+    sent_commit: Option<LogId>,
 }
 
-enum Standing {
-    Needed,
-    /// The same, with entries under way that will show whether it is.
-    Racing {
+enum Mode {
+    Eager,
+    /// Eager, with entries in flight that will show whether the quorum needs this follower.
+    Probing {
         end: Option<LogId>,
         deadline: Instant,
     },
-    Spare {
+    Lazy {
         writes_left: u32,
-        _seat: Seat,
+        _permit: Permit,
     },
 }
 
 impl Follower {
-    /// Takes openraft's next request, and gives it back if it is to be sent as it is.
+    /// Takes openraft's next request, and returns it if it is to be sent now, unchanged.
     fn take(&mut self, request: Request) -> Option<Request> {
         self.committed = request.leader_commit;
-        self.end_race();
+        self.end_probe();
         if request.entries.is_empty() {
             return self.held.is_empty().then_some(request);
         }
         let (end, deadline) = (end_of(&request), Instant::now() + limits::THRIFT_PATIENCE);
-        match &mut self.standing {
-            Standing::Spare { writes_left, .. } => {
+        match &mut self.mode {
+            Mode::Lazy { writes_left, .. } => {
                 self.held.push_back((request, deadline));
                 match writes_left {
-                    0 => self.standing = Standing::Needed,
+                    0 => self.mode = Mode::Eager,
                     _ => *writes_left -= 1,
                 }
                 return None;
             }
-            // What a follower is sent to catch up shows nothing.
-            Standing::Needed if end > self.committed => {
-                self.standing = Standing::Racing { end, deadline };
+            // Entries that are already committed are catch-up traffic, and useless as a probe.
+            Mode::Eager if end > self.committed => {
+                self.mode = Mode::Probing { end, deadline };
             }
-            Standing::Needed | Standing::Racing { .. } => {}
+            Mode::Eager | Mode::Probing { .. } => {}
         }
         Some(request)
     }
 
-    /// If what the follower has not answered is committed.
-    fn end_race(&mut self) {
-        if let Standing::Racing { end, deadline } = self.standing
+    /// Ends the probe if its entries were committed before the follower responded.
+    fn end_probe(&mut self) {
+        if let Mode::Probing { end, deadline } = self.mode
             && end <= self.committed
         {
-            let seat = self.seats.take(self.member_id).filter(|_| Instant::now() < deadline);
-            let spare = |_seat| Standing::Spare { writes_left: limits::THRIFT_WRITES, _seat };
-            self.standing = seat.map_or(Standing::Needed, spare);
+            let permit = self.permits.take(self.member_id).filter(|_| Instant::now() < deadline);
+            let lazy = |_permit| Mode::Lazy { writes_left: limits::THRIFT_WRITES, _permit };
+            self.mode = permit.map_or(Mode::Eager, lazy);
         }
     }
 
-    /// What is to be sent now of what is held, or before it.
+    /// The next due request: the first held one, or an empty one with a new commit index.
     fn release(&mut self) -> Option<Paced> {
         let (first, _) = self.held.front()?;
         let leader_commit = self.committed;
-        let is_unhurried = end_of(first) <= leader_commit;
-        if is_unhurried || !matches!(self.standing, Standing::Spare { .. }) {
+        let is_deferrable = end_of(first) <= leader_commit;
+        if is_deferrable || !matches!(self.mode, Mode::Lazy { .. }) {
             let (first, _) = self.held.pop_front()?;
-            return Some(Paced { request: Request { leader_commit, ..first }, is_unhurried });
+            return Some(Paced { request: Request { leader_commit, ..first }, is_deferrable });
         }
         let request = Request { entries: Vec::new(), leader_commit, ..*first };
-        (self.told < leader_commit).then_some(Paced { request, is_unhurried: false })
+        (self.sent_commit < leader_commit).then_some(Paced { request, is_deferrable: false })
     }
 }
 
-/// As many as a quorum can do without. Two followers that have each lost a race would else wait for each other.
-pub struct SpareSeats {
+/// Limits the lazy followers to as many as a quorum can spare. Otherwise two followers could both
+/// become lazy and wait for each other.
+pub struct LazyPermits {
     progress: Arc<MemberStatus>,
-    /// Whoever is spare has a clone.
-    seat: Seat,
+    /// Each lazy follower holds a clone.
+    permit: Permit,
 }
 
-type Seat = Arc<()>;
+type Permit = Arc<()>;
 
-impl SpareSeats {
+impl LazyPermits {
     pub fn new(progress: Arc<MemberStatus>) -> Self {
-        Self { progress, seat: Seat::default() }
+        Self { progress, permit: Permit::default() }
     }
 
-    /// None while the voters change, and for a learner, which is promoted by how much of the log it has acknowledged.
-    fn take(&self, member_id: u64) -> Option<Seat> {
+    /// Grants no permit during a joint configuration, or to a learner, whose promotion depends on
+    /// how much of the log it has acknowledged.
+    fn take(&self, member_id: u64) -> Option<Permit> {
         let membership = self.progress.membership();
         let [voters] = &membership.membership().get_joint_config()[..] else { return None };
-        let taken = Arc::strong_count(&self.seat) - 1;
-        (voters.contains(&member_id) && taken < (voters.len() - 1) / 2).then(|| self.seat.clone())
+        let taken = Arc::strong_count(&self.permit) - 1;
+        (voters.contains(&member_id) && taken < (voters.len() - 1) / 2).then(|| self.permit.clone())
     }
 }

@@ -1,22 +1,23 @@
-//! How old a message of a peer may be.
+//! Bounds the age of a peer's message without synchronised clocks.
 //!
-//! What a peer sent before a partition, TCP delivers when that is over, and a member that was asleep reads it when it
-//! wakes up. Both may be minutes later, and whoever wanted something done has long been told that it failed. No two
-//! clocks agree on how late it is. So every message tells its sender's clock, and what the sender last heard of the
-//! receiver's: since then the message cannot have been on its way for longer than the receiver's own clock says.
+//! TCP delivers messages sent before a partition when it heals, and a paused member reads them when
+//! it resumes. That can be minutes later, long after the client was told that its request failed.
+//! So every message carries the sender's clock, and the last value of the receiver's clock that the
+//! sender saw. The message cannot be older than that value, which the receiver compares with its
+//! own clock.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// This member's clock, and what it last heard of the others'.
+/// This member's clock, and the last clock value received from each peer.
 #[derive(Debug)]
-pub struct Echoes {
+pub struct PeerTimestamps {
     started: Instant,
     heard_ms: Mutex<BTreeMap<u64, u64>>,
 }
 
-impl Echoes {
+impl PeerTimestamps {
     pub fn new() -> Self {
         Self { started: Instant::now(), heard_ms: Mutex::default() }
     }
@@ -25,19 +26,19 @@ impl Echoes {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// A peer has told its clock.
+    /// Records a peer's clock value.
     pub fn hear(&self, peer_id: u64, clock_ms: u64) {
         let mut heard_ms = self.heard_ms.lock().unwrap_or_else(PoisonError::into_inner);
         heard_ms.insert(peer_id, clock_ms);
     }
 
-    /// What a peer is told that it said; 0 if nothing was heard of it.
+    /// The clock value to echo to a peer, or 0 if none was received.
     pub fn heard_ms(&self, peer_id: u64) -> u64 {
         let heard_ms = self.heard_ms.lock().unwrap_or_else(PoisonError::into_inner);
         heard_ms.get(&peer_id).copied().unwrap_or(0)
     }
 
-    /// The longest that a message can have been on its way which says this of this member's clock.
+    /// The maximum age of a message that echoes this value of the local clock.
     pub fn age(&self, heard_clock_ms: u64) -> Duration {
         Duration::from_millis(self.clock_ms().saturating_sub(heard_clock_ms))
     }
@@ -48,15 +49,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_as_old_as_what_its_sender_had_heard() {
+    fn age_is_bounded_by_the_echoed_clock() {
         let ago = Duration::from_secs(60);
-        let started = Instant::now().checked_sub(ago).expect("the machine has run for a minute");
-        let (leader, follower) = (Echoes { started, heard_ms: Mutex::default() }, Echoes::new());
-        assert!(leader.age(follower.heard_ms(1)) >= ago, "who has heard nothing may be that late");
+        let started = Instant::now().checked_sub(ago).expect("the host has been up for a minute");
+        let (leader, follower) =
+            (PeerTimestamps { started, heard_ms: Mutex::default() }, PeerTimestamps::new());
+        assert!(leader.age(follower.heard_ms(1)) >= ago, "without an echo, the age is the uptime");
         follower.hear(1, leader.clock_ms() - 2_000);
         let age = leader.age(follower.heard_ms(1));
         assert!(age >= Duration::from_secs(2) && age < ago, "{age:?}");
-        // The leader has started again since, and with it its clock.
-        assert_eq!(Echoes::new().age(follower.heard_ms(1)), Duration::ZERO);
+        // The leader has restarted, which reset its clock.
+        assert_eq!(PeerTimestamps::new().age(follower.heard_ms(1)), Duration::ZERO);
     }
 }

@@ -1,4 +1,7 @@
-//! HEADER
+//! Outgoing communication with peers, and the snapshot transfer that both sides use.
+//!
+//! [`client`] owns the connections and implements openraft's network traits. The other modules are
+//! its building blocks. Incoming requests are served by `raft::peer_service`.
 
 pub(crate) mod append_acks;
 pub(crate) mod client;

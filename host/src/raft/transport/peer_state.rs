@@ -1,7 +1,8 @@
-//! What this member knows of one peer, from its responses to heartbeats and vote requests.
+//! A peer's liveness and snapshot status, based on its responses to heartbeats and vote requests.
 //!
-//! These small messages have a connection of their own, so they show whether the peer is alive however slow its link is. The
-//! connections that carry entries and snapshots go by that, and send no pings that could queue behind their data.
+//! These small messages have their own connection, so they show whether the peer is alive however
+//! slow its link is. The connections for entries and snapshots rely on this instead of pings, which
+//! could queue behind their data.
 
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-/// The last snapshot for a peer, unless its transfer has failed.
+/// The last snapshot sent to a peer, unless the transfer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SentSnapshot {
     pub index: u64,
@@ -35,7 +36,7 @@ impl PeerState {
         }
     }
 
-    /// Records how a request ended. An outage is logged when it begins and when it ends.
+    /// Records the result of a request. Logs the start and the end of an outage.
     pub fn note_response(&self, failure: Option<&impl Display>) {
         if !set(&self.is_reachable, failure.is_none()) {
             return;
@@ -59,7 +60,7 @@ impl PeerState {
         wait_for(&self.is_reachable, true).await;
     }
 
-    /// Waits until the peer has been unreachable for so long without a break.
+    /// Waits until the peer has been continuously unreachable for `duration`.
     pub async fn wait_unreachable_for(&self, duration: Duration) {
         loop {
             wait_for(&self.is_reachable, false).await;
@@ -69,7 +70,8 @@ impl PeerState {
         }
     }
 
-    /// A peer that needs a snapshot is sent no entries, so its log becomes idle unless its disk hangs.
+    /// A peer that needs a snapshot receives no entries, so its log becomes idle unless its disk
+    /// hangs.
     pub fn is_ready_for_snapshot(&self) -> bool {
         self.is_reachable() && !*self.is_log_busy.borrow()
     }
@@ -87,12 +89,12 @@ impl PeerState {
         *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
     }
 
-    /// Ends the stream of entries to this peer, if there is one.
+    /// Ends the append stream to this peer, if there is one.
     pub fn reset_appends(&self) {
         self.append_reset.notify_waiters();
     }
 
-    /// Waits until the stream of entries to this peer has to end.
+    /// Waits until the append stream to this peer must end.
     pub async fn wait_append_reset(&self) {
         tokio::select! {
             () = self.append_reset.notified() => {}
@@ -101,12 +103,12 @@ impl PeerState {
     }
 }
 
-/// Whether the value has changed.
+/// Returns whether the value changed.
 fn set(flag: &watch::Sender<bool>, value: bool) -> bool {
     flag.send_if_modified(|current| std::mem::replace(current, value) != value)
 }
 
 async fn wait_for(flag: &watch::Sender<bool>, value: bool) {
-    // It fails only when the sender is gone, and that is borrowed here.
+    // This fails only if the sender is dropped, and it is borrowed here.
     drop(flag.subscribe().wait_for(|current| *current == value).await);
 }

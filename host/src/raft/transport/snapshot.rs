@@ -1,7 +1,8 @@
-//! Snapshots between members: a file on each side, chunks in between.
+//! Streams a snapshot between members in chunks, with a temporary file on each side.
 //!
-//! The sender writes its view to a file of its own and removes it when the stream ends; the receiver verifies the whole
-//! file before openraft hears of it. A transfer may take any time, as long as chunks keep arriving.
+//! The sender writes its view to a file, and deletes it when the stream ends. The receiver verifies
+//! the complete file before passing it to openraft. A transfer has no time limit as long as chunks
+//! keep arriving.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -21,21 +22,21 @@ use crate::raft::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_s
 use crate::raft::temporary_file::TemporaryFile;
 use crate::raft::types::{self, DecodeError, Vote};
 
-/// Files are named by a number that no other snapshot of this process has.
+/// Makes file names unique within this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
 fn new_file(directory: &Path, purpose: &str) -> PathBuf {
     directory.join(format!("{purpose}-{}.tmp", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
 }
 
-/// Runs blocking file work on a thread of its own.
-async fn on_thread<T: Send + 'static>(
+/// Runs blocking file I/O on the blocking thread pool.
+async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// The messages that carry a snapshot, and the report that the caller finishes.
+/// Returns the stream of messages for a snapshot, and a report that the caller must finish.
 pub async fn send(
     directory: &Path,
     identity: pb::Identity,
@@ -49,7 +50,7 @@ pub async fn send(
         return Err(io::Error::other("only a view of this member's own can be sent"));
     };
     let file = TemporaryFile::new(new_file(directory, "send"));
-    let (size_bytes, file) = on_thread(move || {
+    let (size_bytes, file) = blocking(move || {
         snapshot::write(&view, file.path()).map_err(io::Error::other)?;
         Ok((std::fs::metadata(file.path())?.len(), file))
     })
@@ -66,7 +67,7 @@ pub async fn send(
     let (parts, stream) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = send_parts(file.path(), header, &parts) {
-            // The receiver sees a file that is too short, and refuses it.
+            // The receiver will reject the truncated file.
             tracing::warn!(error = %error, "cannot read the snapshot that is being sent");
         }
     });
@@ -90,7 +91,7 @@ fn send_parts(
     let mut part = pb::snapshot_request::Part::Header(header);
     loop {
         if parts.blocking_send(pb::SnapshotRequest { part: Some(part) }).is_err() {
-            // The connection is gone, and has said so to openraft.
+            // The connection is closed, and reports that to openraft itself.
             return Ok(());
         }
         let mut chunk = vec![0; limits::SNAPSHOT_CHUNK_BYTES];
@@ -103,15 +104,15 @@ fn send_parts(
     }
 }
 
-/// A snapshot that has arrived whole, with the vote of the leader that sent it.
+/// A complete, verified snapshot, and its sender's vote.
 pub struct Received {
     pub vote: Vote,
     pub snapshot: Snapshot,
 }
 
-/// Takes the chunks after the header into a file and verifies it.
+/// Writes the chunks that follow the header to a file, and verifies it.
 ///
-/// Fails if the stream breaks off or stalls, the file is not a whole snapshot, or it is not the one that the header announced.
+/// Fails if the stream breaks or stalls, or if the file is incomplete or does not match the header.
 pub async fn receive<S>(
     directory: &Path,
     peer_id: u64,
@@ -127,8 +128,8 @@ where
     received
 }
 
-/// One step of a transfer: waiting for a chunk, or for the disk to take it.
-async fn unless_stalled<T>(step: impl Future<Output = T>) -> io::Result<T> {
+/// Applies the stall timeout to one step: receiving a chunk, or queueing it for the disk.
+async fn with_stall_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {
     let limit = limits::TRANSFER_STALL;
     let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no progress for {limit:?}"));
     tokio::time::timeout(limit, step).await.map_err(stalled)
@@ -150,10 +151,11 @@ where
     let file = TemporaryFile::new(new_file(directory, "receive"));
     let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
     let size_bytes = header.size_bytes;
-    // The thread owns the file, so that it is removed even if the transfer ends before the thread has created it.
-    let writing = on_thread(move || write_chunks(file.path(), queue, size_bytes).map(|()| file));
+    // The thread owns the file, so that it is deleted even if the transfer ends before the thread
+    // creates it.
+    let writing = blocking(move || write_chunks(file.path(), queue, size_bytes).map(|()| file));
     let feeding = async move {
-        while let Some(part) = unless_stalled(parts.next()).await? {
+        while let Some(part) = with_stall_timeout(parts.next()).await? {
             let part = part.map_err(|status| io::Error::other(describe(&status)))?;
             let Some(pb::snapshot_request::Part::Chunk(chunk)) = part.part else {
                 return Err(io::Error::new(
@@ -162,7 +164,7 @@ where
                 ));
             };
             report.advance(chunk.len());
-            if unless_stalled(chunks.send(chunk)).await?.is_err() {
+            if with_stall_timeout(chunks.send(chunk)).await?.is_err() {
                 break;
             }
         }
@@ -170,7 +172,7 @@ where
     };
     let ((), file) = tokio::try_join!(feeding, writing)?;
     let path = file.path().to_owned();
-    let mark = on_thread(move || snapshot::verify(&path).map_err(io::Error::other)).await?;
+    let mark = blocking(move || snapshot::verify(&path).map_err(io::Error::other)).await?;
     let (applied, last_membership) = applied_state(&mark)?;
     if applied != last_log_id || applied.is_none() {
         let reason = "the snapshot is not the one that its header announces";

@@ -1,4 +1,4 @@
-//! Logs and counts one snapshot transfer: its start, its progress, and how it ends.
+//! Logging and metrics for one snapshot transfer: its start, progress and result.
 
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
@@ -55,13 +55,13 @@ impl TransferReport {
         }
     }
 
-    /// Ends a transfer whose receiver sends no response: it has succeeded if the whole file was sent.
+    /// Finishes a transfer that gets no response. It succeeded if the whole file was sent.
     pub fn finish_sent(&self) {
         let bytes = self.progress.lock().unwrap_or_else(PoisonError::into_inner).bytes;
         self.finish((bytes != self.size_bytes).then_some(&"the file was not read to its end"));
     }
 
-    /// Only the first call counts.
+    /// Only the first call has an effect.
     pub fn finish(&self, failure: Option<&dyn Display>) {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut progress.has_ended, true) {

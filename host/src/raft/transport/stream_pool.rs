@@ -1,10 +1,11 @@
-//! Questions that are put to peers all the time, over streams that stay open.
+//! A pool of long-lived gRPC streams for frequent request/response exchanges with peers.
 //!
-//! A call of its own costs both sides its headers, its trailers and a task, which is most of what a short question costs.
-//! That counts where a quorum is asked thousands of times a second.
+//! A unary call costs both sides headers, trailers and a task, which is most of the cost of a small
+//! request. That matters when a quorum is contacted thousands of times per second.
 //!
-//! Invariant: an answer belongs to the question before it. So a stream carries one question at a time, and one whose
-//! answer was not waited for is closed: what came late would pass for the answer to the next.
+//! Invariant: a response belongs to the preceding request. A stream therefore carries one request
+//! at a time, and is closed if the caller stops waiting, since a late response would be mistaken
+//! for the next one.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,79 +17,84 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// The streams for one kind of question, as many to each peer as there were questions at once.
-pub struct Dialogues<Question, Answer> {
-    resting: Mutex<BTreeMap<u64, Vec<Dialogue<Question, Answer>>>>,
+/// The idle streams for one RPC. Each peer has as many as the peak number of concurrent requests.
+pub struct StreamPool<Request, Response> {
+    idle: Mutex<BTreeMap<u64, Vec<PooledStream<Request, Response>>>>,
 }
 
-struct Dialogue<Question, Answer> {
-    questions: mpsc::Sender<Question>,
-    answers: BoxStream<'static, Result<Answer, Status>>,
+struct PooledStream<Request, Response> {
+    requests: mpsc::Sender<Request>,
+    responses: BoxStream<'static, Result<Response, Status>>,
 }
 
-impl<Question, Answer> Default for Dialogues<Question, Answer> {
+impl<Request, Response> Default for StreamPool<Request, Response> {
     fn default() -> Self {
-        Self { resting: Mutex::default() }
+        Self { idle: Mutex::default() }
     }
 }
 
-impl<Question: Send + 'static, Answer> Dialogues<Question, Answer> {
-    /// Asks on a stream that rests, or on one that `open` makes.
+impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
+    /// Sends a request on an idle stream, or on a new one from `open`.
     ///
     /// # Errors
-    /// What `open` or the peer says. Whether the peer has seen the question is then not known, unless `open` knows.
-    pub async fn ask<Opening, Answers>(
+    /// The error from `open` or from the peer. The peer may have seen the request, unless the error
+    /// from `open` rules that out.
+    pub async fn call<Opening, Responses>(
         &self,
         peer_id: u64,
-        question: Question,
-        open: impl FnOnce(ReceiverStream<Question>) -> Opening,
-    ) -> Result<Answer, Status>
+        request: Request,
+        open: impl FnOnce(ReceiverStream<Request>) -> Opening,
+    ) -> Result<Response, Status>
     where
-        Opening: Future<Output = Result<Answers, Status>>,
-        Answers: Stream<Item = Result<Answer, Status>> + Send + 'static,
+        Opening: Future<Output = Result<Responses, Status>>,
+        Responses: Stream<Item = Result<Response, Status>> + Send + 'static,
     {
-        let mut dialogue = match self.ask_resting(peer_id, question).await {
-            Ok(dialogue) => dialogue,
-            Err(question) => {
-                let (questions, asked) = mpsc::channel(1);
-                // The channel has room for the first.
-                drop(questions.try_send(question));
-                Dialogue { questions, answers: open(ReceiverStream::new(asked)).await?.boxed() }
+        let mut stream = match self.send_on_idle(peer_id, request).await {
+            Ok(stream) => stream,
+            Err(request) => {
+                let (requests, receiver) = mpsc::channel(1);
+                // The channel has room for the first request.
+                drop(requests.try_send(request));
+                PooledStream {
+                    requests,
+                    responses: open(ReceiverStream::new(receiver)).await?.boxed(),
+                }
             }
         };
-        let answer = dialogue.answers.next().await;
-        let answer = answer.ok_or_else(|| Status::unavailable("the peer ended the stream"))??;
-        self.resting().entry(peer_id).or_default().push(dialogue);
-        Ok(answer)
+        let response = stream.responses.next().await;
+        let response =
+            response.ok_or_else(|| Status::unavailable("the peer ended the stream"))??;
+        self.idle().entry(peer_id).or_default().push(stream);
+        Ok(response)
     }
 
-    /// Gives the question back if there is no stream for it.
-    async fn ask_resting(
+    /// Sends on an idle stream. Returns the request if there is none.
+    async fn send_on_idle(
         &self,
         peer_id: u64,
-        mut question: Question,
-    ) -> Result<Dialogue<Question, Answer>, Question> {
+        mut request: Request,
+    ) -> Result<PooledStream<Request, Response>, Request> {
         loop {
-            let resting = self.resting().get_mut(&peer_id).and_then(Vec::pop);
-            let Some(mut dialogue) = resting else { return Err(question) };
-            // Nothing was asked: whatever there is to read is the stream's end.
-            if dialogue.answers.next().now_or_never().is_some() {
+            let idle = self.idle().get_mut(&peer_id).and_then(Vec::pop);
+            let Some(mut stream) = idle else { return Err(request) };
+            // No request is outstanding, so anything readable is the end of the stream.
+            if stream.responses.next().now_or_never().is_some() {
                 continue;
             }
-            match dialogue.questions.send(question).await {
-                Ok(()) => return Ok(dialogue),
-                Err(mpsc::error::SendError(unsent)) => question = unsent,
+            match stream.requests.send(request).await {
+                Ok(()) => return Ok(stream),
+                Err(mpsc::error::SendError(unsent)) => request = unsent,
             }
         }
     }
 
-    /// Closes the streams to all others.
+    /// Closes the streams to non-members.
     pub fn retain(&self, is_member: impl Fn(u64) -> bool) {
-        self.resting().retain(|peer_id, _| is_member(*peer_id));
+        self.idle().retain(|peer_id, _| is_member(*peer_id));
     }
 
-    fn resting(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<Dialogue<Question, Answer>>>> {
-        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn idle(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<PooledStream<Request, Response>>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -102,37 +108,36 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_late_answer_is_not_the_next_ones() {
-        let dialogues = Dialogues::<u32, u32>::default();
-        let (opened, may_answer) = (AtomicUsize::new(0), Arc::new(Semaphore::new(2)));
-        // Says again what it is asked, as often as it may.
-        let open = |questions: ReceiverStream<u32>| {
+    async fn late_response_is_not_matched_to_the_next_request() {
+        let pool = StreamPool::<u32, u32>::default();
+        let (opened, permits) = (AtomicUsize::new(0), Arc::new(Semaphore::new(2)));
+        // Echoes each request once a permit is available.
+        let open = |requests: ReceiverStream<u32>| {
             opened.fetch_add(1, Ordering::Relaxed);
-            let may_answer = may_answer.clone();
-            std::future::ready(Ok(questions.then(move |question| {
-                let may_answer = may_answer.clone();
+            let permits = permits.clone();
+            std::future::ready(Ok(requests.then(move |request| {
+                let permits = permits.clone();
                 async move {
-                    may_answer.acquire().await.expect("it is not closed").forget();
-                    Ok(question)
+                    permits.acquire().await.expect("the semaphore is open").forget();
+                    Ok(request)
                 }
             })))
         };
-        assert_eq!(dialogues.ask(1, 7, open).await.ok(), Some(7));
-        assert_eq!(dialogues.ask(1, 8, open).await.ok(), Some(8));
+        assert_eq!(pool.call(1, 7, open).await.ok(), Some(7));
+        assert_eq!(pool.call(1, 8, open).await.ok(), Some(8));
         assert_eq!(opened.load(Ordering::Relaxed), 1, "one stream serves both");
-        assert!(dialogues.ask(1, 9, open).now_or_never().is_none(), "nobody answers");
-        may_answer.add_permits(2);
-        assert_eq!(dialogues.ask(1, 10, open).await.ok(), Some(10));
-        assert_eq!(opened.load(Ordering::Relaxed), 2, "who gave up has closed the stream");
+        assert!(pool.call(1, 9, open).now_or_never().is_none(), "no response yet");
+        permits.add_permits(2);
+        assert_eq!(pool.call(1, 10, open).await.ok(), Some(10));
+        assert_eq!(opened.load(Ordering::Relaxed), 2, "the cancelled call closed its stream");
     }
 
     #[tokio::test]
-    async fn a_stream_that_has_ended_is_asked_nothing() {
-        let dialogues = Dialogues::<u32, u32>::default();
-        let once =
-            |questions: ReceiverStream<u32>| std::future::ready(Ok(questions.map(Ok).take(1)));
-        for question in 0..3 {
-            assert_eq!(dialogues.ask(1, question, once).await.ok(), Some(question));
+    async fn ended_stream_is_not_reused() {
+        let pool = StreamPool::<u32, u32>::default();
+        let once = |requests: ReceiverStream<u32>| std::future::ready(Ok(requests.map(Ok).take(1)));
+        for request in 0..3 {
+            assert_eq!(pool.call(1, request, once).await.ok(), Some(request));
         }
     }
 }

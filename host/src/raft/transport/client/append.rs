@@ -1,7 +1,7 @@
 //! The pipelined stream of entries to one follower.
 //!
-//! Invariant: once the stream of responses has ended, no further request is taken from openraft. openraft may purge the
-//! entries from then on, and needs the lock that its stream of requests holds.
+//! Invariant: once the response stream has ended, no further request is taken from openraft. From
+//! then on openraft may purge the entries, and needs the lock that its request stream holds.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,13 +18,14 @@ use proto::instar::peer as pb;
 use super::connection::Connection;
 use super::{PeerError, Purpose};
 use crate::metrics::{Traffic, member_label, metrics};
-use crate::raft::transport::append_acks::Acknowledgements;
-use crate::raft::transport::lazy_replication::{Paced, Thrift};
+use crate::raft::transport::append_acks::AppendAcks;
+use crate::raft::transport::lazy_replication::{LazyReplication, Paced};
 use crate::raft::types::{self, DecodeError, TypeConfig, end_of};
 
 type Results = BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-/// Drops a stream that someone else reads. hyper keeps a request's body for as long as flow control holds it up.
+/// Drops a stream that another task reads. hyper would keep a request body for as long as flow
+/// control blocks it.
 struct Owner<S>(Arc<Mutex<Option<S>>>);
 
 impl<S: Stream + Unpin> Owner<S> {
@@ -46,12 +47,13 @@ impl<S> Drop for Owner<S> {
 }
 
 impl Connection {
-    /// Ends with an error when the follower stops answering heartbeats, or `retention` resets it.
+    /// Opens the stream. It ends with an error if the follower stops answering heartbeats, or
+    /// `retention` resets it.
     pub(super) async fn append_stream<S>(&self, input: S) -> Result<Results, PeerError>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Not for longer: openraft postpones its purge until it has an error.
+        // Do not wait longer: openraft postpones its purge until it gets an error.
         let reachable = self.state.wait_reachable();
         let reachable = tokio::time::timeout(self.peers.election_timeout / 2, reachable);
         reachable.await.map_err(|_| PeerError::Stalled)?;
@@ -84,23 +86,24 @@ impl Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let (peers, target) = (self.peers.clone(), self.target);
-        let acknowledgements = Arc::new(Acknowledgements::default());
-        let expected = acknowledgements.clone();
+        let acks = Arc::new(AppendAcks::default());
+        let expected = acks.clone();
         let label = member_label(self.target);
         let to = [label.as_str()];
         let Traffic { sent_bytes, received_bytes } = metrics().peers.traffic(self.target);
         let failures = metrics().peers.sent_failures.with_label_values(&to);
-        let thrift = Thrift::new(target, peers.spare_seats.clone());
-        let paced = Box::pin(thrift.clone().pace(input));
-        let mut requests = paced.map(move |Paced { request, is_unhurried }| {
-            let is_answered = expected.expect(end_of(&request), !request.entries.is_empty());
+        let lazy = LazyReplication::new(target, peers.lazy_permits.clone());
+        let paced = Box::pin(lazy.clone().pace(input));
+        let mut requests = paced.map(move |Paced { request, is_deferrable }| {
+            let needs_response = expected.expect(end_of(&request), !request.entries.is_empty());
             let mut message = append_request(&request, peers.identity(target));
-            message.unanswered = !is_answered;
-            message.unhurried = is_unhurried;
+            message.unanswered = !needs_response;
+            message.unhurried = is_deferrable;
             sent_bytes.inc_by(message.encoded_len() as u64);
             message
         });
-        // After a failure openraft pauses where it makes a request: a connection is tried only when there is one.
+        // After a failure, openraft backs off before producing a request, so connect only once
+        // there is one.
         let Some(first) = requests.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
@@ -114,18 +117,18 @@ impl Connection {
             Ok(append_result(response).map_err(PeerError::from)?)
         });
         let flushes = self.flushes.clone();
-        let told = results.filter(move |result| {
-            let tell = match result {
+        let forwarded = results.filter(move |result| {
+            let forward = match result {
                 Ok(Ok(matching)) => {
                     flushes.acknowledged(*matching);
-                    thrift.acknowledged(*matching);
-                    acknowledgements.settle(*matching)
+                    lazy.acknowledged(*matching);
+                    acks.settle(*matching)
                 }
                 _ => true,
             };
-            std::future::ready(tell)
+            std::future::ready(forward)
         });
-        Ok(Box::pin(told))
+        Ok(Box::pin(forwarded))
     }
 }
 
@@ -148,13 +151,13 @@ pub(super) fn append_request(
 pub(super) fn append_result(
     response: pb::AppendResponse,
 ) -> Result<StreamAppendResult<TypeConfig>, DecodeError> {
-    use pb::append_response::Result as Answer;
+    use pb::append_response::Result as Outcome;
     Ok(match response.result.ok_or(DecodeError::Missing("result"))? {
-        Answer::Appended(appended) => Ok(types::optional_log_id_from_pb(appended.log_id)?),
-        Answer::Conflict(log_id) => {
+        Outcome::Appended(appended) => Ok(types::optional_log_id_from_pb(appended.log_id)?),
+        Outcome::Conflict(log_id) => {
             Err(StreamAppendError::Conflict(types::log_id_from_pb(log_id)?))
         }
-        Answer::HigherVote(vote) => {
+        Outcome::HigherVote(vote) => {
             Err(StreamAppendError::HigherVote(types::vote_from_pb(Some(vote))?))
         }
     })

@@ -1,4 +1,5 @@
-//! openraft's view of a peer: heartbeats, votes, snapshots and leadership transfers. Entries are in `append`.
+//! openraft's network traits: heartbeats, votes, snapshots and leadership transfers. Entries are
+//! sent by `append`.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use crate::raft::transport::peer_state::{PeerState, SentSnapshot};
 use crate::raft::transport::snapshot as snapshot_stream;
 use crate::raft::types::{self, Member, TypeConfig, Vote, end_of};
 
-/// Makes openraft's connections.
+/// Creates openraft's connections.
 pub struct Network {
     pub peers: Arc<Peers>,
     pub flushes: Arc<FlushCallbacks>,
@@ -76,7 +77,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// At the URL that the member has now; openraft only knows the one that it had at first.
+    /// A client for the member's current URL. openraft only knows the URL from when it created the
+    /// connection.
     pub(super) fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
         let membership = self.peers.progress.membership();
         let member = membership.get_node(&self.target).unwrap_or(&self.node);
@@ -94,14 +96,15 @@ impl Connection {
 
     fn vote_response(
         &self,
-        answer: Result<tonic::Response<pb::VoteResponse>, PeerError>,
+        response: Result<tonic::Response<pb::VoteResponse>, PeerError>,
     ) -> Result<VoteResponse<TypeConfig>, PeerError> {
-        // A member that was removed hears of it here first: nobody sends it the entry that says so.
-        if let Some(why) = answer.as_ref().err().and_then(PeerError::expulsion) {
-            self.peers.progress.set_expelled(why);
+        // A removed member first learns of it here, because it never receives the entry that
+        // removes it.
+        if let Some(reason) = response.as_ref().err().and_then(PeerError::eviction) {
+            self.peers.progress.set_expelled(reason);
         }
-        self.state.note_response(answer.as_ref().err());
-        let response = answer?.into_inner();
+        self.state.note_response(response.as_ref().err());
+        let response = response?.into_inner();
         Ok(VoteResponse {
             vote: types::vote_from_pb(response.vote)?,
             vote_granted: response.granted,
@@ -109,7 +112,7 @@ impl Connection {
         })
     }
 
-    /// Sends one heartbeat and waits for its answer.
+    /// Sends one heartbeat and waits for the response.
     async fn heartbeat(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -118,19 +121,20 @@ impl Connection {
         let to = [label.as_str()];
         let election_timeout = self.peers.election_timeout;
         let sent = Instant::now();
-        // openraft sends no other heartbeat until this one is answered, but the follower has to keep hearing from its leader
-        // however long the round trip is. A copy is younger than the original, so its answer proves as much.
-        let first_answer = async {
+        // openraft sends no further heartbeat until this one is answered, but the follower must
+        // keep hearing from its leader however long the round trip is. So send copies. A copy is
+        // newer than the original, so its response proves at least as much.
+        let first_response = async {
             let mut copies = FuturesUnordered::new();
             loop {
                 copies.push(self.send_heartbeat(request));
-                let answer = tokio::time::timeout(election_timeout / 4, copies.next()).await;
-                if let Ok(Some(answer)) = answer {
-                    return answer;
+                let response = tokio::time::timeout(election_timeout / 4, copies.next()).await;
+                if let Ok(Some(response)) = response {
+                    return response;
                 }
             }
         };
-        let response = within(election_timeout * 2, first_answer).await;
+        let response = with_timeout(election_timeout * 2, first_response).await;
         self.state.note_response(response.as_ref().err());
         let response =
             response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
@@ -150,12 +154,12 @@ impl Connection {
         traffic.sent_bytes.inc_by(message.encoded_len() as u64);
         let mut client = self.client(Purpose::Heartbeat)?;
         let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };
-        let response = self.peers.heartbeats.ask(self.target, message, open).await?;
+        let response = self.peers.heartbeats.call(self.target, message, open).await?;
         traffic.received_bytes.inc_by(response.encoded_len() as u64);
         Ok(response)
     }
 
-    /// One snapshot transfer, from writing the file until the peer has installed it.
+    /// Runs one snapshot transfer, from writing the file until the peer has installed it.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -177,7 +181,7 @@ impl Connection {
     }
 }
 
-/// Keeps the log behind a snapshot (`retention`). Dropped without `arrived`, it releases the log.
+/// Holds the log after a snapshot (`retention`). Releases it if dropped without `arrived`.
 struct LogHold<'a>(&'a PeerState);
 
 impl<'a> LogHold<'a> {
@@ -198,7 +202,7 @@ impl Drop for LogHold<'_> {
     }
 }
 
-async fn within<T, E: Into<PeerError>>(
+async fn with_timeout<T, E: Into<PeerError>>(
     limit: Duration,
     exchange: impl Future<Output = Result<T, E>>,
 ) -> Result<T, PeerError> {
@@ -255,7 +259,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = self.vote_request(&request);
         let mut client = self.client(Purpose::Heartbeat)?;
-        Ok(self.vote_response(within(option.soft_ttl(), client.vote(message)).await)?)
+        Ok(self.vote_response(with_timeout(option.soft_ttl(), client.vote(message)).await)?)
     }
 
     async fn pre_vote(
@@ -265,7 +269,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = self.vote_request(&request);
         let mut client = self.client(Purpose::Heartbeat)?;
-        Ok(self.vote_response(within(option.soft_ttl(), client.pre_vote(message)).await)?)
+        Ok(self.vote_response(with_timeout(option.soft_ttl(), client.pre_vote(message)).await)?)
     }
 
     async fn full_snapshot(
@@ -278,7 +282,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let election_timeout = self.peers.election_timeout;
         let sending = async {
             if !self.state.is_ready_for_snapshot() {
-                // openraft comes back with a newer snapshot; this one would keep old pages of the state meanwhile.
+                // openraft retries with a newer snapshot. Keeping this one would pin old pages of
+                // the state.
                 drop(snapshot);
                 drop(
                     tokio::time::timeout(election_timeout, self.state.wait_ready_for_snapshot())
@@ -294,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             } else {
                 drop(hold);
                 self.peers.disconnect(self.target, Purpose::Snapshot);
-                // Each attempt writes the whole state to a file.
+                // Back off, because each attempt writes the whole state to a file.
                 tokio::time::sleep(election_timeout).await;
             }
             sent
@@ -318,7 +323,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         };
         let mut client = self.client(Purpose::Heartbeat)?;
         let response =
-            within(option.soft_ttl(), client.transfer_leader(message)).await?.into_inner();
+            with_timeout(option.soft_ttl(), client.transfer_leader(message)).await?.into_inner();
         if response.refusal.is_empty() {
             return Ok(Ok(()));
         }

@@ -1,4 +1,4 @@
-//! Streams of a leader, with a clock that stands still.
+//! Tests of lazy replication on a leader's append streams, with a paused clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::advance;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::*;
-use crate::raft::transport::append_acks::Acknowledgements;
+use crate::raft::transport::append_acks::AppendAcks;
 use crate::raft::types::{Entry, LeaderId, Member, Membership, StoredMembership, Vote};
 
 const LEARNER: u64 = 9;
@@ -23,36 +23,36 @@ fn id(index: u64) -> LogId {
     LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index }
 }
 
-fn seats(voters: u64) -> Arc<SpareSeats> {
+fn permits(voters: u64) -> Arc<LazyPermits> {
     let voters: BTreeSet<u64> = (1..=voters).collect();
     let member = |id: &u64| (*id, Member::initial(String::new(), Vec::new()));
     let members: BTreeMap<_, _> = voters.iter().chain([&LEARNER]).map(member).collect();
     let membership = Membership::new(vec![voters], members).expect("a membership");
     let progress = Arc::new(MemberStatus::new(0));
     progress.set_membership(Arc::new(StoredMembership::new(None, membership)));
-    Arc::new(SpareSeats::new(progress))
+    Arc::new(LazyPermits::new(progress))
 }
 
-/// A request as the follower gets it: its entries are those behind `previous`, up to `last`.
+/// A request as the follower receives it, with the entries after `previous` up to `last`.
 #[derive(Debug, PartialEq, Eq)]
 struct Sent {
     previous: u64,
     last: u64,
     committed: u64,
-    is_unhurried: bool,
+    is_deferrable: bool,
 }
 
-fn hurried(previous: u64, last: u64, committed: u64) -> Sent {
-    Sent { previous, last, committed, is_unhurried: false }
+fn urgent(previous: u64, last: u64, committed: u64) -> Sent {
+    Sent { previous, last, committed, is_deferrable: false }
 }
 
-fn unhurried(previous: u64, last: u64, committed: u64) -> Sent {
-    Sent { previous, last, committed, is_unhurried: true }
+fn deferrable(previous: u64, last: u64, committed: u64) -> Sent {
+    Sent { previous, last, committed, is_deferrable: true }
 }
 
-/// Makes requests as openraft does.
+/// Produces requests as openraft does.
 struct Replication {
-    thrift: Thrift,
+    lazy: LazyReplication,
     requests: mpsc::UnboundedSender<Request>,
     paced: BoxStream<'static, Paced>,
     last: u64,
@@ -60,17 +60,17 @@ struct Replication {
 }
 
 impl Replication {
-    fn to(member_id: u64, seats: &Arc<SpareSeats>) -> Self {
-        let thrift = Thrift::new(member_id, seats.clone());
+    fn to(member_id: u64, permits: &Arc<LazyPermits>) -> Self {
+        let lazy = LazyReplication::new(member_id, permits.clone());
         let (requests, made) = mpsc::unbounded_channel();
-        let paced = thrift.clone().pace(UnboundedReceiverStream::new(made)).boxed();
-        Self { thrift, requests, paced, last: 0, committed: 0 }
+        let paced = lazy.clone().pace(UnboundedReceiverStream::new(made)).boxed();
+        Self { lazy, requests, paced, last: 0, committed: 0 }
     }
 
-    /// The first entry is committed before the follower has answered.
+    /// Commits the first entry before the follower has responded.
     fn outrun(mut self) -> Self {
-        assert_eq!(self.append(1), [hurried(0, 1, 0)]);
-        assert_eq!(self.commit(1), [hurried(1, 1, 1)]);
+        assert_eq!(self.append(1), [urgent(0, 1, 0)]);
+        assert_eq!(self.commit(1), [urgent(1, 1, 1)]);
         self
     }
 
@@ -83,7 +83,7 @@ impl Replication {
             leader_commit: Some(id(self.committed)),
         };
         self.last += entries;
-        self.requests.send(request).expect("the stream is there");
+        self.requests.send(request).expect("the stream is open");
         self.sent()
     }
 
@@ -92,17 +92,17 @@ impl Replication {
         self.append(0)
     }
 
-    fn is_spare(&mut self) -> bool {
+    fn is_lazy(&mut self) -> bool {
         self.append(1).is_empty()
     }
 
     fn sent(&mut self) -> Vec<Sent> {
         let index = |id: Option<LogId>| id.expect("all requests here have one").index;
-        let sent = |Paced { request, is_unhurried }| Sent {
+        let sent = |Paced { request, is_deferrable }| Sent {
             previous: index(request.prev_log_id),
             last: index(end_of(&request)),
             committed: index(request.leader_commit),
-            is_unhurried,
+            is_deferrable,
         };
         let next = || tokio::task::unconstrained(self.paced.next()).now_or_never()?;
         std::iter::from_fn(next).map(sent).collect()
@@ -110,73 +110,73 @@ impl Replication {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spare_follower_gets_entries_when_they_are_committed() {
-    let mut follower = Replication::to(2, &seats(3)).outrun();
+async fn lazy_follower_gets_entries_once_committed() {
+    let mut follower = Replication::to(2, &permits(3)).outrun();
     assert_eq!(follower.append(1), []);
     assert_eq!(follower.append(2), []);
-    assert_eq!(follower.commit(2), [unhurried(1, 2, 2)]);
-    assert_eq!(follower.commit(4), [unhurried(2, 4, 4)]);
+    assert_eq!(follower.commit(2), [deferrable(1, 2, 2)]);
+    assert_eq!(follower.commit(4), [deferrable(2, 4, 4)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_needed_again_where_the_others_stall_and_after_many_writes() {
-    let seats = seats(3);
-    let mut follower = Replication::to(2, &seats).outrun();
-    assert!(follower.is_spare());
+async fn follower_turns_eager_on_a_stall_and_after_many_writes() {
+    let permits = permits(3);
+    let mut follower = Replication::to(2, &permits).outrun();
+    assert!(follower.is_lazy());
     advance(TOO_LONG).await;
-    assert_eq!(follower.sent(), [hurried(1, 2, 1)]);
-    assert!(!follower.is_spare());
+    assert_eq!(follower.sent(), [urgent(1, 2, 1)]);
+    assert!(!follower.is_lazy());
 
-    let mut other = Replication::to(3, &seats).outrun();
+    let mut other = Replication::to(3, &permits).outrun();
     for _ in 0..limits::THRIFT_WRITES {
-        assert!(other.is_spare());
+        assert!(other.is_lazy());
         other.commit(other.last);
     }
-    assert!(!other.is_spare());
+    assert!(!other.is_lazy());
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_answers_first_or_catches_up_is_not_spare_and_nobody_in_a_slow_cluster() {
-    let [mut quick, mut behind, mut slow] = [2, 3, 4].map(|id| Replication::to(id, &seats(5)));
+async fn follower_stays_eager_if_fast_catching_up_or_in_a_slow_cluster() {
+    let [mut quick, mut behind, mut slow] = [2, 3, 4].map(|id| Replication::to(id, &permits(5)));
     quick.append(1);
-    quick.thrift.acknowledged(Some(id(1)));
+    quick.lazy.acknowledged(Some(id(1)));
     quick.commit(1);
-    assert!(!quick.is_spare());
+    assert!(!quick.is_lazy());
 
     behind.committed = 2;
-    assert_eq!(behind.append(1), [hurried(0, 1, 2)]);
-    assert_eq!(behind.append(1), [hurried(1, 2, 2)]);
+    assert_eq!(behind.append(1), [urgent(0, 1, 2)]);
+    assert_eq!(behind.append(1), [urgent(1, 2, 2)]);
 
     slow.append(1);
     advance(TOO_LONG).await;
     slow.commit(1);
-    assert!(!slow.is_spare());
+    assert!(!slow.is_lazy());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_is_left_and_no_learner_is_spare() {
+async fn quorum_and_learners_stay_eager() {
     for (voters, expected) in [(2, 0), (3, 1), (4, 1), (5, 2)] {
-        let seats = seats(voters);
-        assert!(!Replication::to(LEARNER, &seats).outrun().is_spare());
+        let permits = permits(voters);
+        assert!(!Replication::to(LEARNER, &permits).outrun().is_lazy());
         let mut followers: Vec<_> =
-            (2..=voters).map(|id| Replication::to(id, &seats).outrun()).collect();
-        followers.retain_mut(Replication::is_spare);
+            (2..=voters).map(|id| Replication::to(id, &permits).outrun()).collect();
+        followers.retain_mut(Replication::is_lazy);
         assert_eq!(followers.len(), expected, "of {voters} voters");
     }
 }
 
-/// The module's invariants, together with those of `acknowledgements`, on which linearizable reads stand.
+/// Checks the invariants of this module and of `append_acks`, on which linearizable reads depend.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_lost_and_no_answer_vouches_for_a_younger_request() {
+async fn no_entry_is_lost_and_no_response_confirms_a_newer_request() {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let mut follower = Replication::to(2, &seats(3));
-    let acknowledgements = Acknowledgements::default();
-    // Where requests end, and at which step they were made, or sent.
+    let mut follower = Replication::to(2, &permits(3));
+    let acks = AppendAcks::default();
+    // The last index of each request, and the step at which it was produced or sent.
     let (mut made, mut unanswered) = (BTreeMap::new(), VecDeque::new());
-    let (mut received, mut told, mut saved) = (0, 0, 0);
+    let (mut received, mut sent_commit, mut saved) = (0, 0, 0);
     for step in 0..20_000 {
         let choice = random.random_range(0..20);
         let sent = match choice {
@@ -189,22 +189,25 @@ async fn nothing_is_lost_and_no_answer_vouches_for_a_younger_request() {
             }
             _ => {
                 let Some((end, sent_at)) = unanswered.pop_front() else { continue };
-                follower.thrift.acknowledged(Some(id(end)));
-                let is_told = acknowledgements.settle(Some(id(end)));
-                assert!(!is_told || made[&end] <= sent_at, "the answer for {end} is too old");
+                follower.lazy.acknowledged(Some(id(end)));
+                let is_forwarded = acks.settle(Some(id(end)));
+                assert!(
+                    !is_forwarded || made[&end] <= sent_at,
+                    "the response for {end} is too old"
+                );
                 continue;
             }
         };
-        for Sent { previous, last, committed, is_unhurried } in sent {
+        for Sent { previous, last, committed, is_deferrable } in sent {
             assert_eq!(previous, received);
-            assert!(!is_unhurried || last <= follower.committed);
-            if acknowledgements.expect(Some(id(last)), last > previous) {
+            assert!(!is_deferrable || last <= follower.committed);
+            if acks.expect(Some(id(last)), last > previous) {
                 unanswered.push_back((last, step));
             }
-            (received, told, saved) = (last, committed, saved + u32::from(is_unhurried));
+            (received, sent_commit, saved) = (last, committed, saved + u32::from(is_deferrable));
         }
-        assert_eq!(told, follower.committed);
+        assert_eq!(sent_commit, follower.committed);
         assert!(choice != 0 || received == follower.last, "entries are held for too long");
     }
-    assert!(saved > 1_000, "the follower was hardly ever spare: {saved}");
+    assert!(saved > 1_000, "the follower was rarely lazy: {saved}");
 }
