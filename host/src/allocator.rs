@@ -1,14 +1,14 @@
-//! The program's allocator: mimalloc, and before it the few blocks that each thread has freed last.
+//! The global allocator: mimalloc, behind a small per-thread cache of recently freed blocks.
 //!
-//! mimalloc hands out every free block of a page before it takes one again that was just freed. A thread that wakes for one
-//! request, allocates a hundred times and frees it all, so walks through megabytes, and finds none of them in the processor's
-//! caches. Here it gets the same blocks each time.
+//! mimalloc hands out every free block of a page before it reuses one that was just freed. A thread
+//! that wakes for one request, allocates a hundred times and frees everything would walk through
+//! megabytes and miss the CPU cache each time. With this cache it gets the same blocks again.
 //!
 //! Invariants:
-//! - A block of a class has the size of that class, whatever was asked for.
-//! - A thread keeps at most `limits::KEPT_CLASS_BYTES` of each class, and nothing once it has ended.
+//! - A block of a size class has the full size of that class, regardless of the requested size.
+//! - A thread keeps at most `limits::KEPT_CLASS_BYTES` per class, and nothing after it exits.
 
-#![expect(unsafe_code, reason = "allocators are unsafe by their nature")]
+#![expect(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -21,16 +21,17 @@ use mimalloc::MiMalloc;
 #[cfg(test)]
 mod tests;
 
-/// What the sizes of classes are multiples of, and how `mi_malloc` aligns them (`MI_MAX_ALIGN_SIZE`). Asked for an alignment, it
-/// would often take the next larger size.
+/// Class sizes are multiples of this, which is also the alignment of `mi_malloc`
+/// (`MI_MAX_ALIGN_SIZE`). An explicit alignment request would often make mimalloc use the next
+/// larger size.
 const GRAIN_BYTES: usize = 16;
-/// mimalloc's own sizes, so that to round up to them wastes nothing.
+/// mimalloc's own size classes, so rounding up to them wastes nothing.
 const CLASS_BYTES: [u16; 32] = [
     16, 32, 48, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 640, 768, 896, 1024,
     1280, 1536, 1792, 2048, 2560, 3072, 3584, 4096, 5120, 6144, 7168, 8192,
 ];
 const LARGEST_GRAINS: usize = CLASS_BYTES[CLASS_BYTES.len() - 1] as usize / GRAIN_BYTES;
-/// The least class that holds so many grains.
+/// The smallest class for each size in grains.
 static CLASSES: [Class; LARGEST_GRAINS + 1] = {
     let (mut classes, mut grains, mut class) = ([Class(0); _], 0, 0);
     while grains < classes.len() {
@@ -49,19 +50,20 @@ thread_local! {
 
 pub struct Allocator;
 
-// SAFETY: every block is mimalloc's, at least as large and as aligned as was asked for, and has one owner: a caller or a stack.
+// SAFETY: every block comes from mimalloc, has at least the requested size and alignment, and has
+// one owner: a caller or a stack.
 unsafe impl GlobalAlloc for Allocator {
-    // Neither this nor `dealloc` may be inlined: a machine's call can wait on one thread and go on on another, and the compiler
-    // would keep the address of the first one's stacks.
+    // Neither this nor `dealloc` may be inlined. A guest call can be suspended on one thread and
+    // resumed on another, and the compiler would keep the first thread's thread-local address.
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(class) = Class::of(layout) else {
-            // SAFETY: the caller vouches for the layout.
+            // SAFETY: the caller guarantees a valid layout.
             return unsafe { MiMalloc.alloc(layout) };
         };
         match KEPT.try_with(|kept| kept.pop(class)) {
             Ok(Some(block)) => block.as_ptr(),
-            // SAFETY: any size may be asked for.
+            // SAFETY: `mi_malloc` accepts any size.
             _ => unsafe { mi_malloc(class.bytes()).cast() },
         }
     }
@@ -88,7 +90,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_bytes: usize) -> *mut u8 {
-        // SAFETY: the caller vouches for the block and for both layouts; no more is copied than both hold.
+        // SAFETY: the caller guarantees the block and both layouts. The copy is limited to the
+        // smaller size.
         unsafe {
             let new_layout = Layout::from_size_align_unchecked(new_bytes, layout.align());
             match (Class::of(layout), Class::of(new_layout)) {
@@ -107,12 +110,12 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Blocks of one size: a place in `CLASS_BYTES`.
+/// A size class: an index into `CLASS_BYTES`.
 #[derive(Clone, Copy, PartialEq)]
 struct Class(u8);
 
 impl Class {
-    /// None for what is too large, or wants more alignment.
+    /// `None` if the size or the alignment is too large.
     fn of(layout: Layout) -> Option<Self> {
         let class = CLASSES.get(layout.size().div_ceil(GRAIN_BYTES))?;
         (layout.align() <= GRAIN_BYTES).then_some(*class)
@@ -123,10 +126,10 @@ impl Class {
     }
 }
 
-/// What one thread keeps, by class.
+/// One thread's cached blocks, by class.
 struct Kept([Stack; CLASS_BYTES.len()]);
 
-/// Free blocks, each of which begins with the address of the one below it.
+/// An intrusive stack of free blocks: each starts with the address of the next.
 struct Stack {
     top: Cell<*mut u8>,
     bytes: Cell<usize>,
@@ -142,23 +145,24 @@ impl Kept {
     fn pop(&self, class: Class) -> Option<NonNull<u8>> {
         let stack = &self.0[usize::from(class.0)];
         let block = NonNull::new(stack.top.get())?;
-        // SAFETY: `push` has written the address there, and nobody has had the block since.
+        // SAFETY: `push` wrote the address there, and the block has been unused since.
         stack.top.set(unsafe { block.cast().read() });
         stack.bytes.update(|bytes| bytes - class.bytes());
         Some(block)
     }
 
-    /// False if there is no room for it.
+    /// Caches a block. Returns false if the stack is full.
     ///
     /// # Safety
-    /// The block is of this class, and nobody uses it any more.
+    ///
+    /// The block must be of this class and no longer in use.
     unsafe fn push(&self, class: Class, block: *mut u8) -> bool {
         let stack = &self.0[usize::from(class.0)];
         let bytes = stack.bytes.get() + class.bytes();
         if bytes > KEPT_CLASS_BYTES {
             return false;
         }
-        // SAFETY: a grain has the size and the alignment for an address.
+        // SAFETY: a grain is large and aligned enough for a pointer.
         unsafe { block.cast::<*mut u8>().write(stack.top.replace(block)) };
         stack.bytes.set(bytes);
         true
@@ -169,7 +173,7 @@ impl Drop for Kept {
     fn drop(&mut self) {
         for class in (0..CLASS_BYTES.len() as u8).map(Class) {
             while let Some(block) = self.pop(class) {
-                // SAFETY: it is mimalloc's, and nobody else's.
+                // SAFETY: the block comes from mimalloc and has no other owner.
                 unsafe { mi_free(block.as_ptr().cast()) };
             }
         }

@@ -1,11 +1,11 @@
-//! The server `instar`.
+//! The Instar server.
 //!
 //! ```text
-//! main > server > discovery > api > watch, lease > raft > runtime > storage > metrics > tls > panics
-//!      > logging > dns > config, limits
+//! server > api > watch, lease > node > apply > raft | runtime > metrics, panics
+//!        > instar-storage | instar-net > instar-config
 //! ```
 //!
-//! A module may use what stands to its right, never what stands to its left.
+//! A layer may use only the layers to its right. Layers separated by `|` do not use each other.
 
 pub mod api;
 pub mod apply;

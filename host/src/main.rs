@@ -1,4 +1,4 @@
-//! The program `instar`: reads what the operator wants, and runs the server.
+//! The `instar` binary: parses the configuration and runs the server.
 
 mod allocator;
 
@@ -20,36 +20,36 @@ fn main() -> ExitCode {
         Ok(Invocation::TestModule(component)) => return test_module(&component),
         Ok(Invocation::Print(text)) => return print(&text),
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::from(error.exit_code());
         }
     };
     let log = match logging::set_up(&config.log) {
         Ok(log) => log,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::FAILURE;
         }
     };
-    panics::end_process(log.clone());
+    panics::install_hook(log.clone());
     logging::announce(&config);
-    let ended = server::run(*config);
-    if let Err(error) = &ended {
-        tracing::error!(error = %error, fatal = true, "the server has ended");
+    let result = server::run(*config);
+    if let Err(error) = &result {
+        tracing::error!(error = %error, fatal = true, "server exited with an error");
     }
     log.flush();
-    match ended {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
 }
 
-/// Nothing is logged: what a module logs, its tests are told.
+/// Logging is not set up in this mode: a module's log lines are returned to its tests.
 fn test_module(component: &Path) -> ExitCode {
     match server::test_module(component, io::stdin().lock(), io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -58,13 +58,13 @@ fn test_module(component: &Path) -> ExitCode {
 fn print(text: &str) -> ExitCode {
     let mut out = io::stdout();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        // Whoever closes the pipe has read enough.
+        // A closed pipe is not an error: the reader has read enough.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => ExitCode::FAILURE,
         _ => ExitCode::SUCCESS,
     }
 }
 
-fn complain(error: &dyn std::error::Error) {
-    // Where nobody listens, the exit code still says it.
+fn print_error(error: &dyn std::error::Error) {
+    // If stderr is closed, the exit code still reports the failure.
     drop(writeln!(io::stderr(), "{error}"));
 }

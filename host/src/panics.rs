@@ -1,8 +1,9 @@
-//! What a panic ends: the process. Without one of its threads or tasks a member would be half alive, and others would go on
-//! relying on it.
+//! The panic policy: a panic exits the process. A member that lost a thread or task would be half
+//! alive, and its peers would keep relying on it.
 //!
-//! What is done for one client, or to try out a component, is contained: it alone ends, and whoever waits for it is told.
-//! That is so on threads that do nothing else, or else `lasting` says what has to outlive them.
+//! The exception is work for a single client, or for validating a component. Such a panic is
+//! *contained*: only that work fails, and its caller gets an error. Threads dedicated to such work
+//! call [`contain`]; an essential task on such a thread is wrapped in [`lasting`].
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -17,11 +18,12 @@ thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has panics logged from now on, and end the process where they are not contained.
-pub fn end_process(log: Flusher) {
+/// Installs a hook that logs every panic, and exits the process unless the panic is contained.
+pub fn install_hook(log: Flusher) {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        // To stderr, with a backtrace if the environment asks for one: it may be the log's own thread that panics.
+        // The default hook writes to stderr, with a backtrace if enabled. This matters if the
+        // logging thread itself panics.
         report(info);
         let thread = std::thread::current();
         let thread = thread.name().unwrap_or_default();
@@ -31,22 +33,18 @@ pub fn end_process(log: Flusher) {
             tracing::error!(thread, "panicked at {location}: {reason}");
             return;
         }
-        tracing::error!(
-            fatal = true,
-            thread,
-            "panicked at {location}, and the process ends: {reason}"
-        );
+        tracing::error!(fatal = true, thread, "panicked at {location}, exiting: {reason}");
         log.flush();
         process::exit(EXIT_CODE);
     }));
 }
 
-/// Contains panics of this thread from now on.
+/// Contains all further panics of this thread.
 pub fn contain() {
     IS_CONTAINED.set(true);
 }
 
-/// What a lasting task does for one client. None if it has panicked.
+/// Runs one client's work inside an essential task, with panics contained. `None` if it panicked.
 pub fn contained<T>(work: impl FnOnce() -> T) -> Option<T> {
     let was_contained = IS_CONTAINED.replace(true);
     let done = panic::catch_unwind(panic::AssertUnwindSafe(work));
@@ -54,7 +52,8 @@ pub fn contained<T>(work: impl FnOnce() -> T) -> Option<T> {
     done.ok()
 }
 
-/// A task that must not end by itself, on a thread whose panics are contained: its own ends the process.
+/// Wraps an essential task on a thread that contains panics, so that a panic in the task still
+/// exits the process.
 pub async fn lasting<T>(task: impl Future<Output = T>) -> T {
     let mut task = pin!(task);
     poll_fn(|cx| {
@@ -78,10 +77,11 @@ mod tests {
     use instar_config::logging;
     use instar_config::{LogConfig, LogFormat, LogLevel, LogOutput};
 
-    /// What the process is to do that this test starts: itself, since a process can end only once.
+    /// Selects the scenario in the child process. The test re-executes itself, because a process
+    /// can exit only once.
     const PART: &str = "INSTAR_TEST_PANICS";
 
-    fn play(part: &str) {
+    fn run_scenario(part: &str) {
         let log = logging::set_up(&LogConfig {
             level: LogLevel::Info,
             format: LogFormat::Json,
@@ -89,30 +89,30 @@ mod tests {
             rotation: None,
         });
         let log = log.expect("a log");
-        end_process(log.clone());
+        install_hook(log.clone());
         let part = part.to_owned();
         let thread = thread::Builder::new().name("part".to_owned()).spawn(move || {
             if part != "thread" {
                 contain();
             }
             if part == "lasting" {
-                lasting(async { panic!("as it was told") }).now_or_never();
+                lasting(async { panic!("on purpose") }).now_or_never();
             }
             if part == "within lasting" {
-                lasting(async { contained(|| panic!("as it was told")) }).now_or_never();
+                lasting(async { contained(|| panic!("on purpose")) }).now_or_never();
             }
-            panic!("as it was told");
+            panic!("on purpose");
         });
         assert!(thread.expect("a thread").join().is_err());
         log.flush();
     }
 
     #[test]
-    fn a_panic_ends_the_process_unless_it_is_contained() {
+    fn panic_exits_the_process_unless_contained() {
         if let Ok(part) = env::var(PART) {
-            return play(&part);
+            return run_scenario(&part);
         }
-        let name = "panics::tests::a_panic_ends_the_process_unless_it_is_contained";
+        let name = "panics::tests::panic_exits_the_process_unless_contained";
         for (part, code, level) in [
             ("thread", EXIT_CODE, "fatal"),
             ("lasting", EXIT_CODE, "fatal"),
@@ -122,15 +122,12 @@ mod tests {
             let mut process = Command::new(env::current_exe().expect("this program"));
             let process = process.args(["--exact", name, "--nocapture"]).env(PART, part);
             let output = process.output().expect("it runs");
-            let told = String::from_utf8_lossy(&output.stderr);
-            assert_eq!(output.status.code(), Some(code), "{part}: {told}");
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(code), "{part}: {stderr}");
             let begin = format!(r#"{{"level":"{level}""#);
-            let mut lines = told.lines().filter(|line| line.starts_with(&begin));
-            let line = lines.next().unwrap_or_else(|| panic!("{part}: {told}"));
-            assert!(
-                line.contains("as it was told") && line.contains(r#""thread":"part""#),
-                "{line}"
-            );
+            let mut lines = stderr.lines().filter(|line| line.starts_with(&begin));
+            let line = lines.next().unwrap_or_else(|| panic!("{part}: {stderr}"));
+            assert!(line.contains("on purpose") && line.contains(r#""thread":"part""#), "{line}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The allocator is that of these tests as well.
+//! Allocator tests. The test binary itself runs on this allocator.
 
 use std::hint::black_box;
 use std::sync::Mutex;
@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::*;
 
 #[test]
-fn a_class_is_the_least_that_holds_what_is_asked_for() {
+fn class_is_the_smallest_that_fits() {
     for bytes in 1..10_000 {
         let of = |alignment| Class::of(Layout::from_size_align(bytes, alignment).unwrap());
         let least = CLASS_BYTES.into_iter().map(usize::from).find(|class| *class >= bytes);
@@ -20,7 +20,7 @@ fn a_class_is_the_least_that_holds_what_is_asked_for() {
 }
 
 #[test]
-fn what_was_freed_last_is_taken_first_and_little_is_kept() {
+fn cache_is_lifo_and_bounded() {
     let block = || black_box(Box::new([1_u8; 1_024]));
     let freed = block();
     let address = freed.as_ptr().addr();

@@ -1,4 +1,5 @@
-//! What one client runtime asks about leases: together, one round at a time.
+//! Sends one worker thread's lease renewals and TTL queries to the leader, in batches, with one
+//! batch in flight.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,19 +11,20 @@ use super::lessor::{Lessor, LessorLinks};
 use crate::node::{Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 use crate::raft::error::ProposeError;
 
-/// How long to wait before asking again after a lease that is about to be revoked, or a leader that has just lost its
-/// leadership.
+/// The delay before retrying when the lease is about to be revoked, or the leader has just stepped
+/// down.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// A question that waits for the next round. The answer comes with the index of the state that it was given on.
+/// A request that waits for the next batch. The response includes the applied index at which it was
+/// computed.
 struct Waiting {
     ask: TtlRequest,
     reply: oneshot::Sender<Result<(Ttl, u64), ProposeError>>,
 }
 
-/// The way to the leader's keeper.
+/// A worker thread's client of the leader's lessor.
 pub struct LeaseClient {
-    keeper: Arc<Lessor>,
+    lessor: Arc<Lessor>,
     links: LessorLinks,
     rounds: mpsc::Sender<TtlBatch>,
     request_timeout: Duration,
@@ -32,22 +34,22 @@ pub struct LeaseClient {
 
 impl LeaseClient {
     pub fn new(
-        keeper: Arc<Lessor>,
+        lessor: Arc<Lessor>,
         links: LessorLinks,
         rounds: mpsc::Sender<TtlBatch>,
         request_timeout: Duration,
     ) -> Self {
         let waiting = Mutex::default();
-        Self { keeper, links, rounds, request_timeout, waiting, filled: Notify::new() }
+        Self { lessor, links, rounds, request_timeout, waiting, filled: Notify::new() }
     }
 
-    /// Renews a lease: the seconds that it has from now on; none if there is no such lease.
+    /// Renews a lease and returns its TTL in seconds, or `None` if it does not exist.
     pub async fn renew(&self, id: i64) -> Result<Option<i64>, ProposeError> {
         self.ask(TtlRequest { id, renew: true }).await.map(|(seconds, _)| seconds)
     }
 
-    /// The seconds that a lease has left; none if there is no such lease. When it returns, this member is as far as the
-    /// leader was that said so.
+    /// Returns a lease's remaining TTL in seconds, or `None` if it does not exist. On return, this
+    /// member has applied everything that the leader had when it responded.
     pub async fn remaining(&self, id: i64) -> Result<Option<i64>, ProposeError> {
         let (seconds, applied_index) = self.ask(TtlRequest { id, renew: false }).await?;
         let applied = self.links.progress.wait_applied(applied_index);
@@ -58,21 +60,21 @@ impl LeaseClient {
     }
 
     async fn ask(&self, ask: TtlRequest) -> Result<(Option<i64>, u64), ProposeError> {
-        let asking = async {
+        let attempts = async {
             loop {
-                match self.ask_once(ask).await? {
+                match self.request_once(ask).await? {
                     (Ttl::Seconds(seconds), index) => return Ok((Some(seconds), index)),
                     (Ttl::Unknown, index) => return Ok((None, index)),
                     (Ttl::Pending, _) => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         };
-        tokio::time::timeout(self.request_timeout, asking)
+        tokio::time::timeout(self.request_timeout, attempts)
             .await
             .map_err(|_| ProposeError::TimedOut)?
     }
 
-    async fn ask_once(&self, ask: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
+    async fn request_once(&self, ask: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
         let answer = {
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
             if waiting.len() >= limits::LEASE_ASKS_PER_SHARD {
@@ -86,15 +88,15 @@ impl LeaseClient {
         answer.await.map_err(|_| ProposeError::Stopped)?
     }
 
-    /// The rounds; to be run on the client runtime until the member stops.
+    /// Sends batches until the member stops. Run it on the worker thread.
     pub async fn run(&self) {
         loop {
             let mut round = {
                 let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-                let most = waiting.len().min(limits::LEASE_ROUND_ASKS);
-                waiting.drain(..most).collect::<Vec<_>>()
+                let count = waiting.len().min(limits::LEASE_ROUND_ASKS);
+                waiting.drain(..count).collect::<Vec<_>>()
             };
-            // Those whose client has gone away need no answer.
+            // Skip requests whose client has disconnected.
             round.retain(|waiting| !waiting.reply.is_closed());
             if round.is_empty() {
                 self.filled.notified().await;
@@ -123,9 +125,9 @@ impl LeaseClient {
         match answer.await.map_err(|_| ProposeError::Stopped)?? {
             TtlResponse::Told(times) => Ok(times),
             TtlResponse::Leads { term, index } => {
-                let times = self.keeper.times(&asks, (term, index), &self.links);
+                let times = self.lessor.times(&asks, (term, index), &self.links);
                 let times = tokio::time::timeout(self.request_timeout, times).await;
-                // A term that has just ended is as good as a lease that is about to.
+                // The term has just ended: have the callers retry.
                 Ok(times.map_err(|_| ProposeError::TimedOut)?.unwrap_or_else(|| Ttls {
                     times: vec![Ttl::Pending; asks.len()],
                     applied_index: 0,

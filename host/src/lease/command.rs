@@ -1,4 +1,4 @@
-//! The commands of the lease keeper.
+//! The commands that the lessor proposes.
 
 use bytes::Bytes;
 use prost::Message;
@@ -6,7 +6,7 @@ use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointR
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{LeaseExpiry, LeaseExpiryProgress, Request, lease_expiry};
 
-/// Revokes leases: ids, and the index of the entry that granted each.
+/// Revokes leases, given as pairs of ID and the index of the granting entry.
 pub fn expiry(leases: &[(i64, u64)]) -> Bytes {
     let lease = |(id, granted_index): &(i64, u64)| lease_expiry::Lease {
         id: *id,
@@ -16,12 +16,12 @@ pub fn expiry(leases: &[(i64, u64)]) -> Bytes {
     request(Kind::LeaseExpiry(LeaseExpiry { leases }))
 }
 
-/// How many of an expiry's leases were handled; none if the machine says something else.
+/// The number of leases that an expiry command handled. `None` if the response does not decode.
 pub fn handled(body: &Bytes) -> Option<usize> {
     LeaseExpiryProgress::decode(body.clone()).ok().map(|progress| progress.handled as usize)
 }
 
-/// Notes what is left of leases, in seconds; 0 stands for all of their time.
+/// Checkpoints the remaining TTL of leases, in seconds. 0 clears the checkpoint.
 pub fn checkpoint(leases: &[(i64, i64)]) -> Bytes {
     let checkpoint = |(id, remaining_ttl): &(i64, i64)| LeaseCheckpoint {
         id: *id,

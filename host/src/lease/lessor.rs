@@ -1,4 +1,5 @@
-//! Keeps the timers while this member leads: follows the leadership, proposes what is due, and answers for the leader.
+//! The lessor: keeps the lease timers while this member leads, proposes expiries and checkpoints,
+//! and serves renewals and TTL queries.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,27 +18,28 @@ use crate::raft::error::ProposeError;
 use crate::raft::{Leadership, MemberStatus};
 use crate::runtime::Outcome;
 
-/// How long to wait after a proposal that did not come through.
+/// The delay before retrying a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The longest pause between two expiries: as long as the last one took, so that writes have half of the time.
+/// Caps the pause after an expiry batch. The pause is as long as the batch took, so client writes
+/// keep half of the time.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The timers of the member that leads; none on any other.
+/// Owns the lease timers. Only the leader has any.
 pub struct Lessor {
     tables: Option<LeaseTables>,
     minimum_ttl_s: i64,
-    /// On top of the time that a lease has when another leader begins: at least that of an election.
+    /// Added to every lease's TTL when a new leader starts. At least one election timeout.
     extension: Duration,
     timers: Mutex<Option<Timers>>,
-    /// Has the clock of the timers; set when the keeper begins to run.
+    /// Provides the clock of the timers. Set when the lessor starts running.
     progress: OnceLock<Arc<MemberStatus>>,
-    /// The term of the timers; 0 while there are none.
+    /// The term of the timers, or 0 if there are none.
     term: watch::Sender<u64>,
-    /// Told when something may be due earlier than before.
+    /// Notified when the next deadline may have moved earlier.
     due: Notify,
 }
 
-/// What the keeper needs of raft.
+/// The lessor's access to Raft and the state.
 #[derive(Clone)]
 pub struct LessorLinks {
     pub shard: Arc<Handle>,
@@ -63,7 +65,7 @@ impl Observer for Lessor {
                 (Ok(None), Ok(id)) => timers.removed(id),
                 (Ok(None), Err(_)) => {}
                 (Err(error), _) => {
-                    tracing::error!(error = %error, "cannot read a lease; its time goes on as it was");
+                    tracing::error!(error = %error, "cannot read a lease; its timer is unchanged");
                 }
             }
         }
@@ -88,18 +90,18 @@ impl Lessor {
         self.timers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time of the timers, which stands still while there is no quorum.
+    /// The current time on a clock that stops while there is no quorum.
     fn now(&self) -> Instant {
         self.progress.get().map_or_else(Instant::now, |progress| progress.quorum_clock.now())
     }
 
-    /// Runs until raft is gone.
+    /// Runs until Raft shuts down.
     pub async fn run(self: Arc<Self>, links: LessorLinks, peers: mpsc::Receiver<PeerTtlBatch>) {
         self.progress.get_or_init(|| links.progress.clone());
         tokio::select! {
             () = self.follow_leadership(&links) => {}
             () = self.propose_due(&links) => {}
-            () = self.clone().answer_peers(&links, peers) => {}
+            () = self.clone().serve_peers(&links, peers) => {}
         }
     }
 
@@ -122,8 +124,8 @@ impl Lessor {
         }
     }
 
-    /// Makes the timers of a term, once everything of earlier terms is applied here: then what an earlier leader had
-    /// decided, renewed or noted is either in the state, or will never be.
+    /// Creates the timers for `term` once all entries of earlier terms are applied. By then, every
+    /// proposal of an earlier leader is either in the state or will never be.
     async fn begin(&self, term: u64, links: &LessorLinks) {
         let Some(tables) = self.tables else { return std::future::pending().await };
         while links.shard.read_index().await.is_err() {
@@ -135,7 +137,8 @@ impl Lessor {
         }
     }
 
-    /// Does not end before there are timers, unless the disk fails: as long as this member leads, nobody else has any.
+    /// Retries until the timers exist or storage fails, because no other member expires leases
+    /// while this one leads.
     pub(super) async fn make_timers(
         &self,
         tables: LeaseTables,
@@ -146,7 +149,7 @@ impl Lessor {
             if !matches!(error, StorageError::NoTable(_)) {
                 return Err(error);
             }
-            tracing::error!(error = %error, "cannot read the leases; none of them expires");
+            tracing::error!(error = %error, "cannot read the leases; none will expire until they can be read");
             tokio::time::sleep(limits::LEASES_READ_RETRY).await;
         }
         self.term.send_replace(term);
@@ -161,16 +164,16 @@ impl Lessor {
         views: &Views,
     ) -> Result<(), StorageError> {
         let mut timers = self.timers();
-        // While the timers are locked, no further batch is told: what is not in this view will be.
+        // The lock blocks `applied`, so any batch missing from this view is observed afterwards.
         let rows = tables.all(&views.latest())?;
         let now = self.now();
         *timers = Some(Timers::begin(term, self.minimum_ttl_s, &rows, now, self.extension));
-        tracing::info!(term, leases = rows.len(), "keeping the time of leases");
+        tracing::info!(term, leases = rows.len(), "started lease timers");
         Ok(())
     }
 
     #[cfg(test)]
-    pub(super) fn keeps_time_of(&self) -> Option<u64> {
+    pub(super) fn timers_term(&self) -> Option<u64> {
         self.timers().as_ref().map(|timers| timers.term)
     }
 
@@ -179,20 +182,21 @@ impl Lessor {
         self.term.send_replace(0);
     }
 
-    /// Proposes what is due, one command at a time: however many leases are over at once, writes have their share.
+    /// Proposes expiries and checkpoints one command at a time, so that a mass expiry does not
+    /// starve client writes.
     async fn propose_due(&self, links: &LessorLinks) {
-        let mut has_to_wait = false;
+        let mut is_failing = false;
         loop {
             let began = Instant::now();
             let done = self.propose_once(links).await;
-            let had_to_wait = std::mem::replace(&mut has_to_wait, done.is_err());
+            let was_failing = std::mem::replace(&mut is_failing, done.is_err());
             match done {
                 Ok(true) => tokio::time::sleep(began.elapsed().min(PAUSE_MAX)).await,
                 Ok(false) => self.wait_due().await,
                 Err(error) => {
-                    // Once: a leader without a quorum tries for as long as it has none.
-                    if !had_to_wait {
-                        tracing::warn!(error = %error, "what is due for leases has to wait");
+                    // Log once: a leader without a quorum retries until it has one.
+                    if !was_failing {
+                        tracing::warn!(error = %error, "cannot propose lease expiries or checkpoints; retrying");
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -200,13 +204,14 @@ impl Lessor {
         }
     }
 
-    /// False if nothing was due.
+    /// Returns false if nothing was due.
     async fn propose_once(&self, links: &LessorLinks) -> Result<bool, ProposeError> {
         let before = self.now();
         if !self.timers().as_mut().is_some_and(|timers| timers.has_due(before)) {
             return Ok(false);
         }
-        // The time that has passed counts only if there was a quorum: its response sets the clock back by any outage.
+        // Elapsed time counts only with a quorum. The quorum's response sets the clock back by any
+        // outage.
         links.shard.read_index().await?;
         let now = before.min(self.now());
         let has_expired = self.expire(now, links).await?;
@@ -226,7 +231,7 @@ impl Lessor {
         }
     }
 
-    /// Revokes leases whose time is over; false if there are none.
+    /// Revokes expired leases. Returns false if there are none.
     async fn expire(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
         let (expired, term) = {
             let mut timers = self.timers();
@@ -250,11 +255,14 @@ impl Lessor {
         match outcome.map(|outcome| outcome.response) {
             Ok(Ok(_)) => {
                 metrics().leases.expired.inc_by(handled as u64);
-                logging::debug!(leases = handled, "revoked leases whose time was over");
+                logging::debug!(leases = handled, "revoked expired leases");
                 Ok(true)
             }
             Ok(Err(rejection)) => {
-                tracing::warn!(reason = rejection.message, "the machine revokes no leases");
+                tracing::warn!(
+                    reason = rejection.message,
+                    "the state machine rejected a lease expiry"
+                );
                 tokio::time::sleep(limits::LEASES_REFUSED_RETRY).await;
                 Ok(true)
             }
@@ -262,7 +270,7 @@ impl Lessor {
         }
     }
 
-    /// Notes what leases have left, of which that was not noted for long; false if there are none.
+    /// Checkpoints the leases that are due for it. Returns false if there are none.
     async fn checkpoint(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
         let submitted = {
             let mut timers = self.timers();
@@ -271,38 +279,39 @@ impl Lessor {
             if due.is_empty() {
                 return Ok(false);
             }
-            // Handed over before the lock is: whoever takes it back comes into the log behind it.
+            // Submitted under the lock, so that a command that clears this checkpoint comes after
+            // it in the log.
             links.shard.submit(command::checkpoint(&due), timers.term)
         };
-        // One that does not come through leaves a lease with more time than it has left.
+        // A lost checkpoint only leaves a lease with more time.
         submitted?.await.map(|_| true)
     }
 
-    /// Answers while this member leads in `term`; none once it does not. `index` is what has to be applied to know all
-    /// leases.
+    /// Serves renewals and TTL queries. Returns `None` if this member no longer leads in `term`.
+    /// `index` must be applied before a lease is reported as unknown.
     pub async fn times(
         &self,
         asks: &[TtlRequest],
         (term, index): (u64, u64),
         links: &LessorLinks,
     ) -> Option<Ttls> {
-        self.wait_begun(term, links).await?;
+        self.wait_for_timers(term, links).await?;
         let mut times = vec![Ttl::Unknown; asks.len()];
         let mut open: Vec<usize> = (0..asks.len()).collect();
         let mut applied = false;
         loop {
-            let (unknown, submitted) = self.look(asks, &open, &mut times, term, links)?;
-            if let Some((checkpointed, taken_back)) = submitted {
-                taken_back.await.ok()?;
+            let (unknown, submitted) = self.resolve(asks, &open, &mut times, term, links)?;
+            if let Some((checkpointed, cleared)) = submitted {
+                cleared.await.ok()?;
                 let mut timers = self.timers();
                 let timers = timers.as_mut().filter(|timers| timers.term == term)?;
-                for (place, checkpoint) in &checkpointed {
-                    timers.checkpoint_taken_back(asks[*place].id, *checkpoint);
+                for (position, checkpoint) in &checkpointed {
+                    timers.checkpoint_cleared(asks[*position].id, *checkpoint);
                 }
-                open = checkpointed.into_iter().map(|(place, _)| place).collect();
+                open = checkpointed.into_iter().map(|(position, _)| position).collect();
                 open.extend(unknown);
             } else if !applied && !unknown.is_empty() {
-                // A lease may have been granted, and not be applied here yet.
+                // The lease may be granted but not yet applied here.
                 links.progress.wait_applied(index).await;
                 applied = true;
                 open = unknown;
@@ -312,9 +321,9 @@ impl Lessor {
         }
     }
 
-    /// Answers what can be answered at once. Gives the places of unknown leases, and those of leases whose checkpoints
-    /// are being taken back.
-    fn look(
+    /// Fills in the results that are available now. Returns the positions of unknown leases, and of
+    /// leases whose checkpoints are being cleared.
+    fn resolve(
         &self,
         asks: &[TtlRequest],
         open: &[usize],
@@ -332,24 +341,24 @@ impl Lessor {
         let now = self.now();
         let mut timers = self.timers();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
-        for place in open {
-            let TtlRequest { id, renew } = asks[*place];
+        for position in open {
+            let TtlRequest { id, renew } = asks[*position];
             let renewal = match renew {
                 true => timers.renew(id, now),
                 false => timers.remaining_s(id, now).map_or(Renewal::Unknown, Renewal::Renewed),
             };
-            times[*place] = match renewal {
+            times[*position] = match renewal {
                 Renewal::Renewed(seconds) => {
                     renewed += u64::from(renew);
                     Ttl::Seconds(seconds)
                 }
                 Renewal::Expired => Ttl::Pending,
                 Renewal::Unknown => {
-                    unknown.push(*place);
+                    unknown.push(*position);
                     Ttl::Unknown
                 }
                 Renewal::Checkpointed(checkpoint) => {
-                    checkpointed.push((*place, checkpoint));
+                    checkpointed.push((*position, checkpoint));
                     Ttl::Pending
                 }
             };
@@ -361,13 +370,13 @@ impl Lessor {
             return Some((unknown, None));
         }
         let leases: Vec<(i64, i64)> =
-            checkpointed.iter().map(|(place, _)| (asks[*place].id, 0)).collect();
+            checkpointed.iter().map(|(position, _)| (asks[*position].id, 0)).collect();
         let submitted = links.shard.submit(command::checkpoint(&leases), term).ok()?;
         Some((unknown, Some((checkpointed, submitted))))
     }
 
-    /// Waits until there are timers of this term; none if the term is over.
-    async fn wait_begun(&self, term: u64, links: &LessorLinks) -> Option<()> {
+    /// Waits for the timers of `term`. `None` if that term has ended.
+    async fn wait_for_timers(&self, term: u64, links: &LessorLinks) -> Option<()> {
         let mut begun = self.term.subscribe();
         let mut leadership = links.progress.subscribe_leadership();
         loop {
@@ -384,16 +393,16 @@ impl Lessor {
         }
     }
 
-    async fn answer_peers(
+    async fn serve_peers(
         self: Arc<Self>,
         links: &LessorLinks,
         mut rounds: mpsc::Receiver<PeerTtlBatch>,
     ) {
         while let Some(PeerTtlBatch { asks, term, index, reply }) = rounds.recv().await {
-            let (keeper, links) = (self.clone(), links.clone());
+            let (lessor, links) = (self.clone(), links.clone());
             tokio::spawn(async move {
-                // A peer that has given up asks again.
-                drop(reply.send(keeper.times(&asks, (term, index), &links).await));
+                // A peer that has timed out retries.
+                drop(reply.send(lessor.times(&asks, (term, index), &links).await));
             });
         }
     }

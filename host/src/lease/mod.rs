@@ -1,23 +1,23 @@
-//! The time of leases. Which leases there are is replicated state, and the machine's; how much of their time is left
-//! is known to the member that leads, and to nobody else.
+//! Lease expiry. The set of leases is replicated state, owned by the state machine. Only the leader
+//! tracks their remaining TTLs.
 //!
 //! ```text
-//! apply thread ──rows of leases──> Keeper (timers) ──LeaseExpiry, LeaseCheckpoint, in this term only──> Shard ──> log
-//! client runtime ──Leases──> raft's lease rounds ─┬─ this member leads: Keeper
-//!                                                 └─ a follower: the leader's Keeper
+//! apply thread ──lease rows──> Lessor (timers) ──LeaseExpiry, LeaseCheckpoint, in this term only──> log
+//! worker thread ──LeaseClient──> TtlBatch ─┬─ on the leader: its Lessor
+//!                                          └─ on a follower: the leader's Lessor
 //! ```
 //!
 //! Invariants:
-//! - A lease is never revoked by its time unless the leader of that term decided it: the command means nothing in the
-//!   log of another term, and nothing for a lease that was granted again.
-//! - The keeper of a new leader begins when everything of earlier terms is applied, and gives every lease its time anew,
-//!   or what the last checkpoint left of it, and the time of an election on top. It never shortens.
-//! - A renewal counts only after a quorum has confirmed that this member leads in the term of its keeper; and when a
-//!   checkpoint may have noted less time, only after the log has taken that back.
-//! - Time without a quorum does not count (`raft/quorum_clock`): nothing expires or is checkpointed before a quorum has
-//!   responded. The wall clock is never read.
+//! - A lease expires only by a decision of the current term's leader. The command has no effect if
+//!   it is logged in another term, or if the lease was granted again.
+//! - A new leader's lessor starts once all earlier terms are applied. It gives each lease its full
+//!   TTL, or the checkpointed remainder, plus one election timeout. It never shortens a lease.
+//! - A renewal succeeds only after a quorum has confirmed this member's leadership in the lessor's
+//!   term, and after any checkpoint of the lease has been cleared through the log.
+//! - Time without a quorum does not count (Raft's quorum clock): nothing expires or is checkpointed
+//!   before a quorum has responded. The wall clock is never read.
 //!
-//! It writes no state: whatever it decides is a proposal.
+//! This module writes no state. All its decisions are proposals.
 
 mod client;
 mod command;

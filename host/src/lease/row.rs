@@ -1,9 +1,9 @@
-//! The rows of leases, which are etcd's, and where they are.
+//! Reads lease rows, which have etcd's format.
 
 use instar_storage::{StorageError, TableId, TableSpec, Tables, View};
 use prost::Message;
 
-/// leasepb.Lease, which is in no .proto of etcd's API.
+/// `leasepb.Lease`, which is not part of etcd's API protos.
 #[derive(Clone, PartialEq, Message)]
 struct Row {
     #[prost(int64, tag = "1")]
@@ -14,19 +14,20 @@ struct Row {
     remaining_ttl: i64,
 }
 
-/// A lease as the state has it.
+/// A lease as stored in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseRow {
     pub id: i64,
-    /// As granted, in seconds.
+    /// The granted TTL, in seconds.
     pub ttl_s: i64,
-    /// At the last checkpoint, in seconds; 0 if there was none.
+    /// The remaining TTL at the last checkpoint, in seconds. 0 if there is none.
     pub remaining_s: i64,
-    /// The index of the entry that granted it; 0 for one that came with a snapshot of another cluster.
+    /// The index of the entry that granted it. 0 if it was restored from another cluster's
+    /// snapshot.
     pub granted_index: u64,
 }
 
-/// The machine's tables of leases.
+/// The state machine's lease tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTables {
     pub leases: TableId,
@@ -34,13 +35,13 @@ pub struct LeaseTables {
 }
 
 impl LeaseTables {
-    /// None if the machine has no leases.
+    /// `None` if the state machine has no lease tables.
     pub fn find(tables: &[TableSpec]) -> Option<Self> {
         let table = |name| tables.iter().find(|table| &*table.name == name).map(|table| table.id);
         Some(Self { leases: table("lease")?, grants: table("lease_grant")? })
     }
 
-    /// The lease under a row key; none if there is none, or if it is no lease.
+    /// Reads a lease. `None` if the row is missing or invalid.
     pub fn get(&self, view: &View, key: &[u8]) -> Result<Option<LeaseRow>, StorageError> {
         let mut found = None;
         view.get(self.leases, key, &mut |value| found = Row::decode(value).ok())?;

@@ -1,4 +1,4 @@
-//! The timers, minute by minute, in a time that the tests make up.
+//! Tests of the lease timers, with simulated time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -29,14 +29,14 @@ fn s(seconds: u64) -> Duration {
 const MS: Duration = Duration::from_millis(1);
 
 #[test]
-fn a_lease_is_over_when_its_time_is_and_not_before() {
+fn lease_expires_exactly_at_its_deadline() {
     let start = Instant::now();
     let mut timers = begin(&[], start);
     timers.written(&lease(1, 5), start);
     assert_eq!(timers.next(), Some(start + s(5)));
     assert_eq!(timers.take_expired(start + s(5) - MS, 10), []);
     assert_eq!(timers.take_expired(start + s(5), 10), [(1, 10)]);
-    assert_eq!(timers.take_expired(start + s(5), 10), [], "it comes once");
+    assert_eq!(timers.take_expired(start + s(5), 10), [], "it is returned once");
     assert_eq!(timers.renew(1, start + s(5)), Renewal::Expired);
 
     timers.put_back(&[(1, 10)], start + s(6));
@@ -47,7 +47,7 @@ fn a_lease_is_over_when_its_time_is_and_not_before() {
 }
 
 #[test]
-fn a_renewed_lease_has_all_its_time_again() {
+fn renewal_restores_the_full_ttl() {
     let start = Instant::now();
     let mut timers = begin(&[], start);
     timers.written(&lease(1, 5), start);
@@ -58,12 +58,13 @@ fn a_renewed_lease_has_all_its_time_again() {
     assert_eq!(timers.remaining_s(1, start + s(9) + 1500 * MS), Some(-1));
 }
 
-/// etcd-io/etcd#9888, #17132: with every change of the leader, or with the third, leases had all their time again.
+/// In etcd, leader changes reset leases to their full TTL (etcd-io/etcd#9888, #17132).
 #[test]
-fn a_new_leader_extends_and_never_shortens() {
+fn new_leader_extends_and_never_shortens() {
     let start = Instant::now();
     let checkpointed = LeaseRow { remaining_s: 100, ..lease(2, 1_000) };
-    // From members with shorter elections, and from a checkpoint that cannot be right.
+    // One was granted by a member with a shorter election timeout; the other has an impossible
+    // checkpoint.
     let short = lease(3, 1);
     let odd = LeaseRow { remaining_s: 999, ..lease(4, 50) };
     let timers = begin(&[lease(1, 1_000), checkpointed, short, odd], start);
@@ -72,20 +73,20 @@ fn a_new_leader_extends_and_never_shortens() {
 }
 
 #[test]
-fn a_lease_that_was_granted_again_is_another() {
+fn regranted_lease_gets_a_new_timer() {
     let start = Instant::now();
     let mut timers = begin(&[lease(1, 5)], start);
-    // Revoked and granted in one batch: the keeper sees the row of the second alone.
+    // Revoked and granted in one batch: the lessor sees only the second row.
     let again = LeaseRow { granted_index: 11, ..lease(1, 5) };
     timers.written(&again, start + s(5));
     assert_eq!(timers.take_expired(start + s(9), 10), []);
-    // The same row once more, because it was checkpointed, changes nothing.
+    // Rewriting the row for a checkpoint changes nothing.
     timers.written(&LeaseRow { remaining_s: 1, ..again }, start + s(9));
     assert_eq!(timers.take_expired(start + s(10), 10), [(1, 11)]);
 }
 
 #[test]
-fn only_so_many_are_taken_at_once() {
+fn take_expired_respects_its_limit() {
     let start = Instant::now();
     let rows: Vec<LeaseRow> = (1..=1_000).map(|id| lease(id, 10)).collect();
     let mut timers = begin(&rows, start);
@@ -100,7 +101,7 @@ fn only_so_many_are_taken_at_once() {
 }
 
 #[test]
-fn long_leases_are_checkpointed_when_they_were_quiet() {
+fn long_unrenewed_leases_are_checkpointed() {
     let start = Instant::now();
     let mut timers = begin(&[], start);
     timers.written(&lease(1, 1_000), start);
@@ -114,9 +115,9 @@ fn long_leases_are_checkpointed_when_they_were_quiet() {
     assert_eq!(timers.take_checkpoints(start + s(600), 10), [(1, 400)]);
 }
 
-/// In etcd such a lease lives for ever.
+/// In etcd, such a lease never expires.
 #[test]
-fn an_unrenewed_lease_expires_although_the_leader_changes_every_five_seconds() {
+fn lease_expires_despite_frequent_leader_changes() {
     let (start, mut row) = (Instant::now(), lease(1, 10));
     for second in (0..40).step_by(5) {
         let mut timers = begin(&[row], start + s(second));
@@ -136,7 +137,7 @@ fn an_unrenewed_lease_expires_although_the_leader_changes_every_five_seconds() {
 }
 
 #[test]
-fn an_inherited_lease_that_is_renewed_in_time_needs_no_checkpoint() {
+fn renewed_inherited_lease_needs_no_checkpoint() {
     let start = Instant::now();
     let mut timers = begin(&[lease(1, 9)], start);
     for second in 1..1_000 {
@@ -150,7 +151,7 @@ fn an_inherited_lease_that_is_renewed_in_time_needs_no_checkpoint() {
 
 /// Its revocation may be in the log.
 #[test]
-fn an_expired_lease_stays_expired_when_the_clock_is_set_back() {
+fn expired_lease_stays_expired_when_the_clock_is_set_back() {
     let start = Instant::now();
     let mut timers = begin(&[], start);
     timers.written(&lease(1, 5), start);
@@ -159,13 +160,13 @@ fn an_expired_lease_stays_expired_when_the_clock_is_set_back() {
     assert_eq!(timers.renew(1, start + s(4)), Renewal::Expired);
 }
 
-/// A checkpoint in the log would make the next leader shorten a lease that was renewed since.
+/// A remaining checkpoint would make the next leader shorten the renewed lease.
 #[test]
-fn a_checkpoint_is_taken_back_before_a_lease_is_renewed() {
+fn checkpoint_is_cleared_before_renewal() {
     let start = Instant::now();
     let mut timers = begin(&[LeaseRow { remaining_s: 400, ..lease(1, 1_000) }], start);
     assert_eq!(timers.renew(1, start), Renewal::Checkpointed(1));
-    timers.checkpoint_taken_back(1, 1);
+    timers.checkpoint_cleared(1, 1);
     assert_eq!(timers.renew(1, start), Renewal::Renewed(1_000));
 
     let due = start + CHECKPOINT_INTERVAL;
@@ -173,12 +174,12 @@ fn a_checkpoint_is_taken_back_before_a_lease_is_renewed() {
     assert_eq!(timers.renew(1, due), Renewal::Checkpointed(2));
     let again = due + CHECKPOINT_INTERVAL;
     assert_eq!(timers.take_checkpoints(again, 10), [(1, 400)]);
-    timers.checkpoint_taken_back(1, 2);
+    timers.checkpoint_cleared(1, 2);
     assert_eq!(timers.renew(1, again), Renewal::Checkpointed(3), "a later one is still there");
 }
 
 #[test]
-fn the_longest_time_is_no_trouble() {
+fn maximum_ttl_does_not_overflow() {
     let start = Instant::now();
     let mut timers = begin(&[lease(1, 9_000_000_000), lease(2, i64::MAX)], start);
     assert_eq!(timers.remaining_s(1, start), Some(9_000_000_001));
@@ -186,9 +187,9 @@ fn the_longest_time_is_no_trouble() {
     assert_eq!(timers.take_expired(start + s(1_000_000), 10), []);
 }
 
-/// Random grants, renewals and revocations beside a list of deadlines.
+/// Compares random grants, renewals and revocations with a simple map of deadlines.
 #[test]
-fn timers_are_a_list_of_deadlines() {
+fn timers_match_a_map_of_deadlines() {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
@@ -199,7 +200,7 @@ fn timers_are_a_list_of_deadlines() {
     for index in 1..50_000u64 {
         now += Duration::from_millis(random.random_range(0..200));
         let id = random.random_range(1..100);
-        let over = |model: &BTreeMap<i64, (Instant, i64, u64)>| -> Vec<(i64, u64)> {
+        let expired_in = |model: &BTreeMap<i64, (Instant, i64, u64)>| -> Vec<(i64, u64)> {
             model.iter().filter(|(_, it)| it.0 <= now).map(|(id, it)| (*id, it.2)).collect()
         };
         match random.random_range(0..10) {
@@ -228,7 +229,7 @@ fn timers_are_a_list_of_deadlines() {
                 assert!(timers.next().is_some() || model.is_empty());
                 let mut expired = timers.take_expired(now, usize::MAX);
                 expired.sort_unstable();
-                assert_eq!(expired, over(&model), "step {index}");
+                assert_eq!(expired, expired_in(&model), "step {index}");
                 for (id, _) in expired {
                     timers.removed(id);
                     model.remove(&id);
@@ -238,22 +239,22 @@ fn timers_are_a_list_of_deadlines() {
     }
 }
 
-/// A leader that cannot read the leases at first has timers as soon as it can: nobody else would make them.
+/// No other member would create the timers, so the leader must retry.
 #[tokio::test]
-async fn a_leader_that_cannot_read_the_leases_tries_again() {
+async fn leader_retries_reading_the_leases() {
     let spec = |id, name: &str| TableSpec { id, name: name.into(), kind: TableKind::Durable };
     let tables = [spec(1, "lease"), spec(2, "lease_grant")];
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &[spec(3, "key")]).unwrap();
     let views = state.views();
-    let keeper = Lessor::new(&tables, MINIMUM_TTL_S, EXTENSION);
+    let lessor = Lessor::new(&tables, MINIMUM_TTL_S, EXTENSION);
     let found = LeaseTables::find(&tables).unwrap();
     assert!(found.all(&views.latest()).is_err(), "the tables are not there yet");
-    let make = keeper.make_timers(found, 7, &views);
+    let make = lessor.make_timers(found, 7, &views);
     let appear = async {
-        // The first attempt has been made when this runs, and has failed.
+        // By now the first attempt has failed.
         tokio::task::yield_now().await;
-        assert_eq!(keeper.keeps_time_of(), None);
+        assert_eq!(lessor.timers_term(), None);
         state.declare(&tables).unwrap();
         let (writes, mark) = (state.overlay().into_writes(), state.view().mark().clone());
         state.commit(writes, mark).unwrap();
@@ -261,6 +262,6 @@ async fn a_leader_that_cannot_read_the_leases_tries_again() {
     let both = async { tokio::join!(make, appear) };
     let made = tokio::time::timeout(s(20), both).await;
     let (made, ()) = made.expect("timers, once the leases can be read");
-    made.expect("the disk is sound");
-    assert_eq!(keeper.keeps_time_of(), Some(7));
+    made.expect("no storage error");
+    assert_eq!(lessor.timers_term(), Some(7));
 }

@@ -1,7 +1,8 @@
-//! When each lease is over, on the member that leads. Time comes in from outside; nothing here waits.
+//! The leader's lease deadlines. The caller passes the time in; nothing here waits.
 //!
-//! A renewal only moves a lease's deadline. The heap learns of it when it comes to the lease: it has an entry for each
-//! lease, whose time is never later than the lease's deadline, and some for leases that are gone.
+//! A renewal only moves the lease's deadline, and the heap is updated lazily when the entry reaches
+//! its head. The heap has an entry for every lease, never later than its deadline, and may have
+//! stale entries for removed leases.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -9,25 +10,27 @@ use std::time::{Duration, Instant};
 
 use super::row::LeaseRow;
 
-/// After which time without a renewal what is left of a lease is noted in the log; etcd's checkpoint interval.
+/// A lease is checkpointed after this long without a renewal. The same interval as in etcd.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
-/// A lease that a new leader has inherited is checkpointed once this share of its time has passed without a renewal, so that
-/// it expires however often the leader changes. Clients renew after a third, and so cause no checkpoints.
+/// A lease that a new leader has inherited is checkpointed once this fraction of its remaining TTL
+/// has passed without a renewal, so that it expires however often the leader changes. Clients renew
+/// after a third, and so cause no checkpoints.
 const INHERITED_SHARE: f64 = 0.4;
-/// Checkpoints count whole seconds.
+/// Checkpoints have a resolution of one second.
 const SHORTEST_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// Heap entries of leases that are gone, beyond as many as there are leases: then the heap is made anew.
+/// A heap is rebuilt when its stale entries outnumber the leases by more than this.
 const STALE_ENTRIES: usize = 1024;
 
-/// What comes of a wish to renew a lease.
+/// The result of renewing a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
-    /// It has so many seconds from now on.
+    /// Renewed, with this TTL in seconds.
     Renewed(i64),
     Unknown,
-    /// Its time is over; it is being revoked.
+    /// The lease has expired and is being revoked.
     Expired,
-    /// The log may have less time for it. To be taken back first, up to this checkpoint (`checkpoint_taken_back`).
+    /// The log may hold a shorter TTL. Clear the checkpoints up to this one first
+    /// ([`Timers::checkpoint_cleared`]).
     Checkpointed(u64),
 }
 
@@ -36,20 +39,21 @@ struct Timer {
     granted_index: u64,
     ttl_s: i64,
     deadline: Instant,
-    /// Whether it is being revoked because it is over.
+    /// Whether its revocation is in flight.
     taken: bool,
     /// Whether it was ever taken: a proposal to revoke it may be in the log, so it must not be renewed.
     has_expired: bool,
-    /// When it was renewed last; none if it was inherited from an earlier leader and not renewed since.
+    /// The time of the last renewal. `None` if it was inherited from an earlier leader and not
+    /// renewed since.
     renewed: Option<Instant>,
-    /// Counts the checkpoints that were proposed, the one that the leader began with included.
+    /// The number of checkpoints proposed, including an inherited one.
     checkpoints: u64,
-    /// Up to which of them the log has taken them back.
-    taken_back: u64,
+    /// How many of them have been cleared through the log.
+    cleared: u64,
 }
 
 impl Timer {
-    /// When to note next what is left of it; none if it expires before.
+    /// The time of the next checkpoint. `None` if the lease expires first.
     fn next_checkpoint(&self, now: Instant, left: Duration) -> Option<Instant> {
         let interval = match self.renewed {
             Some(_) => CHECKPOINT_INTERVAL,
@@ -62,7 +66,7 @@ impl Timer {
 
 type Queue = BinaryHeap<Reverse<(Instant, i64)>>;
 
-/// The timers of all leases, in one term of this member's leadership.
+/// The timers of all leases, for one term of this member's leadership.
 #[derive(Debug)]
 pub struct Timers {
     pub term: u64,
@@ -76,15 +80,15 @@ fn seconds(seconds: i64) -> Duration {
     Duration::from_secs(seconds.max(0) as u64)
 }
 
-/// `base` and so much later; for all practical purposes never, if that is out of reach.
+/// `base + by`, capped at about three centuries.
 fn later(base: Instant, by: Duration) -> Instant {
     const CENTURIES: Duration = Duration::from_secs(10_000_000_000);
     base.checked_add(by.min(CENTURIES)).unwrap_or(base)
 }
 
 impl Timers {
-    /// The timers of a leader that begins: every lease has its time anew, or what the last checkpoint left of it, and
-    /// `extension` on top.
+    /// Creates a new leader's timers. Each lease gets its full TTL, or its checkpointed remainder,
+    /// plus `extension`.
     pub fn begin(
         term: u64,
         minimum_ttl_s: i64,
@@ -105,9 +109,9 @@ impl Timers {
         timers
     }
 
-    /// `extension` is given for a lease that is inherited.
+    /// `extension` is set for an inherited lease.
     fn insert(&mut self, row: &LeaseRow, now: Instant, extension: Option<Duration>) {
-        // A member that was started with shorter elections may have granted it.
+        // It may have been granted by a member with a shorter election timeout.
         let ttl_s = row.ttl_s.max(self.minimum_ttl_s);
         let left_s = if row.remaining_s > 0 { row.remaining_s.min(ttl_s) } else { ttl_s };
         let deadline = later(now, seconds(left_s) + extension.unwrap_or_default());
@@ -119,7 +123,7 @@ impl Timers {
             has_expired: false,
             renewed: extension.is_none().then_some(now),
             checkpoints: u64::from(row.remaining_s > 0),
-            taken_back: 0,
+            cleared: 0,
         };
         if let Some(at) = timer.next_checkpoint(now, seconds(left_s)) {
             self.checkpoints.push(Reverse((at, row.id)));
@@ -128,7 +132,8 @@ impl Timers {
         self.deadlines.push(Reverse((deadline, row.id)));
     }
 
-    /// A lease was granted or checkpointed. Only a grant changes anything here.
+    /// Records that a lease row was written. Only a grant changes the timers; a checkpoint does
+    /// not.
     pub fn written(&mut self, row: &LeaseRow, now: Instant) {
         let known = self.leases.get(&row.id).map(|timer| timer.granted_index);
         if known != Some(row.granted_index) {
@@ -136,7 +141,7 @@ impl Timers {
         }
     }
 
-    /// A lease was revoked.
+    /// Records that a lease was revoked.
     pub fn removed(&mut self, id: i64) {
         self.leases.remove(&id);
         if self.deadlines.len() > 2 * self.leases.len() + STALE_ENTRIES {
@@ -157,7 +162,7 @@ impl Timers {
         if timer.has_expired || timer.deadline <= now {
             return Renewal::Expired;
         }
-        if timer.taken_back < timer.checkpoints {
+        if timer.cleared < timer.checkpoints {
             return Renewal::Checkpointed(timer.checkpoints);
         }
         timer.deadline = later(now, seconds(timer.ttl_s));
@@ -165,19 +170,20 @@ impl Timers {
         Renewal::Renewed(timer.ttl_s)
     }
 
-    /// The log has taken back the checkpoints of a lease up to this one.
-    pub fn checkpoint_taken_back(&mut self, id: i64, checkpoint: u64) {
+    /// Records that a lease's checkpoints up to `checkpoint` have been cleared through the log.
+    pub fn checkpoint_cleared(&mut self, id: i64, checkpoint: u64) {
         if let Some(timer) = self.leases.get_mut(&id) {
-            timer.taken_back = timer.taken_back.max(checkpoint.min(timer.checkpoints));
+            timer.cleared = timer.cleared.max(checkpoint.min(timer.checkpoints));
         }
     }
 
-    /// The whole seconds that a lease has left; below zero for one that is over and not revoked yet.
+    /// The remaining TTL in whole seconds. Negative for a lease that has expired but is not revoked
+    /// yet.
     pub fn remaining_s(&self, id: i64, now: Instant) -> Option<i64> {
         let timer = self.leases.get(&id)?;
         let left = timer.deadline.saturating_duration_since(now).as_secs();
-        let over = now.saturating_duration_since(timer.deadline).as_secs();
-        Some(left as i64 - over as i64)
+        let overdue = now.saturating_duration_since(timer.deadline).as_secs();
+        Some(left as i64 - overdue as i64)
     }
 
     /// Whether a lease has expired or needs a checkpoint.
@@ -185,7 +191,7 @@ impl Timers {
         self.first_expired(now).or_else(|| self.first_to_checkpoint(now)).is_some()
     }
 
-    /// Brings the head of the queue up to date until it is a lease that has expired.
+    /// Returns the first expired lease, updating stale entries at the head of the queue.
     fn first_expired(&mut self, now: Instant) -> Option<i64> {
         loop {
             let Reverse((_, id)) = *self.deadlines.peek().filter(|head| head.0.0 <= now)?;
@@ -198,7 +204,7 @@ impl Timers {
         }
     }
 
-    /// The same for a lease that has not been renewed for long.
+    /// Like [`Self::first_expired`], for a lease that needs a checkpoint.
     fn first_to_checkpoint(&mut self, now: Instant) -> Option<i64> {
         loop {
             let Reverse((_, id)) = *self.checkpoints.peek().filter(|head| head.0.0 <= now)?;
@@ -214,11 +220,11 @@ impl Timers {
         }
     }
 
-    /// Takes leases whose time is over, at most so many: ids, and the index that granted each. They cannot be renewed
-    /// any more, and do not come again unless they are put back.
-    pub fn take_expired(&mut self, now: Instant, most: usize) -> Vec<(i64, u64)> {
+    /// Takes up to `limit` expired leases, as pairs of ID and granting index. They can no longer be
+    /// renewed, and are not returned again unless they are put back.
+    pub fn take_expired(&mut self, now: Instant, limit: usize) -> Vec<(i64, u64)> {
         let mut expired = Vec::new();
-        while expired.len() < most
+        while expired.len() < limit
             && let Some(id) = self.first_expired(now)
             && let Some(timer) = self.leases.get_mut(&id)
         {
@@ -230,7 +236,7 @@ impl Timers {
         expired
     }
 
-    /// Puts leases back that were taken and could not be revoked.
+    /// Puts back taken leases that could not be revoked.
     pub fn put_back(&mut self, leases: &[(i64, u64)], now: Instant) {
         for (id, granted_index) in leases {
             if let Some(timer) = self.leases.get_mut(id)
@@ -242,11 +248,11 @@ impl Timers {
         }
     }
 
-    /// Takes leases of which it is to be noted what they have left, at most so many: ids and seconds. They count as
-    /// checkpointed from now on.
-    pub fn take_checkpoints(&mut self, now: Instant, most: usize) -> Vec<(i64, i64)> {
+    /// Takes up to `limit` leases that need a checkpoint, as pairs of ID and remaining seconds.
+    /// They count as checkpointed from now on.
+    pub fn take_checkpoints(&mut self, now: Instant, limit: usize) -> Vec<(i64, i64)> {
         let mut due = Vec::new();
-        while due.len() < most
+        while due.len() < limit
             && let Some(id) = self.first_to_checkpoint(now)
             && let Some(timer) = self.leases.get_mut(&id)
         {
@@ -262,7 +268,7 @@ impl Timers {
         due
     }
 
-    /// When there is something to take next.
+    /// The earliest time at which something may be due.
     pub fn next(&self) -> Option<Instant> {
         let first = |queue: &Queue| queue.peek().map(|Reverse((time, _))| *time);
         first(&self.deadlines).into_iter().chain(first(&self.checkpoints)).min()

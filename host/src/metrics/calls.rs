@@ -1,7 +1,6 @@
-//! gRPC calls, counted: `grpc_server_…` as go-grpc-prometheus has them, and the bytes of messages as etcd does.
+//! gRPC call metrics: `grpc_server_…` as in go-grpc-prometheus, and message bytes as in etcd.
 //!
-//! Each client thread counts for itself, in memory that no other thread writes to; whoever asks for metrics adds the
-//! threads up.
+//! Each worker thread has its own counters, which no other thread writes. A scrape sums them.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +12,7 @@ use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
 use super::registrar::Registrar;
 
-/// gRPC's codes by their numbers, as Go names them.
+/// gRPC status names as Go spells them, indexed by code.
 pub const METHOD_CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -53,7 +52,7 @@ impl MethodKind {
     }
 }
 
-/// What etcd tells apart where it counts the requests of clients by their version.
+/// The `type` label of `etcd_server_client_requests_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     Unary,
@@ -62,13 +61,13 @@ pub enum Shape {
 
 #[derive(Debug, Clone)]
 pub struct Method {
-    /// With its package.
+    /// Includes the package.
     pub service: String,
     pub name: String,
     pub kind: MethodKind,
 }
 
-/// The methods that are counted, by their paths.
+/// The counted methods, by path.
 #[derive(Debug, Default)]
 pub struct MethodTable {
     methods: Vec<Method>,
@@ -83,31 +82,31 @@ impl MethodTable {
         MethodTable { methods, by_path }
     }
 
-    /// The method's number.
+    /// The method's index.
     pub fn find(&self, path: &str) -> Option<usize> {
         self.by_path.get(path).copied()
     }
 }
 
-/// The counts of all threads of one server.
+/// The counters of all worker threads of one server.
 pub struct Calls {
     table: Arc<MethodTable>,
     threads: Vec<Arc<ThreadCalls>>,
-    /// Set where the time that calls take is wanted.
+    /// Set if call latency is measured.
     seconds: Option<HistogramVec>,
 }
 
-/// The counts of one thread.
+/// The counters of one thread.
 pub struct ThreadCalls {
     methods: Vec<MethodCalls>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
-    /// The first ones that come have a place each.
+    /// The first versions seen get a slot each.
     versions: [VersionCalls; CLIENT_VERSIONS],
     other_versions: VersionCalls,
 }
 
-/// Calls of clients that say the same of their version.
+/// Calls from clients that report the same version.
 #[derive(Default)]
 struct VersionCalls {
     version: OnceLock<Box<str>>,
@@ -123,16 +122,17 @@ impl ThreadCalls {
         }
     }
 
-    /// Clients may say what they like: what is too long, or one too many, has no place of its own.
+    /// The version is client input. One that is too long, or finds no free slot, is counted as
+    /// "other".
     fn of_version(&self, version: &str) -> &VersionCalls {
         if version.len() > CLIENT_VERSION_BYTES {
             return &self.other_versions;
         }
-        let has_it = |calls: &&VersionCalls| {
-            let its = calls.version.get_or_init(|| version.into());
-            **its == *version
+        let matches_version = |calls: &&VersionCalls| {
+            let slot_version = calls.version.get_or_init(|| version.into());
+            **slot_version == *version
         };
-        self.versions.iter().find(has_it).unwrap_or(&self.other_versions)
+        self.versions.iter().find(matches_version).unwrap_or(&self.other_versions)
     }
 }
 
@@ -144,13 +144,13 @@ struct MethodCalls {
     handled: [AtomicU64; METHOD_CODES.len()],
 }
 
-/// Adds to a number that only this thread writes.
+/// Adds to a counter that only this thread writes, without an atomic read-modify-write.
 fn add(number: &AtomicU64, amount: u64) {
     number.store(number.load(Ordering::Relaxed) + amount, Ordering::Relaxed);
 }
 
 impl Calls {
-    /// For so many client threads; `extensive` measures the time of calls as well.
+    /// Creates counters for `threads` worker threads. `extensive` also measures latency.
     pub fn new(table: Arc<MethodTable>, threads: usize, extensive: bool) -> Calls {
         let thread = |_| {
             Arc::new(ThreadCalls {
@@ -166,7 +166,7 @@ impl Calls {
         Calls { table, threads, seconds }
     }
 
-    /// A call to `path` on a thread begins. Nothing else may be counted on that thread at the same time.
+    /// Starts counting a call to `path`. Must be called on worker `thread`.
     pub fn begin(&self, thread: usize, path: &str) -> Call<'_> {
         let counts = self.threads.get(thread);
         let method = self.table.find(path);
@@ -176,7 +176,7 @@ impl Calls {
         Call { calls: self, counts, method }
     }
 
-    /// A call on a thread may be served, as far as its headers say; `version` is what they say of the client's.
+    /// Counts a call that passed the header checks. `version` is the client's API version header.
     pub fn checked(&self, thread: usize, shape: Shape, version: &str) {
         let Some(counts) = self.threads.get(thread) else { return };
         let calls = counts.of_version(version);
@@ -187,7 +187,7 @@ impl Calls {
     }
 }
 
-/// Counts the messages of a call as `Call::sent` does, and borrows nothing.
+/// Counts sent messages like `Call::sent`, without borrowing the call.
 pub struct SentMessages {
     counts: Option<Arc<ThreadCalls>>,
     method: Option<usize>,
@@ -201,12 +201,12 @@ impl SentMessages {
     }
 }
 
-/// A call that is served.
+/// A call in progress.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     calls: &'a Calls,
     counts: Option<&'a Arc<ThreadCalls>>,
-    /// None if there is no such method.
+    /// `None` for an unknown method.
     method: Option<usize>,
 }
 
@@ -235,14 +235,14 @@ impl Call<'_> {
         }
     }
 
-    /// For whoever sends on the call's behalf, on its thread.
+    /// A handle for code that sends on the call's behalf, on the same thread.
     pub fn sent_messages(&self) -> SentMessages {
         SentMessages { counts: self.counts.cloned(), method: self.method }
     }
 
-    /// The call ends with a status.
+    /// Records the call's final status.
     pub fn handled(&self, code: u32, took: Duration) {
-        // A code that gRPC does not know counts as one that it knows nothing of.
+        // An invalid code is counted as `Unknown`.
         let code = usize::try_from(code).ok().filter(|code| *code < METHOD_CODES.len());
         if let Some(method) = self.method() {
             add(&method.handled[code.unwrap_or(2)], 1);
@@ -255,7 +255,7 @@ impl Call<'_> {
     }
 }
 
-/// What the counts become for Prometheus.
+/// The Prometheus metrics that the counters are exported as.
 pub struct Vectors {
     started: IntCounterVec,
     handled: IntCounterVec,
@@ -314,7 +314,7 @@ impl Vectors {
         }
     }
 
-    /// Adds the threads up.
+    /// Sums the counters of all threads.
     pub(super) fn set(&self, calls: &Calls) {
         let total = |counter: &IntCounter, of: &dyn Fn(&ThreadCalls) -> &AtomicU64| {
             let sum = calls.threads.iter().map(|thread| of(thread).load(Ordering::Relaxed)).sum();
@@ -347,7 +347,7 @@ impl Vectors {
             let version = calls.version.get().map_or("other", AsRef::as_ref);
             for (shape, count) in [("unary", &calls.unary), ("stream", &calls.streams)] {
                 let count = count.load(Ordering::Relaxed);
-                // Most places are free, and have no series.
+                // Unused slots get no series.
                 if count > 0 {
                     self.client_requests.with_label_values(&[shape, version]).inc_by(count);
                 }

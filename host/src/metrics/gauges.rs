@@ -1,4 +1,4 @@
-//! What is looked up when the metrics are asked for.
+//! Gauges that are sampled at scrape time.
 
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
@@ -7,7 +7,7 @@ use prometheus::{IntGauge, IntGaugeVec};
 use super::member_label;
 use super::registrar::Registrar;
 
-/// What is looked up when the metrics are asked for.
+/// The values sampled for one scrape.
 #[derive(Debug, Clone, Default)]
 pub struct Gauges {
     pub member_id: u64,
@@ -18,23 +18,23 @@ pub struct Gauges {
     pub is_leader: bool,
     pub is_learner: bool,
     pub revision: u64,
-    /// Of users, roles and permissions.
+    /// The revision of users, roles and permissions.
     pub auth_revision: u64,
     pub proposals_committed: u64,
     pub proposals_applied: u64,
     pub proposals_pending: u64,
     pub db_size_bytes: u64,
     pub db_size_in_use_bytes: u64,
-    /// None if it is not known.
+    /// `None` if unknown.
     pub disk_free_bytes: Option<u64>,
     pub quota_bytes: i64,
     /// The other members.
     pub peers: Vec<u64>,
-    /// What the machine tells of its state.
+    /// The gauges that the state machine exports.
     pub machine: Vec<MachineFigure>,
 }
 
-/// A gauge that nobody but the machine knows. Its name is one that a metric can have.
+/// A gauge defined by the state machine. Its name is a valid metric name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineFigure {
     pub name: String,
@@ -43,7 +43,7 @@ pub struct MachineFigure {
 }
 
 impl MachineFigure {
-    /// Adds it to the metrics that there are, unless one of them has its name.
+    /// Inserts the gauge into the sorted `metrics`, unless its name is taken.
     pub(super) fn add_to(&self, metrics: &mut Vec<MetricFamily>) {
         let place = metrics.binary_search_by(|it| it.name().cmp(&self.name));
         let (Err(place), Ok(gauge)) = (place, IntGauge::new(&self.name, &self.help)) else {
@@ -54,7 +54,7 @@ impl MachineFigure {
     }
 }
 
-pub(super) struct FigureGauges {
+pub(super) struct SampledGauges {
     id: IntGaugeVec,
     version: IntGaugeVec,
     cluster_version: IntGaugeVec,
@@ -78,9 +78,9 @@ pub(super) struct FigureGauges {
     file_limit: IntGauge,
 }
 
-impl FigureGauges {
-    pub(super) fn new(to: &mut Registrar) -> FigureGauges {
-        FigureGauges {
+impl SampledGauges {
+    pub(super) fn new(to: &mut Registrar) -> SampledGauges {
+        SampledGauges {
             id: to.gauges("etcd_server_id", "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.", &["server_id"]),
             version: to.gauges("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.", &["server_version"]),
             cluster_version: to.gauges("etcd_cluster_version", "Which version is running. 1 for 'cluster_version' label with current cluster version", &["cluster_version"]),
@@ -96,47 +96,47 @@ impl FigureGauges {
             size: to.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             debugging_size: to.gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             size_in_use: to.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes."),
-            disk_free: to.gauge("instar_disk_free_bytes", "Bytes that are free on the disk of the data directory, or on the log's where that has less; -1 if the system does not say."),
+            disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
             quota: to.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes."),
             known_peers: to.gauges("etcd_network_known_peers", "The current number of known peers.", &["Local", "Remote"]),
-            apply_lag: to.gauge("instar_apply_queue_entries", "Committed entries that wait to be applied."),
+            apply_lag: to.gauge("instar_apply_queue_entries", "Committed entries waiting to be applied."),
             open_files: to.gauge("os_fd_used", "The number of used file descriptors."),
             file_limit: to.gauge("os_fd_limit", "The file descriptor limit."),
         }
     }
 
-    pub(super) fn set(&self, figures: &Gauges) {
+    pub(super) fn set(&self, sample: &Gauges) {
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let local = member_label(figures.member_id);
+        let local = member_label(sample.member_id);
         self.id.with_label_values(&[&local]).set(1);
-        self.version.with_label_values(&[figures.etcd_version]).set(1);
-        // etcd tells it without the patch.
-        let cluster_version = figures.cluster_version.trim_end_matches(".0");
+        self.version.with_label_values(&[sample.etcd_version]).set(1);
+        // etcd reports it without the patch version.
+        let cluster_version = sample.cluster_version.trim_end_matches(".0");
         self.cluster_version.with_label_values(&[cluster_version]).set(1);
-        self.product_version.with_label_values(&[figures.product_version]).set(1);
-        self.has_leader.set(figures.has_leader.into());
-        self.is_leader.set(figures.is_leader.into());
-        self.is_learner.set(figures.is_learner.into());
-        self.revision.set(number(figures.revision));
-        self.auth_revision.set(number(figures.auth_revision));
-        self.committed.set(number(figures.proposals_committed));
-        self.applied.set(number(figures.proposals_applied));
-        self.pending.set(number(figures.proposals_pending));
-        self.size.set(number(figures.db_size_bytes));
-        self.debugging_size.set(number(figures.db_size_bytes));
-        self.size_in_use.set(number(figures.db_size_in_use_bytes));
-        self.disk_free.set(figures.disk_free_bytes.map_or(-1, number));
-        self.quota.set(figures.quota_bytes);
+        self.product_version.with_label_values(&[sample.product_version]).set(1);
+        self.has_leader.set(sample.has_leader.into());
+        self.is_leader.set(sample.is_leader.into());
+        self.is_learner.set(sample.is_learner.into());
+        self.revision.set(number(sample.revision));
+        self.auth_revision.set(number(sample.auth_revision));
+        self.committed.set(number(sample.proposals_committed));
+        self.applied.set(number(sample.proposals_applied));
+        self.pending.set(number(sample.proposals_pending));
+        self.size.set(number(sample.db_size_bytes));
+        self.debugging_size.set(number(sample.db_size_bytes));
+        self.size_in_use.set(number(sample.db_size_in_use_bytes));
+        self.disk_free.set(sample.disk_free_bytes.map_or(-1, number));
+        self.quota.set(sample.quota_bytes);
         self.known_peers.reset();
         self.known_peers.with_label_values(&[&local, &local]).set(1);
-        for peer in &figures.peers {
+        for peer in &sample.peers {
             self.known_peers.with_label_values(&[&local, &member_label(*peer)]).set(1);
         }
-        let lag = figures.proposals_committed.saturating_sub(figures.proposals_applied);
+        let lag = sample.proposals_committed.saturating_sub(sample.proposals_applied);
         self.apply_lag.set(number(lag));
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         self.file_limit.set(limit.map_or(-1, number));
-        // Where there is no /proc, it is not known.
+        // Without /proc, report 0.
         let open = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count());
         self.open_files.set(number(open as u64));
     }

@@ -1,12 +1,12 @@
-//! What the state machine costs.
+//! Metrics of the state machine's execution time and fuel.
 
 use prometheus::{Histogram, HistogramTimer, HistogramVec, IntCounter};
 
 use super::registrar::Registrar;
 use super::{Buckets, DOUBLING_FROM_100_US, metrics};
 
-/// A short call takes a microsecond, and reading the clock twice a twentieth of that: so one in so many is measured. The
-/// number is odd, since `admit` and `query` take turns.
+/// One in this many calls is timed, because reading the clock twice adds 5 % to a short call of 1
+/// µs. The number is odd because `admit` and `query` alternate.
 const CALLS_PER_MEASURED: u32 = 17;
 const QUADRUPLING_FROM_1_US: Buckets = (0.000_001, 4.0, 14);
 
@@ -19,13 +19,13 @@ pub struct Guest {
 impl Guest {
     pub(super) fn new(to: &mut Registrar) -> Guest {
         let measured = format!(
-            "The time that the state machine takes to admit a request, or to answer a query; one call in \
-             {CALLS_PER_MEASURED} is measured."
+            "Time for the state machine to admit a request or run a query, sampled from one call \
+             in {CALLS_PER_MEASURED}."
         );
         Guest {
             apply_seconds: to.histogram(
                 "instar_guest_apply_duration_seconds",
-                "The time that the state machine takes for one batch of entries.",
+                "Time for the state machine to apply one batch of entries.",
                 DOUBLING_FROM_100_US,
             ),
             query_seconds: to.histograms(
@@ -36,21 +36,21 @@ impl Guest {
             ),
             fuel: to.counter(
                 "instar_guest_fuel_total",
-                "The fuel (about one unit an instruction) that applied batches have used.",
+                "Fuel (about one unit per instruction) used to apply entries.",
             ),
         }
     }
 }
 
-/// Measures calls of `admit` and `query`, for whoever makes them.
+/// Samples the duration of `admit` and `query` calls for one caller.
 #[derive(Debug, Default)]
 pub struct GuestClock {
-    /// Since one was measured.
+    /// Calls since the last sample.
     calls: u32,
 }
 
 impl GuestClock {
-    /// A call begins. If it is one to be measured, it ends when what is returned is dropped.
+    /// Starts a call. If it is sampled, the returned timer records its duration when dropped.
     pub fn start(&mut self, call: &str) -> Option<HistogramTimer> {
         self.calls += 1;
         if self.calls < CALLS_PER_MEASURED {

@@ -1,9 +1,12 @@
-//! What the process counts and measures, for /metrics: etcd's metrics by their names, and Instar's own under `instar_`.
+//! The metrics served at `/metrics`: etcd's under their own names, and Instar's with the prefix
+//! `instar_`.
 //!
-//! - Anyone may record; nobody but the API reads. It knows nothing of who records.
-//! - Recording is an atomic addition, or two for a histogram: never a lock, an allocation or a system call. Requests are
-//!   counted by `calls`, a client thread for itself; what is recorded here is recorded once a batch.
-//! - What only has to be looked up is set when it is asked for (`Gauges`), and costs nothing before.
+//! - Any module may record, and only the API reads. This module depends on none of them.
+//! - Recording is one atomic addition, or two for a histogram: no lock, allocation or system call.
+//!   Requests are counted per worker thread in `calls`; everything else on the hot path is recorded
+//!   once per batch.
+//! - Values that can be looked up are sampled at scrape time ([`Gauges`]), and cost nothing
+//!   otherwise.
 
 mod calls;
 mod gauges;
@@ -24,7 +27,7 @@ use prometheus::{
 };
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
-use gauges::FigureGauges;
+use gauges::SampledGauges;
 pub use gauges::{Gauges, MachineFigure};
 use guest::Guest;
 pub use guest::GuestClock;
@@ -39,15 +42,18 @@ pub fn metrics() -> &'static Metrics {
     &METRICS
 }
 
-/// Everything that is recorded where it happens.
+/// All metrics of the process.
 pub struct Metrics {
     registry: Registry,
     /// For docs/metrics.md.
-    #[cfg_attr(not(test), expect(dead_code, reason = "the page of metrics is written by a test"))]
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the test that writes docs/metrics.md reads this")
+    )]
     notes: Vec<registrar::Note>,
-    figures: Mutex<FigureGauges>,
+    sampled: Mutex<SampledGauges>,
 
-    // The disk.
+    // Disk.
     pub wal_fsync_seconds: Histogram,
     pub wal_write_bytes: IntGauge,
     pub backend_commit_seconds: Histogram,
@@ -61,20 +67,20 @@ pub struct Metrics {
     pub peers: Peers,
     pub snapshots: snapshots::Snapshots,
 
-    // The machine.
+    // State machine.
     pub guest: Guest,
     pub apply_batch_entries: Histogram,
     pub queued_queries: IntGauge,
     pub log_first_index: IntGauge,
     pub modules: Modules,
 
-    // The store.
+    // Store.
     pub operations: store::Operations,
     pub leases: store::Leases,
     pub watches: store::Watches,
     pub maintenance: store::Maintenance,
 
-    // What clients ask for.
+    // Client API.
     pub health: Health,
     pub calls: calls::Vectors,
 }
@@ -114,7 +120,7 @@ impl Peers {
         }
     }
 
-    /// What is counted of the messages to and from one member, looked up once.
+    /// The byte counters for one peer. Keep the result to avoid repeated label lookups.
     pub fn traffic(&self, member_id: u64) -> Traffic {
         let label = member_label(member_id);
         Traffic {
@@ -129,7 +135,7 @@ pub struct Traffic {
     pub received_bytes: IntCounter,
 }
 
-/// What health checks found.
+/// Results of health checks.
 pub struct Health {
     pub success: IntCounter,
     pub failures: IntCounter,
@@ -160,7 +166,7 @@ impl Health {
     }
 }
 
-/// A member's id as etcd writes it.
+/// Formats a member ID as etcd does.
 pub fn member_label(id: u64) -> String {
     format!("{id:x}")
 }
@@ -169,7 +175,7 @@ impl Metrics {
     fn new() -> Metrics {
         let mut to = Registrar::new();
         let metrics = Metrics {
-            figures: Mutex::new(FigureGauges::new(&mut to)),
+            sampled: Mutex::new(SampledGauges::new(&mut to)),
             wal_fsync_seconds: to.histogram(
                 "etcd_disk_wal_fsync_duration_seconds",
                 "The latency distributions of fsync called by WAL.",
@@ -184,7 +190,7 @@ impl Metrics {
             ),
             state_commit_seconds: to.histogram(
                 "instar_state_commit_duration_seconds",
-                "The time that making one batch of entries visible takes, without the disk.",
+                "Time to make one batch of entries visible to readers, excluding disk writes.",
                 DOUBLING_FROM_100_US,
             ),
             disk_stalled: to
@@ -206,16 +212,17 @@ impl Metrics {
             guest: Guest::new(&mut to),
             apply_batch_entries: to.histogram(
                 "instar_apply_batch_entries",
-                "The number of entries that are applied together.",
+                "Number of entries applied in one batch.",
                 (1.0, 2.0, 11),
             ),
             queued_queries: to.gauge(
                 "instar_query_queue_requests",
-                "Requests that may read many keys, and wait for a thread.",
+                "Heavy read requests waiting for a query thread.",
             ),
             log_first_index: to.gauge(
                 "instar_log_first_index",
-                "The first entry that the raft log still has: who lacks an earlier one is sent a snapshot.",
+                "Index of the first entry in the Raft log. A follower that needs an earlier one \
+                 is sent a snapshot.",
             ),
             modules: Modules::new(&mut to),
             operations: store::Operations::new(&mut to),
@@ -232,24 +239,25 @@ impl Metrics {
         Metrics { registry, notes, ..metrics }
     }
 
-    /// All metrics in Prometheus' text format. Only one at a time is made.
+    /// Renders all metrics in the Prometheus text format. Concurrent scrapes are serialised.
     ///
     /// # Errors
-    /// A metric that cannot be written, which is a mistake of this module.
-    pub fn render(&self, figures: &Gauges, calls: &Calls) -> Result<Vec<u8>, prometheus::Error> {
-        let gauges = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
-        gauges.set(figures);
+    /// A metric cannot be encoded, which is a bug in this module.
+    pub fn render(&self, sample: &Gauges, calls: &Calls) -> Result<Vec<u8>, prometheus::Error> {
+        let gauges = self.sampled.lock().unwrap_or_else(PoisonError::into_inner);
+        gauges.set(sample);
         self.calls.set(calls);
-        // In the order of their names.
+        // Sorted by name.
         let mut gathered = self.registry.gather();
-        figures.machine.iter().for_each(|figure| figure.add_to(&mut gathered));
+        sample.machine.iter().for_each(|figure| figure.add_to(&mut gathered));
         let mut text = Vec::new();
         TextEncoder::new().encode(&gathered, &mut text)?;
         Ok(text)
     }
 }
 
-/// The first bucket in seconds, the factor, and how many: `prometheus.ExponentialBuckets`.
+/// The first bucket's bound, the growth factor and the count, as in
+/// `prometheus.ExponentialBuckets`.
 type Buckets = (f64, f64, usize);
 
 const DOUBLING_FROM_1_MS: Buckets = (0.001, 2.0, 14);

@@ -7,7 +7,7 @@ use prometheus::{CounterVec, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::registrar::Registrar;
 
-/// What modules have cost here, by name and export, and their replicated state.
+/// Module usage on this member, by name and export, and the modules' replicated status.
 pub struct Modules {
     pub runs: IntCounterVec,
     pub failures: IntCounterVec,
@@ -16,7 +16,7 @@ pub struct Modules {
     pub upload_disagreement: IntGauge,
     enabled: IntGaugeVec,
     consecutive_failures: IntGaugeVec,
-    /// The modules that the two gauges have a series for.
+    /// The modules that have series in the two gauges.
     named: Mutex<BTreeSet<String>>,
 }
 
@@ -24,20 +24,16 @@ impl Modules {
     pub(super) fn new(to: &mut Registrar) -> Modules {
         let labels = &["module", "export"];
         Modules {
-            runs: to.counters("instar_module_runs_total", "How often modules were run.", labels),
+            runs: to.counters("instar_module_runs_total", "Number of module calls.", labels),
             failures: to.counters(
                 "instar_module_failures_total",
-                "How often modules failed: traps, loops, and answers that are none.",
+                "Number of module calls that failed: traps, exhausted fuel and invalid results.",
                 labels,
             ),
-            fuel: to.counters(
-                "instar_module_fuel_total",
-                "The fuel that modules have used.",
-                labels,
-            ),
+            fuel: to.counters("instar_module_fuel_total", "Fuel used by modules.", labels),
             seconds: to.float_counters(
                 "instar_module_seconds_total",
-                "The time that modules have run for.",
+                "Time spent running modules.",
                 labels,
             ),
             upload_disagreement: to.gauge(
@@ -51,7 +47,7 @@ impl Modules {
             ),
             consecutive_failures: to.gauges(
                 "instar_module_consecutive_failures",
-                "How many requests the module has failed on since it last succeeded.",
+                "Number of requests on which the module has failed since it last succeeded.",
                 &["module"],
             ),
             named: Mutex::default(),
@@ -69,7 +65,7 @@ impl Modules {
     pub fn retain_states(&self, exists: impl Fn(&str) -> bool) {
         let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
         for module in named.extract_if(.., |module| !exists(module)) {
-            // `set_state` made both series.
+            // `set_state` created both series.
             drop(self.enabled.remove_label_values(&[&module]));
             drop(self.consecutive_failures.remove_label_values(&[&module]));
         }

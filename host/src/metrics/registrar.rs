@@ -1,4 +1,4 @@
-//! Makes metrics, registers them, and notes what they are for the documents.
+//! Creates and registers metrics, and collects their descriptions for docs/metrics.md.
 
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
@@ -9,9 +9,12 @@ use prometheus::{
 
 use super::Buckets;
 
-/// What a metric is, in words.
+/// A metric's description.
 #[derive(Debug, Clone)]
-#[cfg_attr(not(test), expect(dead_code, reason = "the page of metrics is written by a test"))]
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "only the test that writes docs/metrics.md reads this")
+)]
 pub(super) struct Note {
     pub(super) name: String,
     pub(super) kind: &'static str,
@@ -19,8 +22,8 @@ pub(super) struct Note {
     pub(super) help: String,
 }
 
-/// Names are written by hand, and a test makes all metrics: a mistake does not get further than that, and costs a
-/// metric, not the process.
+/// Builds the registry. A test creates all metrics, so mistakes are caught there. A registration
+/// error, such as a duplicate name, loses only that metric.
 pub(super) struct Registrar {
     registry: Registry,
     notes: Vec<Note>,
@@ -46,7 +49,7 @@ impl Registrar {
             });
         }
         if let Err(error) = self.registry.register(Box::new(metric.clone())) {
-            tracing::error!(%error, "a metric cannot be registered");
+            tracing::error!(%error, "cannot register a metric");
         }
         metric
     }
@@ -66,7 +69,7 @@ impl Registrar {
         self.add(made.unwrap_or_else(|_| invalid(name)), "counter")
     }
 
-    /// Counters of what is no whole number.
+    /// Counters with fractional values.
     pub(super) fn float_counters(&mut self, name: &str, help: &str, labels: &[&str]) -> CounterVec {
         let made = CounterVec::new(Opts::new(name, help), labels);
         self.add(made.unwrap_or_else(|_| invalid(name)), "counter")
@@ -93,7 +96,7 @@ impl Registrar {
         self.add(made.unwrap_or_else(|_| invalid(name)), "histogram")
     }
 
-    /// With the library's own buckets, which are those of Go's.
+    /// Uses the library's default buckets, which match those of the Go client.
     pub(super) fn histograms_of_default(
         &mut self,
         name: &str,
@@ -104,7 +107,7 @@ impl Registrar {
         self.add(made.unwrap_or_else(|_| invalid(name)), "histogram")
     }
 
-    /// Memory, time and files of the process, where the system tells.
+    /// Registers the process's memory, CPU and file descriptor metrics.
     pub(super) fn process(&mut self) {
         let process = ProcessCollector::for_self();
         for description in process.desc() {
@@ -114,7 +117,7 @@ impl Registrar {
             self.notes.push(Note { name, kind, labels: Vec::new(), help });
         }
         if let Err(error) = self.registry.register(Box::new(process)) {
-            tracing::error!(%error, "the metrics of the process cannot be registered");
+            tracing::error!(%error, "cannot register the process metrics");
         }
     }
 }
@@ -124,7 +127,7 @@ fn options(name: &str, help: &str, (start, factor, count): Buckets) -> Histogram
     HistogramOpts::new(name, help).buckets(buckets)
 }
 
-/// A name or label that Prometheus does not take can only be a mistake in this program, and shows in the first test.
+/// An invalid name or label is a bug, and fails every test.
 fn invalid(name: &str) -> ! {
-    unreachable!("{name} is no name for a metric")
+    unreachable!("invalid metric name or label in {name}")
 }

@@ -1,16 +1,16 @@
-//! What is counted of the store: operations, leases, watches, and the rarer works on the disk.
+//! Metrics of the store: operations, leases, watches and disk maintenance.
 
 use prometheus::{Histogram, IntCounter, IntGauge};
 
 use super::DOUBLING_FROM_1_MS;
 use super::registrar::Registrar;
 
-/// Operations as etcd counts them: those of a transaction one by one.
+/// Operations as etcd counts them: each operation of a transaction counts separately.
 pub struct Operations {
     pub ranges: IntCounter,
     pub puts: IntCounter,
     pub deletes: IntCounter,
-    /// Requests of more than one operation.
+    /// Requests with more than one operation.
     pub txns: IntCounter,
     pub slow_applies: IntCounter,
     pub slow_read_indexes: IntCounter,
@@ -69,7 +69,7 @@ impl Leases {
                 "etcd_debugging_server_lease_expired_total",
                 "The total number of expired leases.",
             ),
-            // A second to three months.
+            // One second to three months.
             ttl_seconds: to.histogram(
                 "etcd_debugging_lease_ttl_total",
                 "Bucketed histogram of lease TTLs.",
@@ -82,10 +82,10 @@ impl Leases {
 pub struct Watches {
     pub streams: IntGauge,
     pub watchers: IntGauge,
-    /// Those that are not told of batches as they come.
+    /// Watchers that are not synced.
     pub slow_watchers: IntGauge,
     pub events: IntCounter,
-    /// In the outboxes of streams.
+    /// Events queued in the outboxes of streams.
     pub pending_events: IntGauge,
 }
 
@@ -111,7 +111,7 @@ impl Watches {
     }
 }
 
-/// What is done now and then, on behalf of operators and other members.
+/// Occasional operations, requested by operators or peers.
 pub struct Maintenance {
     pub hash_seconds: Histogram,
     pub hash_rev_seconds: Histogram,
@@ -123,7 +123,7 @@ pub struct Maintenance {
     pub damage: Damage,
 }
 
-/// Damage on disk: the search for it, and its repair.
+/// Detection and repair of damage on disk.
 pub struct Damage {
     pub detected: IntCounter,
     pub is_damaged: IntGauge,
@@ -138,7 +138,7 @@ impl Damage {
         Damage {
             detected: to.counter(
                 "instar_state_damage_detected_total",
-                "Times that this member found its state file damaged.",
+                "Number of times this member found its state file damaged.",
             ),
             is_damaged: to.gauge(
                 "instar_state_damaged",
@@ -146,7 +146,7 @@ impl Damage {
             ),
             repairs: to.counter(
                 "instar_state_repairs_total",
-                "Times that this member replaced a damaged state with a peer's.",
+                "Number of times this member replaced a damaged state with a peer's.",
             ),
             log_bits_corrected: to.counter(
                 "instar_log_bits_corrected_total",

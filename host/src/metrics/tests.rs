@@ -1,4 +1,4 @@
-//! What is counted, and the page that lists it.
+//! Tests of the metrics, and the generator of docs/metrics.md.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ fn requests(shape: &str, version: &str, count: usize) -> String {
 }
 
 #[test]
-fn calls_of_all_threads_are_added_up() {
+fn calls_are_summed_across_threads() {
     let calls = calls();
     for thread in [0, 1] {
         let call = calls.begin(thread, "/s.S/Get");
@@ -55,9 +55,9 @@ fn calls_of_all_threads_are_added_up() {
     }
 }
 
-/// etcd has a series for whatever a client says of its version.
+/// etcd creates a series for every version that a client reports.
 #[test]
-fn versions_of_clients_take_no_more_room_than_they_may() {
+fn client_version_series_are_bounded() {
     let calls = calls();
     for number in 0..CLIENT_VERSIONS {
         calls.checked(0, Shape::Unary, &format!("{number}"));
@@ -75,7 +75,7 @@ fn versions_of_clients_take_no_more_room_than_they_may() {
 }
 
 #[test]
-fn a_figure_of_the_machine_is_a_gauge_unless_there_is_one_of_its_name() {
+fn machine_gauge_is_exported_unless_its_name_is_taken() {
     let figure = |name: &str, value| MachineFigure { name: name.into(), help: "?".into(), value };
     let machine = vec![
         figure("aardvarks", 7),
@@ -85,37 +85,42 @@ fn a_figure_of_the_machine_is_a_gauge_unless_there_is_one_of_its_name() {
     ];
     let text = metrics().render(&Gauges { machine, ..Gauges::default() }, &calls()).unwrap();
     let text = String::from_utf8(text).unwrap();
-    let told: Vec<&str> =
+    let lines: Vec<&str> =
         text.lines().filter(|it| it.contains("aard") || it.contains("zeb")).collect();
     let gauge = |name: &str, value: i64| {
         [format!("# HELP {name} ?"), format!("# TYPE {name} gauge"), format!("{name} {value}")]
     };
-    assert_eq!(told, [gauge("aardvarks", 7), gauge("zebras", -1)].concat());
+    assert_eq!(lines, [gauge("aardvarks", 7), gauge("zebras", -1)].concat());
     assert!(!text.contains("etcd_server_id 8"), "{text}");
 }
 
 fn document() -> String {
     let mut text = String::from(
-        "# Metrics\n\n\
-         Made from the metrics that the server registers; a test compares this page with them.\n\n\
-         They are served at `/metrics` on the client ports and on `--listen-metrics-urls`. Names, types, labels and \
-         help of\n`etcd_`, `grpc_` and `os_` are etcd 3.7.1's. `grpc_server_handling_seconds` has values with \
-         `--metrics=extensive` only.\n\n\
-         The active machine adds gauges of its own (`figures` in `wit/machine.wit`); the built-in one has \
-         `etcd_debugging_mvcc_keys_total`\nand `etcd_debugging_mvcc_compact_revision`.\n\n\
-         A batch of writes takes `etcd_disk_wal_fsync_duration_seconds` to be in the log and on disk,\n\
-         `instar_guest_apply_duration_seconds` to be applied, and `instar_state_commit_duration_seconds` to be \
-         visible. The state comes\nto disk later, many batches at a time: \
-         `etcd_disk_backend_commit_duration_seconds`. What waits:\n`etcd_server_proposals_pending` for an answer, \
-         `instar_apply_queue_entries` to be applied, `instar_query_queue_requests` for a\nthread, \
-         `etcd_debugging_mvcc_pending_events_total` for clients to read.\n\n| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n",
+        "# Metrics\n\nThis page is generated from the metrics that the server registers, and a \
+         test keeps it up to date.\n\nMetrics are served at `/metrics` on the client ports and \
+         on `--listen-metrics-urls`. The names, types, labels and\nhelp texts of `etcd_`, \
+         `grpc_` and `os_` metrics match etcd 3.7.1. `grpc_server_handling_seconds` has values \
+         only with\n`--metrics=extensive`.\n\nThe active state machine adds its own gauges \
+         (`figures` in `wit/machine.wit`). The built-in one \
+         exports\n`etcd_debugging_mvcc_keys_total` and \
+         `etcd_debugging_mvcc_compact_revision`.\n\n## Finding a bottleneck\n\n| Stage or queue \
+         | Metric |\n|---|---|\n| Syncing a batch of writes to the log | \
+         `etcd_disk_wal_fsync_duration_seconds` |\n| Applying the batch | \
+         `instar_guest_apply_duration_seconds` |\n| Making it visible to readers | \
+         `instar_state_commit_duration_seconds` |\n| Persisting the state, later and for many \
+         batches at once | `etcd_disk_backend_commit_duration_seconds` |\n| Proposals waiting \
+         for a result | `etcd_server_proposals_pending` |\n| Entries waiting to be applied | \
+         `instar_apply_queue_entries` |\n| Heavy reads waiting for a thread | \
+         `instar_query_queue_requests` |\n| Watch events waiting for clients | \
+         `etcd_debugging_mvcc_pending_events_total` |\n\n## All metrics\n\n| Metric | Type | \
+         Labels | Meaning |\n|---|---|---|---|\n",
     );
     for note in &metrics().notes {
         let labels = note.labels.join(", ");
         // Writing to a String cannot fail.
         let _ = writeln!(text, "| `{}` | {} | {labels} | {} |", note.name, note.kind, note.help);
     }
-    text += "\n## What etcd has beside these\n\n| Metric | Why it is not here |\n|---|---|\n";
+    text += "\n## etcd metrics that Instar does not export\n\n| Metric | Reason |\n|---|---|\n";
     for (name, reason) in MISSING {
         let more = if name.ends_with('_') { "…" } else { "" };
         let _ = writeln!(text, "| `{name}{more}` | {reason} |");
@@ -123,9 +128,9 @@ fn document() -> String {
     text
 }
 
-/// Run it with INSTAR_WRITE_DOCS=1 to write the page anew.
+/// Run with `INSTAR_WRITE_DOCS=1` to regenerate the page.
 #[test]
-fn the_page_of_metrics_is_up_to_date() {
+fn metrics_page_is_up_to_date() {
     let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
     if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
         std::fs::write(&page, document()).expect("docs/metrics.md can be written");
@@ -133,6 +138,7 @@ fn the_page_of_metrics_is_up_to_date() {
     let written = std::fs::read_to_string(&page).expect("docs/metrics.md is there");
     assert!(
         written == document(),
-        "docs/metrics.md differs from the metrics; write it with INSTAR_WRITE_DOCS=1 cargo test -p host metrics"
+        "docs/metrics.md is out of date; regenerate it with INSTAR_WRITE_DOCS=1 cargo test -p \
+         host metrics"
     );
 }

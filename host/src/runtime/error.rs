@@ -1,22 +1,27 @@
-//! What can go wrong with a machine, divided by what it means.
+//! Runtime errors, classified by whether they are deterministic.
 //!
-//! A [`Fault`] is the machine's own: it happens on every replica alike, and may become an answer. A [`LocalFailure`]
-//! is this member's: it must never become an answer, because the others would give another one.
+//! A [`Fault`] is the guest's failure: it happens identically on every replica, and may become a
+//! response. A [`LocalFailure`] is specific to this member and must never become a response,
+//! because other members would respond differently.
+//!
+//! Many of these messages reach replicated state, in a rejection or a readiness report. Do not
+//! reword them.
 
 use std::fmt;
 
 use instar_config::Environment;
 use instar_storage::StorageError;
 
-/// The machine trapped, exceeded a limit, or broke a rule of the contract. Its kind is the same on every replica. So is its
-/// text, which must not be reworded while an environment without [`Environment::has_stable_codes`] is supported.
+/// The guest trapped, exceeded a limit, or violated its WIT interface. The kind is the same on
+/// every replica. So is the text, which must not be reworded while an environment without
+/// [`Environment::has_stable_codes`] is supported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     kind: FaultKind,
     reason: String,
 }
 
-/// Why a fault is one that more fuel might have spared.
+/// The text of an out-of-fuel fault.
 pub const OUT_OF_FUEL: &str = "it did not end within its limit on computing";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +32,7 @@ pub(super) enum FaultKind {
     MemoryLimit,
     /// Any other trap.
     Trap,
-    /// Any other limit or rule.
+    /// Any other exceeded limit or interface violation.
     Contract,
 }
 
@@ -41,7 +46,7 @@ impl FaultKind {
         Self::Contract,
     ];
 
-    /// Part of the replicated state: never to be changed.
+    /// The stable code. It is stored in replicated state, so it must never change.
     fn code(self) -> &'static str {
         match self {
             Self::OutOfFuel => "fault:out-of-fuel",
@@ -74,7 +79,7 @@ impl From<FaultKind> for Fault {
 }
 
 impl Fault {
-    /// The guest broke a limit or a rule of the contract.
+    /// The guest exceeded a limit or violated its interface.
     pub fn new(reason: impl Into<String>) -> Self {
         Fault { kind: FaultKind::Contract, reason: reason.into() }
     }
@@ -87,17 +92,18 @@ impl Fault {
         FaultKind::OutOfFuel.into()
     }
 
-    /// Whether it might have come to an end with more fuel.
+    /// Whether the call might have succeeded with more fuel.
     pub fn is_out_of_fuel(&self) -> bool {
         self.kind == FaultKind::OutOfFuel
     }
 
-    /// What a row of the replicated state holds of it.
+    /// The form in which the fault is stored in replicated state.
     pub fn stored(&self, environment: Environment) -> &str {
         if environment.has_stable_codes() { self.kind.code() } else { &self.reason }
     }
 
-    /// The text for what [`Self::stored`] gave. Anything that is not a code is its own text.
+    /// Converts a value from [`Self::stored`] to readable text. Anything that is not a code is
+    /// returned unchanged.
     pub fn explain(stored: &str) -> &str {
         let kind = FaultKind::ALL.into_iter().find(|kind| kind.code() == stored);
         kind.map_or(stored, |kind| kind.text())
@@ -112,19 +118,19 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// This member cannot go on: its storage fails, or it lacks memory or instances.
+/// This member cannot continue: its storage failed, or it ran out of memory or instance slots.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalFailure {
     #[error("the storage fails under the state machine: {0}")]
     Storage(#[from] StorageError),
     #[error("this member lacks the resources to run the state machine: {0}")]
     Resources(String),
-    /// An invariant of this module does not hold. It is a defect of the server.
+    /// An internal invariant of the runtime is violated. This is a bug in the server.
     #[error("the runtime lost track of its own state")]
     Broken,
 }
 
-/// How a call of a machine can fail.
+/// The failure of a call into a guest.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("the state machine failed: {0}")]
@@ -139,41 +145,43 @@ impl From<Fault> for CallError {
     }
 }
 
-/// Applying stopped. The entries are committed, so this member has to stop applying too, and to say so.
+/// Applying failed locally. The entries are committed and cannot be skipped, so this member must
+/// stop applying and report it.
 #[derive(Debug, thiserror::Error)]
 #[error("entry {index} cannot be applied by this member: {failure}")]
 pub struct ApplyError {
-    /// The entry's position in the log.
+    /// The entry's log index.
     pub index: u64,
     #[source]
     pub failure: LocalFailure,
 }
 
-/// A query that has no answer.
+/// The failure of a query.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
-    /// The machine's answer is a refusal.
+    /// The state machine rejected the request.
     #[error("{}", .0.message)]
     Rejected(super::Rejection),
-    /// There is none; the request may be tried again elsewhere if the failure is this member's.
+    /// The call failed. If the failure is local, the request can be retried on another member.
     #[error(transparent)]
     Failed(#[from] CallError),
 }
 
-/// Rebuilding, migrating or checking stopped.
+/// The failure of a rebuild, migration or check.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
-    /// The machine's own words for the operator.
+    /// The state machine's own message for the operator.
     #[error("the state machine refuses: {0}")]
     Refused(String),
-    /// What a rehearsal has found out: members that run the machine would come to disagree. In words for the operator.
+    /// A dry run showed that members running this state machine would diverge. The message is for
+    /// the operator.
     #[error("{0}")]
     Unfit(String),
     #[error(transparent)]
     Failed(#[from] CallError),
 }
 
-/// A component that cannot become a machine of this host.
+/// The reason why a component cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
     #[error("the WebAssembly engine cannot be set up on this machine: {0}")]
@@ -201,7 +209,7 @@ pub enum RuntimeError {
     #[error(
         "the component is written for `{found}`; this host supports instar:machine@1.0.0 and 2.0.0"
     )]
-    Contract { found: String },
+    UnsupportedVersion { found: String },
     #[error(
         "the component imports interfaces of two versions of instar:machine: build all of it for one"
     )]
@@ -221,7 +229,8 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
-    /// Whether it says nothing against the component: another member may run it, and this one, too, later on.
+    /// Whether the error is local and says nothing about the component: another member, or this one
+    /// later, may be able to run it.
     pub fn is_of_this_member(&self) -> bool {
         matches!(self, Self::Engine(_) | Self::CompileTime { .. } | Self::Call(CallError::Local(_)))
     }

@@ -1,13 +1,15 @@
-//! Runs state machines: components that follow the contract in `wit/`.
+//! The WebAssembly runtime: runs state machines and modules, the components that implement the
+//! interfaces in `wit/`.
 //!
-//! The only module that names wasmtime. It owns the engine, the compiled machines and the warm instances that answer
-//! queries; it owns no state of a cluster. What a machine returns is checked here, before anything is stored.
+//! This is the only module that uses wasmtime. It owns the engines, the compiled components and the
+//! warm instances, but no cluster state. Everything that a guest returns is validated here before
+//! it is stored.
 //!
-//! - A failure of the machine ([`Fault`]) is the same on every replica and becomes an answer, a rejection.
-//! - A failure of this member ([`LocalFailure`]) never becomes an answer.
-//! - What an entry gives does not depend on the batch that it is applied in, nor on how old an instance is.
+//! - A guest failure ([`Fault`]) is the same on every replica and becomes a rejection.
+//! - A failure of this member ([`LocalFailure`]) never becomes a response.
+//! - An entry's outcome depends neither on its batch nor on the age of the instance.
 //!
-//! It must not commit, propose, or know what a machine's bytes mean.
+//! The runtime never commits or proposes, and treats requests and rows as opaque bytes.
 
 #![cfg_attr(feature = "native-guest", allow(dead_code, reason = "the component is not run"))]
 
@@ -41,5 +43,5 @@ pub use types::{
     Admission, Applied, Cost, Description, Entry, Outcome, QueryResponse, Rejection, Route, RowRef,
 };
 
-/// The KV machine, as built with this host.
+/// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));

@@ -1,7 +1,8 @@
-//! The machines that are compiled, and which of them runs.
+//! The registry of compiled state machines and modules, and which state machine is active.
 //!
-//! One is made while the member starts, others while it serves, always beside the thread that applies: switching is
-//! a look-up. A reader asks the machine that made the view that it reads, so what it answers is of one machine.
+//! One state machine is compiled at startup and others while the member serves, always off the
+//! apply thread, so switching is only a lookup. A query runs on the state machine that produced the
+//! view it reads, so a response never mixes two versions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,13 +21,13 @@ use super::{
 };
 use crate::metrics::{GuestClock, MachineFigure};
 
-/// The machine that runs, and the one that may take over again.
+/// The active state machine, and the rollback target during probation.
 struct Active {
     machine: Machine,
     previous: Option<[u8; 32]>,
 }
 
-/// All machines of a process.
+/// All compiled components of the process.
 pub struct ComponentRegistry {
     runtime: Arc<Runtime>,
     compiler: Compiler,
@@ -35,24 +36,24 @@ pub struct ComponentRegistry {
     failing: watch::Sender<Option<[u8; 32]>>,
     modules: Mutex<BTreeMap<[u8; 32], Module>>,
     journal: Arc<Telemetry>,
-    /// The component with which the log begins, if that is known.
+    /// The component that the log starts with, if known.
     first: Option<Bytes>,
-    /// That one and the built-in one, by digest: hashing them takes milliseconds.
-    at_hand: BTreeMap<[u8; 32], Bytes>,
-    /// What a test has this member fail to run.
+    /// The first and the built-in component, by digest. Cached because hashing takes milliseconds.
+    bundled: BTreeMap<[u8; 32], Bytes>,
+    /// A component that a test makes this member unable to run.
     #[cfg(test)]
     pub forbidden: Mutex<Option<[u8; 32]>>,
 }
 
 impl ComponentRegistry {
-    /// `first` is the component with which the log begins, if it is known.
+    /// `first` is the component that the log starts with, if known.
     pub fn new(runtime: Runtime, active: Machine, first: Option<Bytes>) -> Arc<Self> {
         let compiled = BTreeMap::from([(active.digest(), active.clone())]);
         let active = ArcSwap::from_pointee(Active { machine: active, previous: None });
         let built_in = Bytes::from_static(BUILT_IN);
         let other = first.clone().filter(|first| *first != built_in);
-        let at_hand = other.into_iter().chain([built_in]);
-        let at_hand = at_hand.map(|it| (component_digest(&it), it)).collect();
+        let bundled = other.into_iter().chain([built_in]);
+        let bundled = bundled.map(|it| (component_digest(&it), it)).collect();
         Arc::new(Self {
             runtime: Arc::new(runtime),
             compiler: Compiler::start(COMPILE_TIME),
@@ -62,34 +63,35 @@ impl ComponentRegistry {
             modules: Mutex::default(),
             journal: Arc::default(),
             first,
-            at_hand,
+            bundled,
             #[cfg(test)]
             forbidden: Mutex::default(),
         })
     }
 
-    /// The component with which the log begins: it runs until another is activated, whatever this program has built in.
+    /// The component that the log starts with. It runs until another is activated, regardless of
+    /// which one is built into this binary.
     pub fn first(&self) -> Option<Bytes> {
         self.first.clone()
     }
 
-    /// A component that is here though no state has it.
+    /// Returns a component that is available without being stored in the state.
     pub fn component(&self, digest: &[u8; 32]) -> Option<Bytes> {
-        self.at_hand.get(digest).cloned()
+        self.bundled.get(digest).cloned()
     }
 
-    /// The one that applies what comes next.
+    /// The state machine that applies the next entry.
     pub fn active(&self) -> Machine {
         self.active.load().machine.clone()
     }
 
-    /// `previous` is the machine that takes over where this one fails, as long as it is on probation.
+    /// `previous` takes over if `machine` fails during probation.
     pub fn set_active(&self, machine: Machine, previous: Option<[u8; 32]>) {
         self.active.store(Arc::new(Active { machine, previous }));
     }
 
-    /// Who answers where a machine fails: the one before it, while it is on probation; or the one that has taken its place
-    /// meanwhile.
+    /// The state machine that serves a query when `digest` fails: its predecessor during probation,
+    /// or its successor if it has been replaced.
     fn fallback(&self, digest: &[u8; 32]) -> Option<Machine> {
         let active = self.active.load();
         match active.machine.digest() == *digest {
@@ -98,20 +100,20 @@ impl ComponentRegistry {
         }
     }
 
-    /// Machines on probation that could not answer what the one before them can.
+    /// Reports a state machine on probation that failed a query which its predecessor could serve.
     pub fn failing(&self) -> watch::Receiver<Option<[u8; 32]>> {
         self.failing.subscribe()
     }
 
     pub fn compiled(&self, digest: &[u8; 32]) -> Option<Machine> {
         #[cfg(test)]
-        if *self.forbidden.lock().expect("nobody panics") == Some(*digest) {
+        if *self.forbidden.lock().expect("not poisoned") == Some(*digest) {
             return None;
         }
         self.lock().get(digest).cloned()
     }
 
-    /// Checks and compiles a component that nobody has vouched for, in a bounded time, and keeps it.
+    /// Validates and compiles an untrusted component within a time limit, and registers it.
     pub fn try_out(&self, component: Bytes) -> Result<Machine, RuntimeError> {
         check_functions(&component)?;
         let runtime = self.runtime.clone();
@@ -120,7 +122,7 @@ impl ComponentRegistry {
         Ok(machine)
     }
 
-    /// As [`Self::try_out`], for a module.
+    /// Like [`Self::compile_untrusted`], for a module.
     pub fn try_out_module(&self, component: Bytes) -> Result<Module, RuntimeError> {
         check_functions(&component)?;
         let (runtime, journal) = (self.runtime.clone(), self.journal.clone());
@@ -129,25 +131,27 @@ impl ComponentRegistry {
         Ok(module)
     }
 
-    /// Compiles a component that the cluster runs, however long it takes: a second or so.
+    /// Compiles a component that the cluster already runs, with no time limit. Takes about a
+    /// second.
     pub fn compile(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let machine = self.runtime.load(component)?;
         #[cfg(test)]
-        if *self.forbidden.lock().expect("nobody panics") == Some(machine.digest()) {
+        if *self.forbidden.lock().expect("not poisoned") == Some(machine.digest()) {
             return Err(RuntimeError::Engine("a test forbids it".to_owned()));
         }
         self.lock().insert(machine.digest(), machine.clone());
         Ok(machine)
     }
 
-    /// Deletes the files of those that the test refuses. Whoever is about to run one compiles it anew.
+    /// Deletes the cache files of components for which `keep` returns false. They are recompiled if
+    /// needed again.
     pub fn sweep(&self, keep: impl Fn(&[u8; 32]) -> bool) {
         let active = self.active().digest();
         let is_needed = |digest: &[u8; 32]| *digest == active || self.component(digest).is_some();
         self.runtime.sweep(|digest| keep(digest) || is_needed(digest));
     }
 
-    /// Gives up those that the test refuses.
+    /// Drops the compiled components for which `keep` returns false.
     pub fn retain(&self, keep: impl Fn(&[u8; 32]) -> bool) {
         let active = self.active().digest();
         self.lock().retain(|digest, _| *digest == active || keep(digest));
@@ -158,14 +162,14 @@ impl ComponentRegistry {
         self.lock_modules().get(digest).cloned()
     }
 
-    /// As [`Self::compile`], for a module.
+    /// Like [`Self::compile`], for a module.
     pub fn compile_module(&self, component: &[u8]) -> Result<Module, RuntimeError> {
         let module = self.runtime.load_module(component, &self.journal)?;
         self.lock_modules().insert(module.digest(), module.clone());
         Ok(module)
     }
 
-    /// What modules have done here.
+    /// Resource usage and log lines of modules on this member.
     pub fn journal(&self) -> Arc<Telemetry> {
         self.journal.clone()
     }
@@ -185,7 +189,7 @@ impl ComponentRegistry {
     }
 }
 
-/// A [`Querier`] of whichever machine is the right one.
+/// A [`Querier`] that switches to the right state machine for each call.
 pub struct ActiveQuerier {
     machines: Arc<ComponentRegistry>,
     digest: [u8; 32],
@@ -194,7 +198,7 @@ pub struct ActiveQuerier {
 }
 
 impl ActiveQuerier {
-    /// As [`Querier::admit`], of the active machine.
+    /// [`Querier::admit`] on the active state machine.
     pub fn admit(&mut self, request: &[u8], max_txn_ops: u32) -> Result<Admission, QueryError> {
         let active = self.machines.active.load();
         if active.machine.digest() != self.digest {
@@ -202,39 +206,40 @@ impl ActiveQuerier {
             self.reader = active.machine.reader();
         }
         let _timer = self.clock.start("admit");
-        self.ask(|reader, _| Ok((reader.admit(request, max_txn_ops)?, 0)))
+        self.call_with_fallback(|reader, _| Ok((reader.admit(request, max_txn_ops)?, 0)))
     }
 
-    /// As [`Querier::query`].
+    /// See [`Querier::query`].
     pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
         let _timer = self.clock.start("query");
-        self.follow(view).ask(|reader, fuel| reader.query_within(view, request, fuel))
+        self.switch_for(view)
+            .call_with_fallback(|reader, fuel| reader.query_within(view, request, fuel))
     }
 
-    /// As [`Querier::next_task`].
+    /// See [`Querier::next_task`].
     pub fn next_task(&mut self, view: &Arc<View>) -> Result<Option<Bytes>, QueryError> {
-        self.follow(view).ask(|reader, _| Ok((reader.next_task(view)?, 0)))
+        self.switch_for(view).call_with_fallback(|reader, _| Ok((reader.next_task(view)?, 0)))
     }
 
-    /// As [`Querier::figures`].
+    /// See [`Querier::figures`].
     pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineFigure>, QueryError> {
-        self.follow(view).ask(|reader, _| Ok((reader.figures(view)?, 0)))
+        self.switch_for(view).call_with_fallback(|reader, _| Ok((reader.figures(view)?, 0)))
     }
 
-    /// Asks the machine, and where that fails the one that stands in for it. `ask` is told how much fuel there is, and says
-    /// how much was used.
-    fn ask<T>(
+    /// Runs `call` on the state machine, and on its fallback if it faults. `call` receives a fuel
+    /// limit and returns the fuel used.
+    fn call_with_fallback<T>(
         &mut self,
-        ask: impl Fn(&mut Querier, u64) -> Result<(T, u64), QueryError>,
+        call: impl Fn(&mut Querier, u64) -> Result<(T, u64), QueryError>,
     ) -> Result<T, QueryError> {
         let Some(fallback) = self.machines.fallback(&self.digest) else {
-            return ask(&mut self.reader, u64::MAX).map(|(answer, _)| answer);
+            return call(&mut self.reader, u64::MAX).map(|(answer, _)| answer);
         };
-        let failed = match ask(&mut self.reader, fallback.probation_fuel()) {
+        let failed = match call(&mut self.reader, fallback.probation_fuel()) {
             Err(QueryError::Failed(CallError::Fault(fault))) => fault,
-            answered => return answered.map(|(answer, _)| answer),
+            result => return result.map(|(answer, _)| answer),
         };
-        let (answer, fuel) = match ask(&mut fallback.reader(), u64::MAX) {
+        let (answer, fuel) = match call(&mut fallback.reader(), u64::MAX) {
             Ok((answer, fuel)) => (Ok(answer), fuel),
             Err(QueryError::Rejected(rejection)) => (Err(QueryError::Rejected(rejection)), 0),
             Err(QueryError::Failed(CallError::Fault(_))) => {
@@ -242,16 +247,16 @@ impl ActiveQuerier {
             }
             Err(error) => return Err(error),
         };
-        // What costs any machine much is no reason to give this one up.
+        // A query that is expensive on both state machines is no reason to roll back.
         if !failed.is_out_of_fuel() || fallback.more_on_probation(fuel).is_none() {
             self.machines.failing.send_replace(Some(self.digest));
         }
         answer
     }
 
-    /// Where this process has not compiled the machine of a state, it is out of service, and what is asked all the same is
-    /// its alarms.
-    fn follow(&mut self, view: &View) -> &mut Self {
+    /// Switches to the state machine that produced `view`. If that one is not compiled here, the
+    /// active one is used: the member is then out of service, and only its alarms are queried.
+    fn switch_for(&mut self, view: &View) -> &mut Self {
         let wanted = view.mark().machine;
         if wanted != self.digest {
             let machine = self.machines.compiled(&wanted);

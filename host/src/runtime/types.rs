@@ -1,4 +1,4 @@
-//! What goes into a machine and what comes out, in the host's own types.
+//! Inputs and outputs of a state machine, as host types.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use instar_storage::{Overlay, TableId, TableSpec};
 
 use super::{Fault, ReusableInstance};
 
-/// What a machine says of itself. Checked: see [`super::Runtime::load`].
+/// A state machine's self-description, validated by [`super::Runtime::load`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
     pub name: String,
     pub version: String,
-    /// Of the durable rows.
+    /// The schema version of the durable rows.
     pub schema_version: u32,
     pub tables: Vec<TableSpec>,
 }
@@ -20,14 +20,14 @@ pub struct Description {
 /// One committed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position in the log.
+    /// The log index.
     pub index: u64,
-    /// Replicated time, in milliseconds; never lower than that of the entry before.
+    /// Replicated time in milliseconds. Never lower than that of the previous entry.
     pub time_ms: u64,
     pub command: Bytes,
 }
 
-/// A refusal: an answer, the same on every replica.
+/// An error response. It is the same on every replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
     /// A gRPC status code, 1 to 16.
@@ -35,17 +35,17 @@ pub struct Rejection {
     pub message: String,
 }
 
-/// Names a row.
+/// Identifies a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowRef {
     pub table: TableId,
     pub key: Bytes,
 }
 
-/// What an entry did.
+/// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The response's body, without the header that the host puts before it.
+    /// The response body, without the header that the host prepends.
     pub response: Result<Bytes, Rejection>,
     /// The state's revision after the entry.
     pub revision: u64,
@@ -55,22 +55,22 @@ pub struct Outcome {
     pub task_pending: bool,
     /// XXH3-128 over the entry's writes, response, revision and events. Equal on all replicas.
     pub digest: u128,
-    /// Why the machine failed on the entry, if it did, and the host answered in its place.
+    /// Set if the state machine faulted on the entry and the host generated the rejection.
     pub fault: Option<Fault>,
 }
 
-/// What applying a batch gives.
+/// The result of applying a batch.
 pub struct Applied {
     /// The overlay, with the writes of all entries.
     pub overlay: Overlay,
-    /// One an entry, in order.
+    /// One per entry, in order.
     pub outcomes: Vec<Outcome>,
-    /// To be dropped when nobody waits for the outcomes any more.
+    /// The instance that applied the batch. Drop it only after the responses are sent.
     pub spent: ReusableInstance,
     pub cost: Cost,
 }
 
-/// What a machine used to apply a batch. No answer depends on it.
+/// Resources used to apply a batch. No response depends on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cost {
     pub fuel: u64,
@@ -82,25 +82,25 @@ pub struct Cost {
 pub enum Route {
     /// Through the log.
     Write,
-    /// By a query, on a state at least as new as the cluster's when the request arrived.
+    /// By a linearizable query.
     Read,
-    /// By a query, on whatever state this member has.
+    /// By a serializable query, on this member's current state.
     LocalRead,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admission {
     pub route: Route,
-    /// Whether a query may touch many rows, and is to be run where it holds up nobody.
+    /// Whether the query may touch many rows, and must run where it cannot block other requests.
     pub heavy: bool,
 }
 
-/// The answer to a query.
+/// The response to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryResponse {
     /// The state's revision, for the header.
     pub revision: u64,
     pub body: Bytes,
-    /// The query that gives the next message of a stream.
+    /// The query that produces the next message of a stream.
     pub next: Option<Bytes>,
 }

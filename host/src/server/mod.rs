@@ -1,8 +1,8 @@
-//! Puts the parts together, and takes them apart again.
+//! The server process: starts all parts in order, waits for a reason to exit, and shuts them down.
 //!
-//! Order of the start: ports and certificates first, then the data directory, so that a start that fails has changed
-//! nothing on disk (but for certificates that the member makes for itself); then the machine, the state, raft, and clients
-//! last. The end goes the other way round.
+//! Ports and certificates come first and the data directory second, so a start that fails on them
+//! changes nothing on disk (except for self-signed certificates). Then come the state machine, the
+//! state, Raft, and finally the client API. Shutdown runs in reverse order.
 
 mod backend;
 mod module_test;
@@ -50,15 +50,15 @@ use crate::runtime::{BUILT_IN, ComponentRegistry, Machine, RuntimeError};
 use crate::watch::{HistoryCache, Hub};
 use repair::Repair;
 
-/// How long a member that was removed goes on, so that whoever asked it for that is answered.
+/// How long a removed member keeps running, so that it can answer the client that removed it.
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
-/// Why the server could not start, or had to end. Each says what to do.
+/// Why the server could not start, or had to exit. Each message says what to do.
 #[derive(Debug, Error)]
 pub enum ServerError {
     #[error(
-        "the memory cannot be locked, as --memory-mlock asks: {0}; allow it with `ulimit -l unlimited`, or \
-         LimitMEMLOCK=infinity in a unit of systemd's"
+        "cannot lock memory for --memory-mlock: {0}; raise the limit with `ulimit -l unlimited`, \
+         or with LimitMEMLOCK=infinity in the systemd unit"
     )]
     LockMemory(std::io::Error),
     #[error(transparent)]
@@ -68,17 +68,17 @@ pub enum ServerError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(
-        "the data directory {directory} is that of member {found:?}, and {name:?} is another member of its cluster; \
-         check --name and --data-dir"
+        "the data directory {directory} belongs to member {found:?}, but {name:?} is a different \
+         member of that cluster; check --name and --data-dir"
     )]
     OtherName { directory: String, found: String, name: String },
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
     #[error(transparent)]
     Join(#[from] JoinError),
-    #[error("{0}; check the disk; if it is sound, {REPLACE_MEMBER}")]
+    #[error("{0}; check the disk; if it is healthy, {REPLACE_MEMBER}")]
     Storage(#[from] StorageError),
-    #[error("the state cannot be loaded: {0}; check the disk; if it is sound, {REPLACE_MEMBER}")]
+    #[error("cannot load the state: {0}; check the disk; if it is healthy, {REPLACE_MEMBER}")]
     State(std::io::Error),
     #[error(
         "{member:x} found data inconsistency with peers: its keys differ from those of member {peer:x} at revision \
@@ -89,7 +89,7 @@ pub enum ServerError {
     #[error("{damage}; {failure}")]
     Unrepaired { damage: StorageError, failure: RepairError },
     #[error(
-        "the state machine cannot be run: {0}; see the system's limits on memory and address space"
+        "cannot run the state machine: {0}; check the system's limits on memory and address space"
     )]
     Machine(#[from] RuntimeError),
     #[error(transparent)]
@@ -99,14 +99,15 @@ pub enum ServerError {
     #[error(transparent)]
     Tokens(#[from] TokenError),
     #[error(
-        "a thread or a signal handler cannot be set up: {0}; see the system's limits on threads and files"
+        "cannot start a thread or install a signal handler: {0}; check the system's limits on \
+         threads and open files"
     )]
     System(#[from] std::io::Error),
-    #[error("this member has stopped, because it can no longer keep its word: {0}")]
+    #[error("member stopped after a fatal error: {0}")]
     Failed(String),
 }
 
-/// Runs a member until it is told to stop, or fails.
+/// Runs a member until it receives a stop signal, is removed, or fails.
 pub fn run(mut config: Config) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
@@ -124,7 +125,8 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let Some(replica) = open_state(repair, &mut log)? else { return Ok(()) };
     let identity = *data.identity();
     if config.locks_memory {
-        // Not before the engine has reserved what it needs: it would fail over the limit, and not know why.
+        // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
+        // fail with a misleading error.
         lock_memory().map_err(ServerError::LockMemory)?;
     }
     check_name(&config, identity.member_id, &replica.state)?;
@@ -133,23 +135,27 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let shards = std::thread::available_parallelism().map_or(1, usize::from);
     let options = node_options(&config, &data, shards, connector);
     let request_timeout = options.raft.request_timeout;
-    let keeper = Arc::new(lease_keeper(&config, &machines.active()));
+    let lessor = Arc::new(new_lessor(&config, &machines.active()));
     let start = RaftStart {
         options,
         log,
         replica,
-        keeper: keeper.clone(),
+        lessor: lessor.clone(),
         peers,
         scrub: Scrub::new(data.files(), views.clone()),
         auto_compaction: config.auto_compaction,
         defragment_from_bytes: config.upkeep.defragment_from_bytes,
     };
-    let raft = RaftThread::start(start)?.checked(config.upkeep.hash_checks, &views, &machines)?;
-    let leases = keep_leases(keeper, &raft.node, &views)?;
+    let raft = RaftThread::start(start)?.start_hash_checks(
+        config.upkeep.hash_checks,
+        &views,
+        &machines,
+    )?;
+    let leases = start_lessor(lessor, &raft.node, &views)?;
     let lease_rounds = raft.node.lease_rounds();
     let leases = || {
-        let (keeper, links) = leases.clone();
-        LeaseClient::new(keeper, links, lease_rounds.clone(), request_timeout)
+        let (lessor, links) = leases.clone();
+        LeaseClient::new(lessor, links, lease_rounds.clone(), request_timeout)
     };
     let shared = Shared {
         node: raft.node.clone(),
@@ -160,29 +166,29 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         max_txn_ops: config.max_txn_ops,
         request_timeout,
     };
-    let coordinators = coordinators(&shared, leases)?;
+    let backends = backends(&shared, leases)?;
     let settings = api_settings(&config, &identity);
     raft.node.upgrade.set_uploads(uploads(&config, &settings));
-    let server = api::serve(clients, coordinators, settings)?;
+    let server = api::serve(clients, backends, settings)?;
 
-    let end = wait_for_end(&raft.node, &server, &config, &mut signals)?;
+    let end = wait_for_exit(&raft.node, &server, &config, &mut signals)?;
     server.stop(limits::STOP_CLIENTS);
     raft.stop();
     match end {
-        End::Asked => Ok(()),
-        End::Failed(reason) => Err(ServerError::Failed(reason)),
-        End::Removed => Ok(()),
+        Exit::Signal => Ok(()),
+        Exit::Failed(reason) => Err(ServerError::Failed(reason)),
+        Exit::Removed => Ok(()),
     }
 }
 
-/// The state, repaired if need be; `None` if the process was told to stop meanwhile.
+/// Opens the state, repairing it if necessary. `None` if a stop signal arrived meanwhile.
 fn open_state(
     mut repair: Repair<'_>,
     log: &mut (Log, LogState),
 ) -> Result<Option<RecoveredState>, ServerError> {
     let Some(()) = repair.check(log)? else { return Ok(None) };
     let identity = repair.data.identity();
-    // Not before: what is wrong with the files is one sentence, and stands alone.
+    // Logged after the check, so that an error about the files is the only output.
     tracing::info!(
         member = format!("{:x}", identity.member_id),
         cluster = format!("{:x}", identity.cluster_id),
@@ -192,7 +198,7 @@ fn open_state(
     repair.open_replica(log)
 }
 
-/// What peers are told about this member's right to accept uploads.
+/// This member's upload policy, as reported to peers.
 fn uploads(config: &Config, settings: &api::Settings) -> Uploads {
     match (config.machine_upgrades, settings.machine_upgrades) {
         (true, _) => Uploads::Allowed,
@@ -217,20 +223,21 @@ fn api_settings(config: &Config, identity: &Identity) -> api::Settings {
     }
 }
 
-/// Everything that clients are served on.
+/// Binds all client and metrics listeners.
 fn listen(config: &Config) -> Result<Listeners, BindError> {
     let http = &config.http;
-    let purpose = match http.listen_http_urls.is_empty() {
+    let protocols = match http.listen_http_urls.is_empty() {
         true => Protocols::Everything,
         false => Protocols::GrpcOnly,
     };
     Listeners::none(config.shares_ports)
-        .and(&config.listen_client_urls, "listen-client-urls", purpose)?
+        .and(&config.listen_client_urls, "listen-client-urls", protocols)?
         .and(&http.listen_http_urls, "listen-client-http-urls", Protocols::HttpOnly)?
         .and(&http.listen_metrics_urls, "listen-metrics-urls", Protocols::MetricsOnly)
 }
 
-/// Takes as many open files as the system allows, as Go's runtime does: each client is one.
+/// Raises the open file limit to the hard limit, as Go's runtime does. Each client connection needs
+/// a descriptor.
 fn raise_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -239,18 +246,18 @@ fn raise_file_limit() {
     }
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "the limit on open files cannot be raised");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 
-/// Has the system keep in memory what is there now, and whatever comes, from its first use on: much more is reserved than
-/// will ever be used.
+/// Locks current and future pages in memory on first use, because far more is reserved than is ever
+/// touched.
 fn lock_memory() -> std::io::Result<()> {
     use rustix::mm::{MlockAllFlags, mlockall};
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }
 
-/// The data directory and the log in it; `None` if the process was told to stop before the members had been found.
+/// Opens the data directory and its log. `None` if a stop signal arrived during discovery.
 fn open_files(
     config: &mut Config,
     connector: &Arc<PeerConnector>,
@@ -268,8 +275,8 @@ fn open_files(
     Ok(Some((data, log)))
 }
 
-/// Has the members of a new cluster found, if the flags leave that to discovery: before there is data, and again where a
-/// first start ended before raft wrote anything to its `log`. Breaks off if the process is told to stop meanwhile.
+/// Runs discovery if it is configured and the member is new: it has no data directory, or its first
+/// start ended before Raft wrote to `log`. Returns `Break` on a stop signal.
 fn discover(
     config: &mut Config,
     log: Option<&LogState>,
@@ -283,7 +290,7 @@ fn discover(
         Some(discovery) if is_new => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let found = runtime.block_on(find_members(discovery, config, signals));
-            // Whoever stops does not wait for DNS.
+            // Do not wait for a pending DNS lookup.
             runtime.shutdown_background();
             let Some(cluster) = found? else { return Ok(ControlFlow::Break(())) };
             let own = cluster.member(&config.name);
@@ -291,7 +298,7 @@ fn discover(
             config.initial_cluster = cluster;
         }
         Some(_) if log.is_some() => {
-            tracing::warn!("discovery is ignored, since this member has data of its cluster");
+            tracing::warn!("ignoring discovery, because this member already has cluster data");
         }
         _ => {}
     }
@@ -303,10 +310,10 @@ async fn find_members(
     config: &Config,
     signals: &mut StopSignals,
 ) -> Result<Option<InitialCluster>, ServerError> {
-    let told_to_stop = signals.listen()?;
+    let stop_signal = signals.listen()?;
     tokio::select! {
         found = discovery::find(discovery, config) => Ok(Some(found?)),
-        () = told_to_stop => Ok(None),
+        () = stop_signal => Ok(None),
     }
 }
 
@@ -335,8 +342,9 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
     Ok(DataDir::begin(&config.data_dir, fresh, BUILT_IN)?)
 }
 
-/// A member that has data knows its cluster from there, as in etcd: flags describe the cluster as it once was, or as it has
-/// become since. Only where no leader was ever heard of, they may be what was mended after a first start that failed.
+/// Checks the cluster flags against the data directory. As in etcd, the data wins, because the
+/// flags may describe an earlier or later membership. The exception is a member that has never seen
+/// a leader: its flags may have been corrected after a failed first start.
 fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), ServerError> {
     let joins = config.initial_cluster_state == ClusterState::Existing;
     if joins || !config.initial_cluster_is_given {
@@ -352,24 +360,26 @@ fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), 
             tracing::warn!(
                 cluster = format!("{found:x}"),
                 described = format!("{expected:x}"),
-                "--initial-cluster and its token are ignored, since this member has data of its cluster"
+                "ignoring --initial-cluster and --initial-cluster-token, because this member \
+                 already has cluster data"
             );
             Ok(())
         }
-        // Flags that describe this very cluster, and another member of it, are for another directory.
+        // Flags that describe another member of this cluster mean that the directory is the wrong
+        // one.
         compared => Ok(compared?),
     }
 }
 
-/// The log, where and as safe as the operator wants it.
+/// Opens the log, honouring `--wal-dir` and `--unsafe-no-fsync`.
 fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
     if let Some(directory) = &config.wal_dir {
         data.place_log(directory)?;
     }
     if config.unsafe_no_fsync {
         tracing::warn!(
-            "the log does not wait for the disk (--unsafe-no-fsync): a power cut may lose what was \
-             acknowledged"
+            "fsync is disabled for the log (--unsafe-no-fsync): a power loss may lose \
+             acknowledged writes"
         );
     }
     let opener = if config.unsafe_no_fsync { unsynced_files() } else { files() };
@@ -378,8 +388,8 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
     Ok((log, state))
 }
 
-/// Flags need not say whose data it is, and a member may be given another name, as in etcd: but not that of another one,
-/// whose data this is not.
+/// As in etcd, a member may be renamed. Taking the name of another member is an error, because it
+/// suggests the wrong data directory.
 fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerError> {
     let members = raft::recorded_members(state.view().mark())?;
     let own = members.iter().find(|member| member.id == own_id);
@@ -387,17 +397,17 @@ fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerE
         return Ok(());
     };
     let (found, name) = (own.name.clone(), config.name.clone());
-    // Several members may have been started without a name.
+    // Several members may share the default name.
     if !config.has_default_name() && members.iter().any(|member| member.name == name) {
         let directory = config.data_dir.display().to_string();
         return Err(ServerError::OtherName { directory, found, name });
     }
-    tracing::warn!(was = found, name, "the member of this data directory is given another name");
+    tracing::warn!(was = found, name, "renaming the member of this data directory");
     Ok(())
 }
 
-/// Whether this member begins the cluster together with the others that its flags name.
-fn begins_cluster(config: &Config, identity: &Identity) -> bool {
+/// Whether this member bootstraps the cluster with the other members named in its flags.
+fn bootstraps_cluster(config: &Config, identity: &Identity) -> bool {
     config.initial_cluster_state == ClusterState::New
         && config.initial_cluster.cluster_id == identity.cluster_id
         && config.member_id == identity.member_id
@@ -407,7 +417,7 @@ fn urls(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
-fn own_identity(data: &DataDir) -> LocalIdentity {
+fn local_identity(data: &DataDir) -> LocalIdentity {
     let Identity { cluster_id, member_id, incarnation } = *data.identity();
     LocalIdentity { cluster_id, member_id, data_incarnation: incarnation }
 }
@@ -419,10 +429,10 @@ fn node_options(
     connector: Arc<PeerConnector>,
 ) -> NodeOptions {
     let identity = data.identity();
-    let begins = begins_cluster(config, identity);
+    let begins = bootstraps_cluster(config, identity);
     let members = config.initial_cluster.members.iter().filter(|_| begins);
-    // In DNS a member finds no name but its own, and all have to begin with the same entry: it has no names then, and each
-    // member tells its own later.
+    // With DNS discovery a member knows only its own name, but all members must write an identical
+    // first entry. That entry therefore has no names, and each member publishes its own later.
     let has_names = !matches!(config.discovery, Some(Discovery::Dns(_)));
     let initial_members: BTreeMap<u64, (String, Vec<String>)> = members
         .map(|member| {
@@ -432,7 +442,7 @@ fn node_options(
         .collect();
     let election_timeout_ms = u64::from(config.election_timeout_ms);
     let raft = RaftOptions {
-        own: own_identity(data),
+        own: local_identity(data),
         name: config.name.clone(),
         client_urls: urls(&config.advertise_client_urls),
         initial_members,
@@ -442,7 +452,7 @@ fn node_options(
         kept_entries: config.upkeep.kept_entries,
         snapshot_directory: data.snapshots(),
         shards,
-        // etcd's: time for a slow disk, and for an election on top.
+        // As in etcd: 5 s for a slow disk, plus time for an election.
         request_timeout: Duration::from_millis(5_000 + 2 * election_timeout_ms),
         process_incarnation: rand::random(),
         change_policy: ChangePolicy {
@@ -455,21 +465,21 @@ fn node_options(
     NodeOptions { raft, slow_apply: config.upkeep.slow_apply }
 }
 
-/// As in etcd: three halves of the time of an election, in whole seconds.
+/// As in etcd: 1.5 election timeouts, rounded up to whole seconds.
 fn minimum_lease_ttl_s(config: &Config) -> i64 {
     let ticks = config.election_timeout_ms / config.heartbeat_interval_ms.max(1);
     let minimum_ms = u64::from(3 * ticks / 2) * u64::from(config.heartbeat_interval_ms);
     minimum_ms.div_ceil(1_000) as i64
 }
 
-fn lease_keeper(config: &Config, machine: &Machine) -> Lessor {
+fn new_lessor(config: &Config, machine: &Machine) -> Lessor {
     let extension = Duration::from_millis(u64::from(config.election_timeout_ms));
     Lessor::new(&machine.description().tables, minimum_lease_ttl_s(config), extension)
 }
 
-/// Starts the thread that keeps the time of leases; it ends with raft.
-fn keep_leases(
-    keeper: Arc<Lessor>,
+/// Starts the lessor's thread, which exits when Raft stops.
+fn start_lessor(
+    lessor: Arc<Lessor>,
     node: &Arc<Node>,
     views: &Views,
 ) -> Result<(Arc<Lessor>, LessorLinks), ServerError> {
@@ -478,24 +488,24 @@ fn keep_leases(
         progress: node.progress.clone(),
         views: views.clone(),
     };
-    let Some(peers) = node.peer_lease_rounds() else { return Ok((keeper, links)) };
+    let Some(peers) = node.peer_lease_rounds() else { return Ok((lessor, links)) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let run = keeper.clone().run(links.clone(), peers);
+    let run = lessor.clone().run(links.clone(), peers);
     std::thread::Builder::new().name("lease".to_owned()).spawn(move || runtime.block_on(run))?;
-    Ok((keeper, links))
+    Ok((lessor, links))
 }
 
-fn coordinators(
+fn backends(
     shared: &Shared,
     leases: impl Fn() -> LeaseClient,
 ) -> Result<Vec<Arc<NodeBackend>>, ServerError> {
     let shards = shared.node.shard_count();
     let query_pool = QueryPool::start(&shared.machines, shards)?;
     let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
-    let past = Arc::<HistoryCache>::default();
-    let coordinator = |(number, shard)| {
+    let history = Arc::<HistoryCache>::default();
+    let backend = |(number, shard)| {
         Arc::new(NodeBackend {
-            watches: Hub::new(shared.node.feed.clone(), number, past.clone()),
+            watches: Hub::new(shared.node.feed.clone(), number, history.clone()),
             shared: shared.clone(),
             shard,
             reader: Mutex::new(shared.machines.reader()),
@@ -506,57 +516,58 @@ fn coordinators(
     };
     Ok((0..shards)
         .filter_map(|number| Some((number, shared.node.shard(number)?)))
-        .map(coordinator)
+        .map(backend)
         .collect())
 }
 
-enum End {
-    Asked,
+enum Exit {
+    Signal,
     Removed,
     Failed(String),
 }
 
-/// Lets clients in and says so when the member is ready; returns when it is told to stop, or can no longer go on.
-fn wait_for_end(
+/// Opens the client API once the member is ready. Returns on a stop signal, on removal, or on a
+/// fatal error.
+fn wait_for_exit(
     node: &Arc<Node>,
     server: &api::Server,
     config: &Config,
     signals: &mut StopSignals,
-) -> Result<End, ServerError> {
+) -> Result<Exit, ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let told_to_stop = signals.listen()?;
+        let stop_signal = signals.listen()?;
         let ready = async {
             let mut ready = pin!(node.ready());
             tokio::select! {
                 () = &mut ready => {}
-                // That may last, and its clients are to be told why.
+                // This may last, so let clients connect and see the reason.
                 _ = node.progress.wait_out_of_service() => {
                     server.open();
                     ready.await;
                 }
             }
-            // Not before: a member that joins has nothing yet, and one that was away what there was then.
+            // Not earlier: a new member has no data yet, and a restarted one has stale data.
             server.open();
             tracing::info!(
                 advertise_client_urls = urls(&config.advertise_client_urls).join(","),
                 "ready to serve client requests"
             );
-            systemd::tell_ready();
+            systemd::notify_ready();
             std::future::pending::<()>().await;
         };
         let end = tokio::select! {
-            () = told_to_stop => End::Asked,
+            () = stop_signal => Exit::Signal,
             ended = node.raft.ended() => match ended {
-                ExitReason::Failed(reason) => End::Failed(reason),
-                ExitReason::Removed => End::Removed,
+                ExitReason::Failed(reason) => Exit::Failed(reason),
+                ExitReason::Removed => Exit::Removed,
             },
-            () = ready => End::Asked,
+            () = ready => Exit::Signal,
         };
-        if !matches!(end, End::Asked) {
-            end_in_time()?;
+        if !matches!(end, Exit::Signal) {
+            start_shutdown_watchdog()?;
         }
-        if let End::Removed = end {
+        if let Exit::Removed = end {
             tokio::time::sleep(REMOVAL_GRACE).await;
             let error = "the member has been permanently removed from the cluster";
             tracing::warn!(error, "server error");
@@ -566,28 +577,29 @@ fn wait_for_end(
     })
 }
 
-/// Has the process end though a part of it does not, as one that waits for a disk that hangs.
-fn end_in_time() -> std::io::Result<()> {
+/// Starts a watchdog that ends the process if shutdown hangs, for example on a stuck disk.
+fn start_shutdown_watchdog() -> std::io::Result<()> {
     let end = || {
         std::thread::sleep(limits::STOP_BY_ITSELF);
-        panic!("this member has to end, and something in it does not");
+        panic!("shutdown timed out: a thread did not stop");
     };
     std::thread::Builder::new().name("end".to_owned()).spawn(end).map(drop)
 }
 
-/// What raft's thread begins with.
+/// The inputs of the Raft thread.
 struct RaftStart {
     options: NodeOptions,
     log: (Log, LogState),
     replica: RecoveredState,
-    keeper: Arc<Lessor>,
+    lessor: Arc<Lessor>,
     peers: Listeners,
     scrub: Scrub,
     auto_compaction: Option<AutoCompaction>,
     defragment_from_bytes: Option<u64>,
 }
 
-/// Defragments if that frees so much. etcd does so before it serves; here clients need not wait.
+/// Defragments if that would free at least `threshold_bytes`. Unlike in etcd, clients are served
+/// meanwhile.
 async fn defragment_at_start(threshold_bytes: u64, node: Arc<Node>, views: Views) {
     let (size_bytes, in_use_bytes) = {
         let view = views.latest();
@@ -596,11 +608,11 @@ async fn defragment_at_start(threshold_bytes: u64, node: Arc<Node>, views: Views
     if size_bytes.saturating_sub(in_use_bytes) < threshold_bytes {
         tracing::info!(size_bytes, in_use_bytes, threshold_bytes, "Skipping defragmentation");
     } else if let Err(error) = node.defragment().await {
-        tracing::warn!(error, "the defragmentation at the start has failed");
+        tracing::warn!(error, "defragmentation at startup failed");
     }
 }
 
-/// The thread with raft's runtime.
+/// The thread that runs Raft's Tokio runtime.
 struct RaftThread {
     node: Arc<Node>,
     stop: oneshot::Sender<()>,
@@ -612,7 +624,7 @@ impl RaftThread {
     fn start(start: RaftStart) -> Result<Self, ServerError> {
         let (stop, stopping) = oneshot::channel();
         let (started, result) = mpsc::sync_channel(1);
-        // Whoever has something done on a thread of its own is told what becomes of it.
+        // A panic in a blocking task is reported to the task that awaits it.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .on_thread_start(panics::contain)
@@ -620,12 +632,12 @@ impl RaftThread {
         let handle = runtime.handle().clone();
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
             runtime.block_on(async {
-                let RaftStart { options, log, replica, keeper, peers, .. } = start;
+                let RaftStart { options, log, replica, lessor, peers, .. } = start;
                 let (views, reader) = (replica.views(), replica.machines.reader());
                 let peers = peers.into_peer_listeners();
-                let node = Node::start(options, log, replica, vec![keeper], peers).await;
+                let node = Node::start(options, log, replica, vec![lessor], peers).await;
                 let running = node.as_ref().ok().cloned();
-                // The starting thread waits for exactly this one message.
+                // `start` waits for exactly this message.
                 drop(started.send(node));
                 if let Some(node) = running {
                     tokio::spawn(crate::node::integrity::monitor::watch(
@@ -648,21 +660,21 @@ impl RaftThread {
                             views,
                         ));
                     }
-                    // A dropped sender means that the process ends without asking.
+                    // A dropped sender also means stop: the process is exiting on an error.
                     drop(stopping.await);
                     node.raft.stop().await;
                 }
             });
-            // The name of a peer that is gone may be looked up for as long as the resolver likes.
+            // A DNS lookup for a vanished peer can block for as long as the resolver allows.
             runtime.shutdown_timeout(limits::STOP_WORK);
         })?;
-        let stopped = || StartError::Raft("its thread ended early".to_owned());
+        let stopped = || StartError::Raft("the Raft thread exited during startup".to_owned());
         let node = result.recv().map_err(|_| stopped())??;
         Ok(Self { node, stop, thread, runtime: handle })
     }
 
-    /// Starts etcd's corruption checks, and stops raft if the one at the start fails.
-    fn checked(
+    /// Starts etcd's corruption checks. Stops Raft if the initial check fails.
+    fn start_hash_checks(
         self,
         config: HashChecksConfig,
         views: &Views,
@@ -678,12 +690,12 @@ impl RaftThread {
         }
     }
 
-    /// Hands the leadership over, stops raft, and waits until the files are closed.
+    /// Transfers leadership, stops Raft, and waits until the files are closed.
     fn stop(self) {
-        // A thread that has ended already needs no telling.
+        // Sending fails only if the thread has already exited.
         let _ = self.stop.send(());
         if self.thread.join().is_err() {
-            tracing::error!("raft's thread has panicked");
+            tracing::error!("the Raft thread panicked");
         }
         self.node.join_threads();
     }
@@ -697,7 +709,7 @@ mod tests {
     use instar_config::Invocation;
 
     #[test]
-    fn machines_are_replaced_on_public_addresses_only_if_the_operator_says_so() {
+    fn uploads_on_public_addresses_need_the_flag() {
         let is_allowed = |arguments: &[&str]| {
             let arguments = arguments.iter().map(OsString::from);
             let identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };

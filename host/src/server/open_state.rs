@@ -1,7 +1,8 @@
-//! Opens the state that a member starts with, and finds the machine for it.
+//! Opens the state at startup, and loads the state machine for it.
 //!
-//! Another version of this program may have another machine built in. So the one that the cluster began with is kept beside
-//! the state, and runs until the state names another: replacing the program replaces no machine.
+//! Another release may have a different built-in state machine. The one that the cluster started
+//! with is therefore stored in the data directory, and runs until another is activated: replacing
+//! the binary never replaces the state machine.
 
 use std::path::PathBuf;
 
@@ -12,19 +13,19 @@ use super::ServerError;
 use crate::apply::RecoveredState;
 use crate::runtime::{BUILT_IN, ComponentRegistry, Runtime};
 
-/// Opens the state. The log is to be open already: where that is damaged, nothing of the state changes. Compiled machines
-/// are kept with the data, unless there is a directory that members share.
+/// Opens the state. Open the log first, so that a damaged log leaves the state untouched. Compiled
+/// components are cached in the data directory, or in `shared_cache` if given.
 pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredState, ServerError> {
     let runtime = match shared_cache {
         Some(directory) => Runtime::with_shared_cache(directory)?,
         None => Runtime::new(Some(data.machines()))?,
     };
     let kept = data.first_machine()?.map(Bytes::from);
-    // Its tables are those of a state that says nothing of others.
+    // The first state machine supplies the tables for a state that declares none.
     let machine = match kept.as_ref().map(|component| runtime.load(component)) {
         Some(Ok(machine)) => machine,
         Some(Err(error)) => {
-            tracing::warn!(%error, "the first machine cannot be loaded; the built-in one stands in for its types");
+            tracing::warn!(%error, "cannot load the first state machine; using the table definitions of the built-in one");
             runtime.load(BUILT_IN)?
         }
         None => runtime.load(BUILT_IN)?,
@@ -34,7 +35,8 @@ pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredSt
     let made_by = state.view().mark().machine;
     let first = match kept {
         Some(component) => Some(component),
-        // The directory is a backup's, or from before there was such a file.
+        // The directory was restored from a backup, or predates the file with the first state
+        // machine.
         None if made_by == [0; 32] || made_by == machine.digest() => {
             data.keep_first_machine(BUILT_IN)?;
             Some(Bytes::from_static(BUILT_IN))
@@ -43,7 +45,8 @@ pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredSt
     };
     let views = state.views();
     let replica = RecoveredState::new(state, ComponentRegistry::new(runtime, machine, first));
-    // Whatever else was made of it on the way, such as a machine that cannot run.
+    // Damage takes precedence over the errors that it may have caused, such as an unloadable state
+    // machine.
     if let Some(damage) = views.latest().damage() {
         return Err(damage.clone().into());
     }
@@ -60,14 +63,14 @@ mod tests {
 
     const IDENTITY: Identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
 
-    /// The machine of an earlier version: another component that does the same.
+    /// Stands for an earlier release's state machine: the same code with a different digest.
     fn earlier() -> Vec<u8> {
         let mut component = BUILT_IN.to_vec();
         component.extend_from_slice(&[0, 8, 7, b'e', b'a', b'r', b'l', b'i', b'e', b'r']);
         component
     }
 
-    /// Starts a member as it was left, and lets its machine leave its mark.
+    /// Opens the data directory and records the running state machine in the applied state.
     fn start(path: &Path) -> [u8; 32] {
         let data = DataDir::open(path, IDENTITY).expect("a data directory");
         let mut replica = open(&data, None).expect("it starts");
@@ -80,10 +83,9 @@ mod tests {
         machine
     }
 
-    /// A newer version used to run its own machine on the state of the older one's, and only warned of it. Members that are
-    /// upgraded one after the other would have run different machines.
+    /// Otherwise members would run different state machines during a rolling upgrade.
     #[test]
-    fn another_version_of_the_program_runs_the_machine_that_the_cluster_began_with() {
+    fn new_binary_keeps_running_the_first_machine() {
         let directory = tempfile::tempdir().expect("a directory");
         let made = DataDir::begin(directory.path(), IDENTITY, &earlier());
         drop(made.expect("a data directory"));
@@ -91,9 +93,10 @@ mod tests {
         assert_eq!(start(directory.path()), component_digest(&earlier()));
     }
 
-    /// A directory from before the first machine was kept, or a backup's, which begins with what is built in.
+    /// Covers directories restored from a backup, and those that predate the stored first state
+    /// machine.
     #[test]
-    fn a_directory_without_a_first_machine_gets_the_built_in_one_unless_it_had_another() {
+    fn missing_first_machine_defaults_to_built_in_only_if_it_matches() {
         let directory = tempfile::tempdir().expect("a directory");
         let identity = IDENTITY;
         drop(DataDir::open(directory.path(), identity).expect("a data directory"));
@@ -113,7 +116,7 @@ mod tests {
         state.persist().expect("a disk");
         drop(state);
         let replica = open(&data, None).expect("it starts, out of service");
-        let (_, reason) = replica.stall.expect("its machine is nowhere");
+        let (_, reason) = replica.stall.expect("the state machine is missing");
         assert!(reason.contains("start the Instar that made it"), "{reason}");
         assert_eq!(data.first_machine().expect("a read"), None);
     }

@@ -1,7 +1,9 @@
-//! Decides when a damaged state is replaced with a peer's, and when the member gives up. `raft::repair` does the work.
+//! Decides when a damaged state is replaced with a peer's, and when the member gives up. The
+//! transfer itself is in `raft`.
 //!
-//! No alarm is raised: the rest of the cluster is not affected. A running member retries for as long as it has peers, and
-//! goes on voting meanwhile. A starting one is of no use to them, and exits after `limits::REPAIR_AT_START`.
+//! No alarm is raised, because the rest of the cluster is not affected. A running member retries
+//! for as long as it has peers, and keeps voting meanwhile. A starting member cannot vote, and
+//! exits after `limits::REPAIR_AT_START`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +12,7 @@ use instar_config::{Config, limits};
 use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
 use super::signals::StopSignals;
-use super::{ServerError, open_state, own_identity};
+use super::{ServerError, local_identity, open_state};
 use crate::apply::RecoveredState;
 use crate::metrics::metrics;
 use crate::node::Node;
@@ -32,7 +34,7 @@ impl Backoff {
     }
 }
 
-/// Runs on raft's runtime as long as that lives.
+/// Repairs damage found while the member runs. Lives as long as Raft's runtime.
 pub async fn run(node: Arc<Node>) {
     loop {
         let damage = node.progress.wait_damaged().await;
@@ -42,7 +44,7 @@ pub async fn run(node: Arc<Node>) {
         while node.progress.is_damaged() {
             let repaired = tokio::select! {
                 repaired = node.repair() => repaired,
-                // The leader may send a snapshot by itself.
+                // The leader may send a snapshot unasked.
                 () = node.progress.wait_repaired() => Ok(()),
             };
             match repaired {
@@ -66,7 +68,7 @@ pub struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Makes sure that the state's file can be opened. `None` if the process was told to stop meanwhile.
+    /// Ensures that the state file can be opened. `None` if a stop signal arrived meanwhile.
     pub fn check(&mut self, log: &mut (Log, LogState)) -> Result<Option<()>, ServerError> {
         match self.data.check_state() {
             Err(damage) if damage.is_damage() => self.replace(damage, log, None),
@@ -74,7 +76,8 @@ impl Repair<'_> {
         }
     }
 
-    /// Loads the state, which reads much of it. `None` if the process was told to stop meanwhile.
+    /// Loads the state, which reads much of it and may find damage. `None` if a stop signal arrived
+    /// meanwhile.
     pub fn open_replica(
         &mut self,
         log: &mut (Log, LogState),
@@ -83,7 +86,7 @@ impl Repair<'_> {
             Err(ServerError::Storage(damage)) if damage.is_damage() => damage,
             loaded => return loaded.map(Some),
         };
-        // Only for the peers' addresses, which the log or the flags may have too.
+        // Opened only for the peers' addresses. The log or the flags may also have them.
         let state = State::open(
             self.data.files(),
             &files(),
@@ -96,7 +99,8 @@ impl Repair<'_> {
     fn load(&self, log: &LogState) -> Result<RecoveredState, ServerError> {
         let replica = open_state::open(self.data, self.config.machine_cache_dir.clone())?;
         let applied = replica.state.view().mark().applied.map(|applied| applied.index);
-        // One bit of redb's header says which of two commits counts, and no checksum covers it.
+        // One bit in redb's header selects which of two commits is current, and no checksum covers
+        // it.
         match log.purged {
             Some((purged, _)) if applied < Some(purged) => {
                 let reason =
@@ -121,7 +125,7 @@ impl Repair<'_> {
         let others = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
         let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
         let repair = StartRepair::new(
-            own_identity(self.data),
+            local_identity(self.data),
             (&log.0, mark, urls),
             Duration::from_millis(config.election_timeout_ms.into()),
             self.data.snapshots(),
@@ -146,10 +150,10 @@ impl Repair<'_> {
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let repaired = runtime.block_on(async {
-            let told_to_stop = self.signals.listen()?;
+            let stop_signal = self.signals.listen()?;
             tokio::select! {
                 repaired = attempts => repaired.map(Some).map_err(unrepaired),
-                () = told_to_stop => Ok(None),
+                () = stop_signal => Ok(None),
             }
         });
         // A name lookup may still be running.

@@ -1,27 +1,29 @@
-//! SIGTERM and SIGINT, by which the process is told to stop, and signals that mean nothing to it.
+//! Signal handling: SIGTERM and SIGINT stop the process, and a few other signals are ignored.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What does nothing to programs in Go, as etcd is one, and would end this one.
+/// Signals that Go programs such as etcd ignore, but that would terminate this process by default.
 const IGNORED: [fn() -> SignalKind; 3] =
     [SignalKind::user_defined1, SignalKind::user_defined2, SignalKind::alarm];
 
-/// Before anybody listens, either signal ends the process at once (or, in the first process of a container, does nothing).
-/// Afterwards neither does. So there is one listener for the whole run, and a signal that comes while nobody waits for one
-/// is not lost.
+/// The process's single listener for stop signals.
+///
+/// Until the first listener exists, either signal kills the process at once (or is ignored, for PID
+/// 1 in a container). After that the default action is gone for good. The listener therefore lives
+/// for the whole run, so that no signal is lost between waits.
 #[derive(Default)]
 pub struct StopSignals(Option<(Signal, Signal)>);
 
 impl StopSignals {
-    /// Listens from now on, and not only once the future is polled; that ends when the process is told to stop. Called
-    /// within a runtime.
+    /// Starts listening immediately, not at the first poll. The future completes on a stop signal.
+    /// Must be called within a Tokio runtime.
     pub fn listen(&mut self) -> io::Result<impl Future<Output = ()>> {
         let (terminate, interrupt) = match &mut self.0 {
             Some(signals) => signals,
             none => {
-                // Once there has been a listener, the process outlives the signal.
+                // Tokio's handler stays installed after the listener is dropped.
                 for kind in IGNORED {
                     drop(signal(kind())?);
                 }
@@ -34,7 +36,7 @@ impl StopSignals {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
-            tracing::info!("stopping, as the process was told to");
+            tracing::info!("received a stop signal; shutting down");
         })
     }
 }

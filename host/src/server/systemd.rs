@@ -1,5 +1,5 @@
-//! Tells systemd that the member serves. A unit with `Type=notify` counts as started then, and its process is ended if
-//! that never comes. As with etcd, systemd is told nothing else.
+//! Readiness notification for systemd. A `Type=notify` unit counts as started once it arrives, and
+//! is killed if it never does. As with etcd, no other notification is sent.
 
 use std::ffi::OsStr;
 use std::io;
@@ -7,19 +7,19 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Names the socket that systemd listens on. It is not there for a process that nobody waits for.
+/// The variable that names systemd's socket. It is unset if no notification is expected.
 const SOCKET: &str = "NOTIFY_SOCKET";
 const READY: &[u8] = b"READY=1";
 
-/// Says so if systemd wants to know. A member that cannot say it serves all the same.
-pub fn tell_ready() {
+/// Notifies systemd, if it expects that. A failure is only logged.
+pub fn notify_ready() {
     let socket = std::env::var_os(SOCKET).filter(|socket| !socket.is_empty());
     if let Some(Err(error)) = socket.map(|socket| send(&socket)) {
-        tracing::warn!(%error, "systemd cannot be told that this member serves");
+        tracing::warn!(%error, "cannot notify systemd that this member is ready");
     }
 }
 
-/// `socket` is the path of a file, or an abstract name behind an `@`.
+/// `socket` is a path, or an abstract name prefixed with `@`.
 fn send(socket: &OsStr) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_and_an_abstract_name_are_told() {
+    fn notifies_path_and_abstract_sockets() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("notify");
         let name = format!("instar-{:x}", rand::random::<u64>());
@@ -46,10 +46,10 @@ mod tests {
         ];
         for (socket, listener) in sockets {
             let listener = listener.expect("a socket");
-            send(&socket).expect("somebody listens");
-            let mut told = [0; 16];
-            let bytes = listener.recv(&mut told).expect("a message");
-            assert_eq!(&told[..bytes], READY);
+            send(&socket).expect("a listener");
+            let mut received = [0; 16];
+            let bytes = listener.recv(&mut received).expect("a message");
+            assert_eq!(&received[..bytes], READY);
         }
         drop(directory);
         assert!(send(path.as_os_str()).is_err());

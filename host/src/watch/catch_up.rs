@@ -1,9 +1,10 @@
-//! How watchers that lag are told of what they missed.
+//! Catches up lagging watchers.
 //!
-//! From the recent batches if they go back far enough, else from the storage, in stretches of which each serves all who
-//! lag that far. The two go on side by side, for the second gives way to those who write (`Pace`). A stretch may be old by the
-//! time it is told of; the recent batches close the gap, without waiting in between: so a watcher joins even while the store
-//! never rests.
+//! Events come from the recent batches in memory if those reach back far enough. Otherwise they
+//! come from storage in segments, each of which serves all watchers that lag that far. The two
+//! paths run concurrently, because the storage path yields to writers ([`Throttle`]). A segment may
+//! be stale by the time it is delivered. The recent batches then close the gap without awaiting, so
+//! a watcher gets synced even under constant writes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,45 +14,47 @@ use prost::Message;
 use proto::instar::kv;
 use tokio::sync::Notify;
 
-use super::delivery::Telling;
+use super::delivery::Delivery;
 use super::history_cache::Page;
 use super::hub::{HashMap, History, Hub, State};
 use super::outbox::WatchMessage;
-use super::throttle::Pace;
-use super::watcher::{Standing, WatcherKey};
-use super::watcher_index::Interest;
+use super::throttle::Throttle;
+use super::watcher::{SyncState, WatcherKey};
+use super::watcher_index::WatcherIndex;
 use crate::apply::WatchEvent;
 
-/// Watchers that are caught up from memory before others get their turn on the runtime.
+/// Watchers caught up from memory before yielding to other tasks.
 const WATCHERS_AT_ONCE: usize = 256;
-/// And those that are sent their part of a stretch.
+/// Watchers sent their part of a segment before yielding.
 const RESPONSES_AT_ONCE: usize = 16;
 
-/// What is to be done next for those whom memory can serve.
+/// The next step of catching up from memory.
 enum Step {
-    Rest,
-    Again,
-    /// The storage has to say that somebody's beginning is not compacted. From there on all is in memory.
-    Ask(i64),
+    Idle,
+    Continue,
+    /// The events from this revision on are in memory, but storage must first confirm that it is
+    /// not compacted.
+    CheckCompaction(i64),
 }
 
-/// Pages of the storage, one behind the other.
-struct Stretch {
+/// Consecutive pages of history.
+struct Segment {
     from: i64,
-    /// The first revision behind them.
+    /// The first revision after the segment.
     next: i64,
     compacted: i64,
-    /// The youngest watcher that there was before `compacted` was read; none of them if nobody asked for it.
-    youngest: WatcherKey,
-    /// The store's, for the headers.
+    /// The newest watcher that existed before `compacted` was read. 0 if no watcher needed that
+    /// check.
+    newest_watcher: WatcherKey,
+    /// The store's revision, for response headers.
     revision: i64,
     pages: Vec<Arc<Page>>,
 }
 
-impl Stretch {
-    fn new(first: Arc<Page>) -> Stretch {
+impl Segment {
+    fn new(first: Arc<Page>) -> Segment {
         let Page { from, next, compacted, revision, .. } = *first;
-        Stretch { from, next, compacted, youngest: 0, revision, pages: vec![first] }
+        Segment { from, next, compacted, newest_watcher: 0, revision, pages: vec![first] }
     }
 
     fn push(&mut self, page: Arc<Page>) {
@@ -64,8 +67,8 @@ impl Stretch {
         self.next - self.from
     }
 
-    /// Those of `State::lagging` that it has an answer for.
-    fn reach(&self) -> Range<(i64, WatcherKey)> {
+    /// The entries of `State::lagging` that this segment can serve.
+    fn covered_range(&self) -> Range<(i64, WatcherKey)> {
         (self.from, 0)..(self.next.max(self.compacted).max(self.from), 0)
     }
 }
@@ -84,11 +87,11 @@ impl Hub {
             if self.lock().far_behind().next().is_some() {
                 far_behind.notify_one();
             }
-            let step = self.lock().tell_some_of_recent();
+            let step = self.lock().deliver_recent();
             match step {
-                Step::Rest => self.lagging.notified().await,
-                Step::Again => tokio::task::yield_now().await,
-                Step::Ask(from) => match self.tell_page(from, history).await {
+                Step::Idle => self.lagging.notified().await,
+                Step::Continue => tokio::task::yield_now().await,
+                Step::CheckCompaction(from) => match self.deliver_page(from, history).await {
                     Ok(()) => tokio::task::yield_now().await,
                     Err(reason) => wait_to_retry(&reason).await,
                 },
@@ -99,104 +102,110 @@ impl Hub {
     async fn catch_up_from_storage(&self, far_behind: &Notify, history: &impl History) {
         loop {
             far_behind.notified().await;
-            let mut pace = Pace::new(&self.feed);
-            // In turn those who are furthest behind, and those who will be there first.
+            let mut throttle = Throttle::new(&self.feed);
+            // Alternate between the watchers furthest behind and those closest to being synced.
             for is_furthest in [true, false].into_iter().cycle() {
                 let from = match is_furthest {
                     true => self.lock().far_behind().next(),
                     false => self.lock().far_behind().next_back(),
                 };
                 let Some(from) = from else { break };
-                if let Err(reason) = self.tell_stretch(from, &mut pace, history).await {
+                if let Err(reason) = self.deliver_segment(from, &mut throttle, history).await {
                     wait_to_retry(&reason).await;
-                    pace = Pace::new(&self.feed);
+                    throttle = Throttle::new(&self.feed);
                 }
             }
-            self.past.clear();
+            self.history_cache.clear();
         }
     }
 
-    /// Tells at once of one page, which is read anew.
-    async fn tell_page(&self, from: i64, history: &impl History) -> Result<(), String> {
-        let youngest = self.lock().last_watcher;
+    /// Reads one page, bypassing the cache, and delivers it at once.
+    async fn deliver_page(&self, from: i64, history: &impl History) -> Result<(), String> {
+        let newest_watcher = self.lock().last_watcher;
         let page = Arc::new(self.read_page(from, limits::WATCH_PAGE_BYTES, history).await?);
-        let stretch = Stretch { youngest, ..Stretch::new(page.clone()) };
+        let segment = Segment { newest_watcher, ..Segment::new(page.clone()) };
         let state = &mut self.lock();
-        let mut telling = state.begin_telling(&stretch);
-        telling.sort_out(state, &page.events);
-        telling.finish(state, usize::MAX);
+        let mut delivery = state.begin_delivery(&segment);
+        delivery.route(state, &page.events);
+        delivery.finish(state, usize::MAX);
         Ok(())
     }
 
-    /// For the pace, a stretch is half done when it is read.
-    async fn tell_stretch(
+    /// Reads and delivers one segment. For the throttle, reading and delivering each count as half.
+    async fn deliver_segment(
         &self,
         from: i64,
-        pace: &mut Pace<'_>,
+        throttle: &mut Throttle<'_>,
         history: &impl History,
     ) -> Result<(), String> {
-        let mut stretch = self.read_stretch(from, pace, history).await?;
-        // Last, so that those who came in the meantime are served, too: else all would be read a second time for them.
-        let youngest = self.lock().youngest_if_asked(&stretch);
-        if let Some(youngest) = youngest {
+        let mut segment = self.read_segment(from, throttle, history).await?;
+        // Check for compaction last, so that watchers created meanwhile are served too. Otherwise
+        // the segment would be read again for them.
+        let newest_watcher = self.lock().newest_watcher_if_check_needed(&segment);
+        if let Some(newest_watcher) = newest_watcher {
             let compacted = self.read_page(from, 0, history).await?.compacted;
-            (stretch.youngest, stretch.compacted) = (youngest, stretch.compacted.max(compacted));
+            (segment.newest_watcher, segment.compacted) =
+                (newest_watcher, segment.compacted.max(compacted));
         }
-        let mut telling = self.lock().begin_telling(&stretch);
-        // The first responses go with the last page: a few watchers of a short stretch wait for no pause.
-        let later_steps = telling.watchers().saturating_sub(1) / RESPONSES_AT_ONCE;
-        let steps = (stretch.pages.len() + later_steps) as i64;
-        let revisions = stretch.revisions();
-        let mut pages = stretch.pages.into_iter();
+        let mut delivery = self.lock().begin_delivery(&segment);
+        // The first responses go out with the last page, so a few watchers on a short segment wait
+        // for no pause.
+        let later_steps = delivery.watchers().saturating_sub(1) / RESPONSES_AT_ONCE;
+        let steps = (segment.pages.len() + later_steps) as i64;
+        let revisions = segment.revisions();
+        let mut pages = segment.pages.into_iter();
         for step in 1..=steps {
             if let Some(page) = pages.next() {
-                telling.sort_out(&mut self.lock(), &page.events);
+                delivery.route(&mut self.lock(), &page.events);
             }
             if pages.len() == 0 {
-                telling.finish(&mut self.lock(), RESPONSES_AT_ONCE);
+                delivery.finish(&mut self.lock(), RESPONSES_AT_ONCE);
             }
             if step == steps {
-                // Memory may serve them from here on.
+                // The recent batches may cover the rest.
                 self.lagging.notify_one();
             }
-            pace.give_way(revisions.saturating_mul(steps + step) / (2 * steps)).await;
+            throttle.yield_to_writers(revisions.saturating_mul(steps + step) / (2 * steps)).await;
         }
-        pace.end_stretch(revisions);
+        throttle.end_segment(revisions);
         Ok(())
     }
 
-    /// Many pages: who watches one key of many has little in each, and is told of it in one response.
-    async fn read_stretch(
+    /// Reads many pages, so that a watcher with few events per page still gets them in one
+    /// response.
+    async fn read_segment(
         &self,
         from: i64,
-        pace: &mut Pace<'_>,
+        throttle: &mut Throttle<'_>,
         history: &impl History,
-    ) -> Result<Stretch, String> {
+    ) -> Result<Segment, String> {
         let read = |from| {
-            self.past.page(from, move || self.read_page(from, limits::WATCH_PAGE_BYTES, history))
+            self.history_cache
+                .page(from, move || self.read_page(from, limits::WATCH_PAGE_BYTES, history))
         };
-        let mut stretch = Stretch::new(read(from).await?);
-        stretch.revision = stretch.revision.max(self.feed.revision());
+        let mut segment = Segment::new(read(from).await?);
+        segment.revision = segment.revision.max(self.feed.revision());
         let (mut read_bytes, mut wanted_bytes) = (0, 0);
-        let interest = self.lock().interest_from(from);
-        while let Some(page) = stretch.pages.last() {
+        let index = self.lock().index_from(from);
+        while let Some(page) = segment.pages.last() {
             read_bytes += page.events.iter().map(|event| event.bytes()).sum::<usize>();
-            wanted_bytes += most_wanted_bytes(&interest, &page.events);
+            wanted_bytes += max_bytes_per_watcher(&index, &page.events);
             let is_enough = read_bytes >= limits::WATCH_STRETCH_BYTES
                 || wanted_bytes >= limits::WATCH_RESPONSE_BYTES;
-            let next = stretch.next;
-            let is_awaited = self.lock().lagging.range(stretch.reach()).next().is_some();
-            if is_enough || !is_awaited || next > stretch.revision || from < stretch.compacted {
+            let next = segment.next;
+            let is_awaited = self.lock().lagging.range(segment.covered_range()).next().is_some();
+            if is_enough || !is_awaited || next > segment.revision || from < segment.compacted {
                 break;
             }
-            pace.give_way(stretch.revisions() / 2).await;
-            // What is wrong shows when it is read again; rows that are gone have to be told of to those who lag that far.
+            throttle.yield_to_writers(segment.revisions() / 2).await;
+            // Stop at an error, which the next read reports, or at compacted rows, which cancel the
+            // watchers that need them.
             match read(next).await {
-                Ok(page) if page.compacted <= next => stretch.push(page),
+                Ok(page) if page.compacted <= next => segment.push(page),
                 _ => break,
             }
         }
-        Ok(stretch)
+        Ok(segment)
     }
 
     async fn read_page(
@@ -205,7 +214,7 @@ impl Hub {
         target_bytes: usize,
         history: &impl History,
     ) -> Result<Page, String> {
-        // Before the view is chosen: the page may hold more.
+        // Read before the view is taken, so the page may contain later revisions.
         let revision = self.feed.revision();
         let step = kv::WatchStep { revision: from, target_bytes: target_bytes as u64 };
         let request = kv::Request { kind: Some(kv::request::Kind::WatchStep(step)) };
@@ -225,96 +234,98 @@ impl Hub {
     }
 }
 
-/// The most that one watcher is to be told of these events.
-fn most_wanted_bytes(interest: &Interest, events: &[Arc<WatchEvent>]) -> usize {
+/// The largest number of bytes that any one watcher receives from `events`.
+fn max_bytes_per_watcher(index: &WatcherIndex, events: &[Arc<WatchEvent>]) -> usize {
     let mut wanted = HashMap::<WatcherKey, usize>::default();
     for event in events {
-        interest.visit(event.key(), &mut |key| *wanted.entry(key).or_default() += event.bytes());
+        index.visit(event.key(), &mut |key| *wanted.entry(key).or_default() += event.bytes());
     }
     wanted.into_values().max().unwrap_or_default()
 }
 
 async fn wait_to_retry(reason: &str) {
-    tracing::warn!(reason, "watchers cannot be caught up, which is tried again");
+    tracing::warn!(reason, "cannot catch up watchers; retrying");
     tokio::time::sleep(limits::WATCH_RETRY).await;
 }
 
 impl State {
-    /// The first revision of the recent batches.
+    /// The first revision covered by the recent batches.
     fn first_recent(&self) -> i64 {
         self.recent.front().map_or(self.revision, |batch| batch.before) + 1
     }
 
-    /// Where those are whom only the storage can serve, in ascending order.
+    /// The next revisions of the watchers that only storage can serve, in ascending order.
     fn far_behind(&self) -> impl DoubleEndedIterator<Item = i64> {
         self.lagging.range(..(self.first_recent(), 0)).map(|(next, _)| *next)
     }
 
-    fn asks_storage(&self, key: WatcherKey) -> bool {
-        self.watchers.get(&key).is_some_and(|watcher| watcher.asks_storage)
+    fn needs_compaction_check(&self, key: WatcherKey) -> bool {
+        self.watchers.get(&key).is_some_and(|watcher| watcher.needs_compaction_check)
     }
 
-    /// Tells some watchers of the recent batches, as far as their streams have room.
-    fn tell_some_of_recent(&mut self) -> Step {
+    /// Delivers the recent batches to some lagging watchers, as far as their streams have room.
+    fn deliver_recent(&mut self) -> Step {
         let covered = self.lagging.range((self.first_recent(), 0)..).take(WATCHERS_AT_ONCE);
-        let Some((from, _)) = covered.clone().next() else { return Step::Rest };
-        if let Some((next, _)) = covered.clone().find(|(_, key)| self.asks_storage(*key)) {
-            return Step::Ask(*next);
+        let Some((from, _)) = covered.clone().next() else { return Step::Idle };
+        if let Some((next, _)) = covered.clone().find(|(_, key)| self.needs_compaction_check(*key))
+        {
+            return Step::CheckCompaction(*next);
         }
         let first = self.recent.partition_point(|batch| batch.revision < *from);
         let recent: Vec<_> = self.recent.range(first..).cloned().collect();
         let watchers = covered.map(|(_, key)| *key).collect();
-        let mut telling = Telling::new(self, watchers, self.revision, self.revision + 1);
+        let mut delivery = Delivery::new(self, watchers, self.revision, self.revision + 1);
         for events in recent.iter().filter_map(|batch| batch.events.as_ref()) {
-            telling.sort_out(self, events);
+            delivery.route(self, events);
         }
-        telling.finish(self, usize::MAX);
-        Step::Again
+        delivery.finish(self, usize::MAX);
+        Step::Continue
     }
 
-    /// The youngest watcher, if one whom the stretch reaches asks whether its beginning is compacted.
-    fn youngest_if_asked(&self, stretch: &Stretch) -> Option<WatcherKey> {
-        let mut reached = self.lagging.range(stretch.reach());
-        reached.any(|(_, key)| self.asks_storage(*key)).then_some(self.last_watcher)
+    /// The newest watcher, if any watcher that the segment covers needs a compaction check.
+    fn newest_watcher_if_check_needed(&self, segment: &Segment) -> Option<WatcherKey> {
+        let mut covered = self.lagging.range(segment.covered_range());
+        covered.any(|(_, key)| self.needs_compaction_check(*key)).then_some(self.last_watcher)
     }
 
-    /// What the first of those watch who lag from here on.
-    fn interest_from(&self, from: i64) -> Interest {
-        self.interest_of(self.lagging.range((from, 0)..).take(WATCHERS_AT_ONCE).map(|(_, key)| key))
+    /// An index of the first watchers that lag at `from` or later.
+    fn index_from(&self, from: i64) -> WatcherIndex {
+        self.index_of(self.lagging.range((from, 0)..).take(WATCHERS_AT_ONCE).map(|(_, key)| key))
     }
 
-    pub(super) fn interest_of<'k>(
+    pub(super) fn index_of<'k>(
         &self,
         watchers: impl Iterator<Item = &'k WatcherKey>,
-    ) -> Interest {
-        let mut interest = Interest::default();
+    ) -> WatcherIndex {
+        let mut index = WatcherIndex::default();
         for key in watchers {
             if let Some(watcher) = self.watchers.get(key) {
-                interest.insert(&watcher.key, watcher.end.as_ref(), *key);
+                index.insert(&watcher.key, watcher.end.as_ref(), *key);
             }
         }
-        interest
+        index
     }
 
-    /// For all who lag that far; those whose next revision is compacted are told so here.
-    fn begin_telling(&mut self, stretch: &Stretch) -> Telling {
-        let reached: Vec<_> = self.lagging.range(stretch.reach()).copied().collect();
-        let mut told = Vec::new();
-        for (next, key) in reached {
+    /// Starts a delivery to all watchers that the segment covers. Those whose next revision is
+    /// compacted are cancelled here.
+    fn begin_delivery(&mut self, segment: &Segment) -> Delivery {
+        let covered: Vec<_> = self.lagging.range(segment.covered_range()).copied().collect();
+        let mut recipients = Vec::new();
+        for (next, key) in covered {
             let Some(watcher) = self.watchers.get_mut(&key) else { continue };
-            if watcher.asks_storage && key > stretch.youngest {
+            if watcher.needs_compaction_check && key > segment.newest_watcher {
                 continue;
             }
-            watcher.asks_storage = false;
-            if next < stretch.compacted {
+            watcher.needs_compaction_check = false;
+            if next < segment.compacted {
                 let (stream, id) = (watcher.stream, watcher.id);
-                self.set_standing(key, Standing::Compacted);
-                let compact_revision = stretch.compacted;
+                self.set_sync_state(key, SyncState::Compacted);
+                let compact_revision = segment.compacted;
                 self.push(stream, WatchMessage::Compacted { id, compact_revision });
             } else {
-                told.push(key);
+                recipients.push(key);
             }
         }
-        Telling::new(self, told, stretch.revision, stretch.next)
+        Delivery::new(self, recipients, segment.revision, segment.next)
     }
 }

@@ -1,72 +1,76 @@
-//! Events of the past on their way to watchers that lag: sorted out to them first, then sent, both in as many steps as are wished.
+//! Delivers past events to lagging watchers. Events are first routed to their watchers and then
+//! sent, both in any number of steps.
 //!
-//! Anything may happen to the hub between two steps. Invariant: a watcher is told only if it stands where it stood when its events
-//! were sorted out. One that does not, or has no room, is left out for good, and is caught up another time.
+//! The hub may change between steps. Invariant: a watcher gets its events only if its position has
+//! not changed since they were routed. If it has, or if its stream is full, the watcher is dropped
+//! from this delivery and caught up later.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::hub::{HashMap, State, events_message};
-use super::watcher::{Standing, WatcherKey};
-use super::watcher_index::Interest;
+use super::watcher::{SyncState, WatcherKey};
+use super::watcher_index::WatcherIndex;
 use crate::apply::WatchEvent;
 
-/// Revisions in one response; etcd's watchBatchMaxRevs.
+/// Maximum revisions per response: etcd's `watchBatchMaxRevs`.
 const RESPONSE_REVISIONS: usize = 1_000;
 
-pub struct Telling {
-    /// In the order in which they get their last response.
+pub struct Delivery {
+    /// In the order in which they get their final response.
     watchers: VecDeque<WatcherKey>,
-    interest: Interest,
-    /// For the headers.
+    index: WatcherIndex,
+    /// The store's revision, for response headers.
     revision: i64,
-    /// The first revision behind the events.
+    /// The first revision after the events.
     next: i64,
-    /// Of all who are not left out.
+    /// The next response of each watcher that is still in the delivery.
     pending: HashMap<WatcherKey, Pending>,
 }
 
-/// What one watcher is told in its next response.
+/// A watcher's next response.
 #[derive(Default)]
 struct Pending {
     /// The watcher's `next`.
     from: i64,
     events: Vec<Arc<WatchEvent>>,
-    /// That of the last event.
+    /// The revision of the last event.
     revision: i64,
     revisions: usize,
     bytes: usize,
-    /// Beyond it the response ends with its revision.
-    most_bytes: usize,
+    /// Once this size is reached, the response ends after the current revision.
+    max_bytes: usize,
 }
 
-impl Telling {
-    /// For events up to `next` and without it, which go back as far as any of the watchers lags. `revision` is the store's.
-    pub fn new(state: &State, watchers: Vec<WatcherKey>, revision: i64, next: i64) -> Telling {
-        let interest = state.interest_of(watchers.iter());
+impl Delivery {
+    /// Prepares to deliver events before `next`. They must start no later than any watcher's
+    /// position. `revision` is the store's revision.
+    pub fn new(state: &State, watchers: Vec<WatcherKey>, revision: i64, next: i64) -> Delivery {
+        let index = state.index_of(watchers.iter());
         let pending = watchers.iter().filter_map(|key| Some((*key, Pending::new(state, *key)?)));
-        Telling { pending: pending.collect(), watchers: watchers.into(), interest, revision, next }
+        Delivery { pending: pending.collect(), watchers: watchers.into(), index, revision, next }
     }
 
-    /// How many have yet to get their last response.
+    /// The number of watchers still waiting for their final response.
     pub fn watchers(&self) -> usize {
         self.watchers.len()
     }
 
-    /// Takes the next events, and sends the responses that they fill.
-    pub fn sort_out(&mut self, state: &mut State, events: &[Arc<WatchEvent>]) {
-        let mut concerned = Vec::new();
+    /// Routes the next events to their watchers, and sends the responses that become full.
+    pub fn route(&mut self, state: &mut State, events: &[Arc<WatchEvent>]) {
+        let mut matching = Vec::new();
         for event in events {
-            self.interest.visit(event.key(), &mut |key| concerned.push(key));
-            for key in concerned.drain(..) {
+            self.index.visit(event.key(), &mut |key| matching.push(key));
+            for key in matching.drain(..) {
                 self.add(state, key, event);
             }
         }
     }
 
-    /// Once all events are sorted out: sends the rest to so many watchers.
-    pub fn finish(&mut self, state: &mut State, most_watchers: usize) {
-        for _ in 0..most_watchers {
+    /// Sends the final response to up to `max_watchers` watchers. Call it after all events are
+    /// routed.
+    pub fn finish(&mut self, state: &mut State, max_watchers: usize) {
+        for _ in 0..max_watchers {
             let Some(key) = self.watchers.pop_front() else { break };
             self.send(state, key, self.next);
         }
@@ -82,20 +86,21 @@ impl Telling {
             pending.push(event);
             self.pending.insert(key, pending);
         } else if let Some(watcher) = state.watchers.get(&key) {
-            self.interest.remove(&watcher.key, watcher.end.as_ref(), key);
+            self.index.remove(&watcher.key, watcher.end.as_ref(), key);
         }
     }
 
-    /// Sends what is pending for a watcher. True if it has been told of all before `next` by that.
+    /// Sends a watcher's pending events. Returns whether the watcher now has everything before
+    /// `next`.
     fn send(&mut self, state: &mut State, key: WatcherKey, next: i64) -> bool {
         let Some(pending) = self.pending.remove(&key) else { return false };
         let Some(watcher) = state.watchers.get_mut(&key) else { return false };
         let Some(stream) = state.streams.get_mut(&watcher.stream) else { return false };
-        if watcher.standing != Standing::Lagging || watcher.next != pending.from {
+        if watcher.sync_state != SyncState::Lagging || watcher.next != pending.from {
             return false;
         }
         if !stream.outbox.has_room() {
-            state.set_standing(key, Standing::Stalled);
+            state.set_sync_state(key, SyncState::Stalled);
             return false;
         }
         state.lagging.remove(&(watcher.next, key));
@@ -107,23 +112,23 @@ impl Telling {
             stream.outbox.push(message);
         }
         if watcher.next > state.revision {
-            state.set_standing(key, Standing::Synced);
+            state.set_sync_state(key, SyncState::Synced);
         }
         true
     }
 }
 
 impl Pending {
-    /// None if the watcher is gone.
+    /// `None` if the watcher no longer exists.
     fn new(state: &State, key: WatcherKey) -> Option<Pending> {
         let watcher = state.watchers.get(&key)?;
-        let most_bytes = state.streams.get(&watcher.stream)?.outbox.most_response_bytes();
-        Some(Pending { from: watcher.next, most_bytes, ..Pending::default() })
+        let max_bytes = state.streams.get(&watcher.stream)?.outbox.max_response_bytes();
+        Some(Pending { from: watcher.next, max_bytes, ..Pending::default() })
     }
 
-    /// A response ends between revisions only.
+    /// A response ends only at a revision boundary.
     fn ends_before(&self, revision: i64) -> bool {
-        let is_full = self.revisions >= RESPONSE_REVISIONS || self.bytes >= self.most_bytes;
+        let is_full = self.revisions >= RESPONSE_REVISIONS || self.bytes >= self.max_bytes;
         is_full && revision != self.revision
     }
 

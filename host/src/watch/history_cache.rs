@@ -1,7 +1,7 @@
-//! What the storage has of the past, page by page, read once for the hubs of all client runtimes: where one of them has
-//! watchers that lag, others mostly have, too, and as far behind.
+//! A cache of history pages, shared by the hubs of all worker threads. When one hub has lagging
+//! watchers, the others usually do too, at about the same revision.
 //!
-//! It knows nothing of watchers. A page may be old; that what lies before it is not compacted yet is not to be read here.
+//! A cached page may be stale, so it does not prove that its revisions are still uncompacted.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,33 +11,34 @@ use tokio::sync::OnceCell;
 
 use crate::apply::WatchEvent;
 
-/// Rows of the storage from one revision to another.
+/// The events of a range of revisions, read from storage.
 #[derive(Debug)]
 pub struct Page {
     pub from: i64,
-    /// The first revision behind it.
+    /// The first revision after the page.
     pub next: i64,
     pub compacted: i64,
-    /// The store's when it was read.
+    /// The store's revision when the page was read.
     pub revision: i64,
     pub events: Vec<Arc<WatchEvent>>,
 }
 
-/// A page that somebody reads, or has read.
+/// A page that is loaded or being loaded.
 #[derive(Debug)]
 struct Slot {
     from: i64,
     page: OnceCell<Arc<Page>>,
 }
 
-/// The pages that were read last.
+/// The most recently read pages.
 #[derive(Debug, Default)]
 pub struct HistoryCache {
     slots: Mutex<VecDeque<Arc<Slot>>>,
 }
 
 impl HistoryCache {
-    /// The page that begins at this revision: as it is here, or as another hub reads it just now, or else as `read` gives it.
+    /// Returns the page that starts at `from`. Uses the cached page or another hub's in-flight read
+    /// if there is one, and calls `read` otherwise.
     pub async fn page<F: Future<Output = Result<Page, String>>>(
         &self,
         from: i64,
@@ -61,7 +62,7 @@ impl HistoryCache {
         slot
     }
 
-    /// Forgets all: nobody lags, or the state is another one.
+    /// Empties the cache. Called when no watcher lags, or when the state was replaced.
     pub fn clear(&self) {
         self.lock().clear();
     }
@@ -76,24 +77,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_page_is_read_once_by_all_who_need_it() {
-        let past = HistoryCache::default();
+    async fn concurrent_readers_share_one_read() {
+        let cache = HistoryCache::default();
         let page =
             |from| Page { from, next: from + 10, compacted: 0, revision: 99, events: vec![] };
         let read = || async {
             tokio::task::yield_now().await;
             Ok(page(5))
         };
-        let not_needed = || async { panic!("it is here, or on its way") };
-        let (one, other) = tokio::join!(past.page(5, read), past.page(5, not_needed));
+        let not_needed = || async { panic!("the page is cached or in flight") };
+        let (one, other) = tokio::join!(cache.page(5, read), cache.page(5, not_needed));
         assert!(Arc::ptr_eq(&one.unwrap(), &other.unwrap()));
-        // Another one that has the revision would tell of earlier ones again.
-        assert_eq!(past.page(14, || async { Ok(page(14)) }).await.unwrap().from, 14);
-        let failed = past.page(15, || async { Err("no disk".to_owned()) }).await;
+        // A page that merely contains the revision is not reused: it would repeat earlier events.
+        assert_eq!(cache.page(14, || async { Ok(page(14)) }).await.unwrap().from, 14);
+        let failed = cache.page(15, || async { Err("no disk".to_owned()) }).await;
         assert_eq!(failed.unwrap_err(), "no disk");
-        assert_eq!(past.page(15, || async { Ok(page(15)) }).await.unwrap().from, 15);
-        assert_eq!(past.page(15, not_needed).await.unwrap().from, 15);
-        past.clear();
-        assert!(past.page(15, || async { Err("no disk".to_owned()) }).await.is_err());
+        assert_eq!(cache.page(15, || async { Ok(page(15)) }).await.unwrap().from, 15);
+        assert_eq!(cache.page(15, not_needed).await.unwrap().from, 15);
+        cache.clear();
+        assert!(cache.page(15, || async { Err("no disk".to_owned()) }).await.is_err());
     }
 }

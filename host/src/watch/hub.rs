@@ -1,4 +1,4 @@
-//! The watchers of one client runtime, and what they are told as batches come.
+//! The hub: owns the watchers of one worker thread, and delivers each applied batch to them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -13,51 +13,52 @@ use tokio::sync::Notify;
 use super::history_cache::HistoryCache;
 use super::outbox::{Outbox, Shortcut, WatchMessage};
 use super::stream::Stream;
-use super::watcher::{Standing, WatchRequest, Watcher, WatcherKey};
-use super::watcher_index::Interest;
+use super::watcher::{SyncState, WatchRequest, Watcher, WatcherKey};
+use super::watcher_index::WatcherIndex;
 use crate::apply::{EventBatch, EventFeed, PrefixFilter, WatchEvent};
 use crate::metrics::metrics;
 
-/// The id of a watcher that is none, and of all watchers of a stream.
+/// The watch ID that stands for all watchers of a stream, or for an invalid one.
 const ALL_WATCHERS: i64 = -1;
 
-/// By numbers of our own, which no client can make collide.
+/// A fast hash map for server-generated keys, which no client can make collide.
 pub(super) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
-/// How a message gets to its stream.
+/// How a message reaches its stream.
 type Deliver = fn(&mut Outbox, WatchMessage);
 
-/// What is not in memory.
+/// Access to events that are no longer in memory.
 pub trait History: Send + Sync {
-    /// Answers a query that may take long, from a state that is at least as new as the feed's revision.
+    /// Runs a potentially slow query on a state at least as new as the feed's revision.
     fn page(&self, request: Bytes) -> impl Future<Output = Result<Bytes, HistoryError>> + Send;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the history cannot be read: {0}")]
+#[error("cannot read the history: {0}")]
 pub struct HistoryError(pub String);
 
-/// To be used on its runtime alone, so that its lock is never waited for.
+/// The watchers of one worker thread. Only that thread uses the hub, so its lock is never
+/// contended.
 #[derive(Debug)]
 pub struct Hub {
     pub(super) feed: Arc<EventFeed>,
-    /// Of its subscription.
+    /// The number of its subscription to the feed.
     number: usize,
     state: Mutex<State>,
-    /// Told when a watcher lags.
+    /// Notified when a watcher lags.
     pub(super) lagging: Notify,
-    pub(super) past: Arc<HistoryCache>,
+    pub(super) history_cache: Arc<HistoryCache>,
 }
 
 impl Hub {
-    /// `past` is that of all hubs of the feed.
-    pub fn new(feed: Arc<EventFeed>, number: usize, past: Arc<HistoryCache>) -> Hub {
-        let (revision, attention) = (feed.revision(), feed.attention(number));
-        let state = Mutex::new(State { revision, attention, ..State::default() });
-        Hub { feed, number, state, lagging: Notify::new(), past }
+    /// `history_cache` is shared by all hubs of the feed.
+    pub fn new(feed: Arc<EventFeed>, number: usize, history_cache: Arc<HistoryCache>) -> Hub {
+        let (revision, prefix_filter) = (feed.revision(), feed.attention(number));
+        let state = Mutex::new(State { revision, prefix_filter, ..State::default() });
+        Hub { feed, number, state, lagging: Notify::new(), history_cache }
     }
 
-    /// Tells watchers, and never ends. To be called once.
+    /// Delivers events forever. Call it once.
     pub async fn run(&self, history: &impl History) {
         let receive = async {
             loop {
@@ -66,7 +67,7 @@ impl Hub {
                     tokio::task::coop::consume_budget().await;
                 }
                 if !self.lock().progress_wanted.is_empty() {
-                    // Who waits for it was told a revision that is still on its way here.
+                    // A pending progress request needs a batch that has not reached this hub yet.
                     self.feed.hurry(self.number);
                 }
                 self.wake_if_lagging();
@@ -75,19 +76,19 @@ impl Hub {
         tokio::join!(receive, self.catch_up(history));
     }
 
-    /// Takes one batch. False if there is none.
+    /// Processes one batch from the feed. Returns false if there is none.
     fn receive(&self) -> bool {
         let Some((batch, revision)) = self.feed.take(self.number) else { return false };
         if batch.events.is_none() {
-            // It may be a state that had gone another way.
-            self.past.clear();
+            // A diverged state may have been replaced.
+            self.history_cache.clear();
         }
         self.lock().receive(batch, revision);
         true
     }
 
-    /// Takes what was of no concern, which nobody was woken for.
-    fn receive_quiet(&self) {
+    /// Processes queued batches that matched no watcher, and so did not wake the hub.
+    fn receive_unmatched(&self) {
         for _ in 0..limits::WATCH_QUIET_BATCHES {
             if !self.receive() {
                 break;
@@ -96,7 +97,7 @@ impl Hub {
         self.wake_if_lagging();
     }
 
-    /// A stream without watchers. It ends when the result is dropped.
+    /// Opens a stream without watchers. Dropping the result closes it.
     pub fn open(&self) -> WatchStream<'_> {
         let mut state = self.lock();
         state.last_stream += 1;
@@ -118,7 +119,7 @@ impl Hub {
     }
 }
 
-/// One client's stream of watches.
+/// One client's watch stream.
 pub struct WatchStream<'h> {
     hub: &'h Hub,
     number: u64,
@@ -134,39 +135,40 @@ impl WatchStream<'_> {
         .await;
     }
 
-    /// Whether one of its watchers wants to be notified of progress now and then.
+    /// Whether any of its watchers requested periodic progress notifications.
     pub fn wants_progress(&self) -> bool {
         let state = self.hub.lock();
         state.streams.get(&self.number).is_some_and(|stream| !stream.notified.is_empty())
     }
 
-    /// Whether a request may be taken.
+    /// Whether the stream has room for the response to another request.
     pub fn has_room(&self) -> bool {
         self.hub.lock().streams.get(&self.number).is_some_and(|stream| stream.outbox.has_room())
     }
 
-    /// What is to be sent next.
+    /// Takes the next message to send.
     pub fn pop(&self) -> Option<WatchMessage> {
         let mut state = self.hub.lock();
         let stream = state.streams.get_mut(&self.number)?;
         let message = stream.outbox.pop();
         if stream.outbox.has_room() && !stream.stalled.is_empty() {
             for watcher in std::mem::take(&mut stream.stalled) {
-                state.set_standing(watcher, Standing::Lagging);
+                state.set_sync_state(watcher, SyncState::Lagging);
             }
             self.hub.lagging.notify_one();
         }
         message
     }
 
-    /// Says that all that was popped has been sent, and how events may follow it until there is something to `pop` again.
+    /// Installs a sender that bypasses the outbox until the next message is queued. Everything
+    /// popped so far must have been sent.
     pub fn set_shortcut(&self, shortcut: Box<dyn Shortcut>) {
         if let Some(stream) = self.hub.lock().streams.get_mut(&self.number) {
             stream.outbox.set_shortcut(shortcut);
         }
     }
 
-    /// Says how much of what was popped waits for a client that does not read. To be followed by `pop`.
+    /// Reports how many popped bytes the client has not read yet. Call `pop` afterwards.
     pub fn set_unread(&self, bytes: usize) {
         if let Some(stream) = self.hub.lock().streams.get_mut(&self.number) {
             stream.outbox.set_unread(bytes);
@@ -177,7 +179,7 @@ impl WatchStream<'_> {
         let mut state = self.hub.lock();
         if state.watchers.is_empty() {
             self.hub.feed.set_active(self.hub.number, true);
-            // It may be less than before, where a state was replaced that had gone another way.
+            // The revision may have gone down, if a diverged state was replaced.
             state.revision = self.hub.feed.revision();
             state.forget_recent();
         }
@@ -185,7 +187,7 @@ impl WatchStream<'_> {
         if let Err(reason) = state.create(self.number, request, revision) {
             state.push(self.number, WatchMessage::Refused { revision, reason });
         }
-        state.rest(self.hub);
+        state.deactivate_if_empty(self.hub);
         let reached = state.revision;
         drop(state);
         if self.hub.feed.revision() != reached {
@@ -196,13 +198,13 @@ impl WatchStream<'_> {
         self.hub.wake_if_lagging();
     }
 
-    /// Says that a watcher is not created, for a reason of whoever asks, behind all that was said before.
+    /// Queues a rejection of a create request, after all earlier messages.
     pub fn refuse(&self, reason: &'static str) {
         let revision = self.hub.feed.revision();
         self.hub.lock().push(self.number, WatchMessage::Refused { revision, reason });
     }
 
-    /// Without an answer if there is no such watcher.
+    /// Cancels a watcher. There is no response if it does not exist.
     pub fn cancel(&self, id: i64) {
         let mut state = self.hub.lock();
         let Some(stream) = state.streams.get_mut(&self.number) else { return };
@@ -210,12 +212,13 @@ impl WatchStream<'_> {
         state.remove(watcher);
         let revision = self.hub.feed.revision();
         state.push(self.number, WatchMessage::Canceled { id, revision });
-        state.rest(self.hub);
+        state.deactivate_if_empty(self.hub);
     }
 
-    /// Is answered once the store's revision of now is covered; not at all if a watcher is behind, as in etcd.
+    /// Requests a progress notification, which is sent once the store's current revision is
+    /// delivered. As in etcd, none is sent if a watcher lags.
     pub fn request_progress(&self) {
-        self.hub.receive_quiet();
+        self.hub.receive_unmatched();
         let mut state = self.hub.lock();
         let revision = self.hub.feed.revision();
         let Some(stream) = state.streams.get_mut(&self.number) else { return };
@@ -229,19 +232,20 @@ impl WatchStream<'_> {
         }
     }
 
-    /// Tells those of their progress who want to be told now and then, and had no event since the last time.
+    /// Sends a progress notification to each watcher that requested them and has had no event since
+    /// the last call.
     pub fn notify_progress(&self) {
-        self.hub.receive_quiet();
+        self.hub.receive_unmatched();
         let State { revision, watchers, streams, .. } = &mut *self.hub.lock();
         let revision = *revision;
         let Some(stream) = streams.get_mut(&self.number) else { return };
         for key in &stream.notified {
             let Some(watcher) = watchers.get_mut(key) else { continue };
             let was_quiet = std::mem::replace(&mut watcher.quiet, true);
-            let is_told = watcher.standing == Standing::Synced
+            let is_up_to_date = watcher.sync_state == SyncState::Synced
                 && watcher.start_revision <= revision
                 && watcher.next <= revision + 1;
-            if was_quiet && is_told && stream.outbox.has_room() {
+            if was_quiet && is_up_to_date && stream.outbox.has_room() {
                 stream.outbox.push(WatchMessage::Progress { id: watcher.id, revision });
             }
         }
@@ -257,37 +261,37 @@ impl Drop for WatchStream<'_> {
         for watcher in stream.watchers.into_values() {
             state.remove(watcher);
         }
-        state.rest(self.hub);
+        state.deactivate_if_empty(self.hub);
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// What synced watchers have been told of.
+    /// The revision up to which synced watchers have received all events.
     pub(super) revision: i64,
     pub(super) watchers: HashMap<WatcherKey, Watcher>,
-    /// Those that are synced.
-    synced: Interest,
-    /// All of them, for the feed.
-    attention: Arc<PrefixFilter>,
-    /// Those that are to be caught up, by their `next`.
+    /// The synced watchers.
+    synced: WatcherIndex,
+    /// The key prefixes of all watchers, for the feed.
+    prefix_filter: Arc<PrefixFilter>,
+    /// The watchers to catch up, ordered by `next`.
     pub(super) lagging: BTreeSet<(i64, WatcherKey)>,
     pub(super) streams: HashMap<u64, Stream>,
-    /// The last batches, without a gap between them.
+    /// The latest batches, with no gaps.
     pub(super) recent: VecDeque<Arc<EventBatch>>,
     recent_bytes: usize,
-    /// Streams that wait for the hub to come further.
+    /// Streams whose progress request waits for a later revision.
     progress_wanted: Vec<u64>,
     pub(super) last_watcher: WatcherKey,
     last_stream: u64,
-    /// Of all watchers.
+    /// The total size of all watchers' keys.
     pub(super) key_bytes: usize,
-    /// What waits for the clients of all streams.
+    /// Bytes waiting for the clients of all streams.
     pub(super) waiting_bytes: Arc<AtomicUsize>,
 }
 
 impl State {
-    /// `revision` is the store's.
+    /// `revision` is the store's revision.
     fn create(
         &mut self,
         number: u64,
@@ -328,65 +332,65 @@ impl State {
         self.key_bytes += watcher.key_bytes();
         let is_past = watcher.start_revision != 0 && watcher.start_revision <= revision;
         watcher.next = watcher.start_revision.max(if is_past { 0 } else { revision + 1 });
-        watcher.asks_storage = is_past;
+        watcher.needs_compaction_check = is_past;
         self.synced.insert(&watcher.key, watcher.end.as_ref(), key);
-        self.attention.add(watcher.prefix());
+        self.prefix_filter.add(watcher.prefix());
         self.watchers.insert(key, watcher);
         metrics().watches.watchers.inc();
         if is_past {
-            self.set_standing(key, Standing::Lagging);
+            self.set_sync_state(key, SyncState::Lagging);
         }
         Ok(())
     }
 
-    /// Moves a watcher from one set to another.
-    pub(super) fn set_standing(&mut self, key: WatcherKey, standing: Standing) {
+    /// Changes a watcher's sync state and moves it to the matching set.
+    pub(super) fn set_sync_state(&mut self, key: WatcherKey, sync_state: SyncState) {
         let Some(watcher) = self.watchers.get_mut(&key) else { return };
-        let before = std::mem::replace(&mut watcher.standing, standing);
-        let slow = i64::from(standing.is_slow()) - i64::from(before.is_slow());
+        let before = std::mem::replace(&mut watcher.sync_state, sync_state);
+        let slow = i64::from(sync_state.is_slow()) - i64::from(before.is_slow());
         metrics().watches.slow_watchers.add(slow);
         let Some(stream) = self.streams.get_mut(&watcher.stream) else { return };
         match before {
-            Standing::Synced => {
+            SyncState::Synced => {
                 self.synced.remove(&watcher.key, watcher.end.as_ref(), key);
                 stream.behind += 1;
             }
-            Standing::Lagging => drop(self.lagging.remove(&(watcher.next, key))),
-            Standing::Stalled => drop(stream.stalled.remove(&key)),
-            Standing::Compacted => {}
+            SyncState::Lagging => drop(self.lagging.remove(&(watcher.next, key))),
+            SyncState::Stalled => drop(stream.stalled.remove(&key)),
+            SyncState::Compacted => {}
         }
-        match standing {
-            Standing::Synced => {
+        match sync_state {
+            SyncState::Synced => {
                 self.synced.insert(&watcher.key, watcher.end.as_ref(), key);
                 stream.behind -= 1;
             }
-            Standing::Lagging => drop(self.lagging.insert((watcher.next, key))),
-            Standing::Stalled => drop(stream.stalled.insert(key)),
-            Standing::Compacted => {}
+            SyncState::Lagging => drop(self.lagging.insert((watcher.next, key))),
+            SyncState::Stalled => drop(stream.stalled.insert(key)),
+            SyncState::Compacted => {}
         }
     }
 
     fn remove(&mut self, key: WatcherKey) {
         let Some(watcher) = self.watchers.remove(&key) else { return };
-        self.attention.remove(watcher.prefix());
+        self.prefix_filter.remove(watcher.prefix());
         self.key_bytes -= watcher.key_bytes();
         metrics().watches.watchers.dec();
-        metrics().watches.slow_watchers.sub(watcher.standing.is_slow().into());
+        metrics().watches.slow_watchers.sub(watcher.sync_state.is_slow().into());
         self.lagging.remove(&(watcher.next, key));
-        if watcher.standing == Standing::Synced {
+        if watcher.sync_state == SyncState::Synced {
             self.synced.remove(&watcher.key, watcher.end.as_ref(), key);
         }
         if let Some(stream) = self.streams.get_mut(&watcher.stream) {
             stream.key_bytes -= watcher.key_bytes();
-            stream.behind -= usize::from(watcher.standing != Standing::Synced);
+            stream.behind -= usize::from(watcher.sync_state != SyncState::Synced);
             stream.stalled.remove(&key);
             stream.future.remove(&(watcher.start_revision, key));
             stream.notified.remove(&key);
         }
     }
 
-    /// Asks for no more batches when nobody watches.
-    fn rest(&mut self, hub: &Hub) {
+    /// Unsubscribes from the feed if there are no watchers.
+    fn deactivate_if_empty(&mut self, hub: &Hub) {
         if self.watchers.is_empty() {
             hub.feed.set_active(hub.number, false);
             self.forget_recent();
@@ -399,18 +403,19 @@ impl State {
         }
     }
 
-    /// `revision` is how far the batch goes, be it that it only says what has to be read.
+    /// Delivers a batch that reaches up to `revision`. A batch without events only marks revisions
+    /// to be read from storage.
     fn receive(&mut self, batch: Arc<EventBatch>, revision: i64) {
         if revision <= self.revision {
             return;
         }
         match &batch.events {
             Some(events) if batch.before <= self.revision => {
-                // What a stream gets of many revisions is sent more cheaply together.
+                // With many revisions, queueing the messages and sending them together is cheaper.
                 let is_short = revision - batch.before <= limits::WATCH_SHORTCUT_REVISIONS;
                 let deliver = if is_short { Outbox::send } else { Outbox::push };
                 for events in events.chunk_by(|one, other| one.revision == other.revision) {
-                    self.tell(events, deliver);
+                    self.deliver_revision(events, deliver);
                 }
                 self.revision = revision;
                 self.remember(batch);
@@ -422,32 +427,32 @@ impl State {
         }
     }
 
-    /// Tells of the events of one revision.
-    fn tell(&mut self, events: &[Arc<WatchEvent>], deliver: Deliver) {
+    /// Delivers the events of one revision.
+    fn deliver_revision(&mut self, events: &[Arc<WatchEvent>], deliver: Deliver) {
         if let [event] = events {
-            let mut concerned = Vec::new();
-            self.synced.visit(event.key(), &mut |watcher| concerned.push(watcher));
-            if concerned.is_empty() {
+            let mut matching = Vec::new();
+            self.synced.visit(event.key(), &mut |watcher| matching.push(watcher));
+            if matching.is_empty() {
                 return;
             }
             let events: Arc<[Arc<WatchEvent>]> = Arc::from([event.clone()]);
-            for watcher in concerned {
-                self.tell_watcher(watcher, event.revision, &events, deliver);
+            for watcher in matching {
+                self.deliver_to_watcher(watcher, event.revision, &events, deliver);
             }
             return;
         }
-        let mut concerned = HashMap::<WatcherKey, Vec<Arc<WatchEvent>>>::default();
+        let mut matching = HashMap::<WatcherKey, Vec<Arc<WatchEvent>>>::default();
         for event in events {
-            let add = &mut |key| concerned.entry(key).or_default().push(event.clone());
+            let add = &mut |key| matching.entry(key).or_default().push(event.clone());
             self.synced.visit(event.key(), add);
         }
-        for (watcher, events) in concerned {
+        for (watcher, events) in matching {
             let revision = events[0].revision;
-            self.tell_watcher(watcher, revision, &events.into(), deliver);
+            self.deliver_to_watcher(watcher, revision, &events.into(), deliver);
         }
     }
 
-    fn tell_watcher(
+    fn deliver_to_watcher(
         &mut self,
         key: WatcherKey,
         revision: i64,
@@ -461,7 +466,7 @@ impl State {
         let Some(stream) = self.streams.get_mut(&watcher.stream) else { return };
         if !stream.outbox.has_room() {
             watcher.next = watcher.next.max(self.revision + 1);
-            self.set_standing(key, Standing::Stalled);
+            self.set_sync_state(key, SyncState::Stalled);
             return;
         }
         watcher.next = revision + 1;
@@ -470,10 +475,11 @@ impl State {
         }
     }
 
-    /// The events up to `revision` are in the storage alone.
+    /// Records that the events up to `revision` are only in storage. Synced watchers that need them
+    /// become lagging.
     pub(super) fn miss(&mut self, revision: i64) {
         let synced =
-            |(_, watcher): &(&WatcherKey, &mut Watcher)| watcher.standing == Standing::Synced;
+            |(_, watcher): &(&WatcherKey, &mut Watcher)| watcher.sync_state == SyncState::Synced;
         let from = self.revision + 1;
         let mut behind = Vec::new();
         for (key, watcher) in self.watchers.iter_mut().filter(synced) {
@@ -483,7 +489,7 @@ impl State {
             }
         }
         for key in behind {
-            self.set_standing(key, Standing::Lagging);
+            self.set_sync_state(key, SyncState::Lagging);
         }
         self.revision = revision;
         self.forget_recent();
@@ -523,7 +529,7 @@ impl State {
     }
 }
 
-/// None if the watcher wants none of the events.
+/// Builds a response, or `None` if the watcher filters out all of the events.
 pub(super) fn events_message(
     watcher: &mut Watcher,
     revision: i64,
@@ -542,10 +548,10 @@ pub(super) fn events_message(
 mod tests {
     use super::*;
 
-    /// What came just after the last watcher had gone was counted until the next one went: a batch of 16 MiB left no room for
-    /// others, and whoever was a little late was caught up from the storage.
+    /// A stale byte count would shrink the buffer of recent batches, and force slightly late
+    /// watchers to read from storage.
     #[test]
-    fn what_is_forgotten_does_not_count() {
+    fn dropping_recent_batches_resets_their_byte_count() {
         let hub = Hub::new(Arc::new(EventFeed::new(1, 1)), 0, Arc::default());
         let stream = hub.open();
         let batch = EventBatch { before: 1, revision: 2, events: Some(Vec::new()), bytes: 7 };

@@ -1,22 +1,23 @@
-//! Ranges of keys, and which of them hold a key: a treap ordered by the beginnings, of which each node knows the
-//! furthest end below it. Finding the ranges around a key takes the logarithm of all and the number of those found.
+//! An interval tree over key ranges: a treap ordered by range start, where each node stores the
+//! largest end in its subtree. Finding the ranges that contain a key takes logarithmic time plus
+//! the number of matches.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-/// Where a range ends.
+/// The end of a range.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// Before this key.
+    /// Exclusive: the range ends before this key.
     Before(Bytes),
-    /// Not at all.
+    /// Unbounded.
     Never,
 }
 
 impl End {
-    fn is_behind(&self, key: &[u8]) -> bool {
+    fn is_after(&self, key: &[u8]) -> bool {
         match self {
             End::Before(end) => end.as_ref() > key,
             End::Never => true,
@@ -24,11 +25,11 @@ impl End {
     }
 }
 
-/// Ranges with what is registered for them.
+/// Key ranges, each with a set of members.
 #[derive(Debug)]
 pub struct Intervals<T> {
     root: Tree<T>,
-    /// Of the last priority that was drawn.
+    /// The state of the priority generator.
     seed: u64,
 }
 
@@ -38,8 +39,8 @@ type Tree<T> = Option<Box<Node<T>>>;
 struct Node<T> {
     start: Bytes,
     end: End,
-    /// Of this node and all below it.
-    furthest: End,
+    /// The largest end in this subtree.
+    max_end: End,
     priority: u64,
     members: BTreeSet<T>,
     left: Tree<T>,
@@ -61,7 +62,7 @@ impl<T: Ord + Copy> Intervals<T> {
         let new = Box::new(Node {
             start: start.clone(),
             end: end.clone(),
-            furthest: end.clone(),
+            max_end: end.clone(),
             priority: self.priority(),
             members: BTreeSet::from([member]),
             left: None,
@@ -71,7 +72,7 @@ impl<T: Ord + Copy> Intervals<T> {
         self.root = merge(merge(left, Some(new)), right);
     }
 
-    /// Says whether it was there.
+    /// Returns whether the member was present.
     pub fn remove(&mut self, start: &Bytes, end: &End, member: T) -> bool {
         let Some(node) = find(&mut self.root, start, end) else { return false };
         let removed = node.members.remove(&member);
@@ -81,12 +82,12 @@ impl<T: Ord + Copy> Intervals<T> {
         removed
     }
 
-    /// Visits all that is registered for ranges with this key.
+    /// Visits the members of all ranges that contain `key`.
     pub fn containing(&self, key: &[u8], visit: &mut impl FnMut(T)) {
         stab(&self.root, key, visit);
     }
 
-    /// Splitmix64: balance needs priorities without a pattern, and nothing else.
+    /// SplitMix64. Balancing only needs priorities without a pattern.
     fn priority(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.seed;
@@ -103,9 +104,9 @@ impl<T> Node<T> {
 
     fn refresh(&mut self) {
         let below = [&self.left, &self.right];
-        let furthest = below.into_iter().flatten().map(|node| &node.furthest).chain([&self.end]);
-        if let Some(furthest) = furthest.max().cloned() {
-            self.furthest = furthest;
+        let max_end = below.into_iter().flatten().map(|node| &node.max_end).chain([&self.end]);
+        if let Some(max_end) = max_end.max().cloned() {
+            self.max_end = max_end;
         }
     }
 }
@@ -119,7 +120,7 @@ fn find<'t, T>(tree: &'t mut Tree<T>, start: &Bytes, end: &End) -> Option<&'t mu
     }
 }
 
-/// Takes out the node of a range.
+/// Removes the node of a range.
 fn cut<T>(tree: &mut Tree<T>, start: &Bytes, end: &End) {
     let Some(node) = tree else { return };
     match node.order(start, end) {
@@ -135,7 +136,7 @@ fn cut<T>(tree: &mut Tree<T>, start: &Bytes, end: &End) {
     }
 }
 
-/// What stands before the range, and what does not.
+/// Splits the tree into the ranges that sort before this one, and the rest.
 fn split<T>(tree: Tree<T>, start: &Bytes, end: &End) -> (Tree<T>, Tree<T>) {
     let Some(mut node) = tree else { return (None, None) };
     if node.order(start, end) == Ordering::Less {
@@ -151,7 +152,7 @@ fn split<T>(tree: Tree<T>, start: &Bytes, end: &End) -> (Tree<T>, Tree<T>) {
     }
 }
 
-/// All of `left` stands before all of `right`.
+/// Joins two trees. All of `left` must sort before all of `right`.
 fn merge<T>(left: Tree<T>, right: Tree<T>) -> Tree<T> {
     match (left, right) {
         (None, tree) | (tree, None) => tree,
@@ -171,12 +172,12 @@ fn merge<T>(left: Tree<T>, right: Tree<T>) -> Tree<T> {
 
 fn stab<T: Copy>(tree: &Tree<T>, key: &[u8], visit: &mut impl FnMut(T)) {
     let Some(node) = tree else { return };
-    if !node.furthest.is_behind(key) {
+    if !node.max_end.is_after(key) {
         return;
     }
     stab(&node.left, key, visit);
     if node.start.as_ref() <= key {
-        if node.end.is_behind(key) {
+        if node.end.is_after(key) {
             node.members.iter().copied().for_each(&mut *visit);
         }
         stab(&node.right, key, visit);
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn it_finds_what_a_list_would() {
+    fn matches_a_linear_scan() {
         for seed in 0..20 {
             let mut random = StdRng::seed_from_u64(seed);
             let (mut intervals, mut list) = (Intervals::default(), Vec::new());
@@ -223,7 +224,7 @@ mod tests {
                 }
                 let at = key(&mut random);
                 let holds =
-                    |(start, end, _): &&(Bytes, End, u32)| *start <= at && end.is_behind(&at);
+                    |(start, end, _): &&(Bytes, End, u32)| *start <= at && end.is_after(&at);
                 let mut expected: Vec<u32> =
                     list.iter().filter(holds).map(|entry| entry.2).collect();
                 expected.sort_unstable();
@@ -232,9 +233,9 @@ mod tests {
         }
     }
 
-    /// Even where ranges come in order, which degrades a tree without balance to a list, and the stack with it.
+    /// Sorted input would turn an unbalanced tree into a list, and overflow the stack.
     #[test]
-    fn many_ranges_in_order_are_no_burden() {
+    fn sorted_inserts_stay_balanced() {
         let mut intervals = Intervals::default();
         let name = |number: u32| Bytes::from(format!("{number:08}"));
         for number in 0..200_000 {

@@ -1,24 +1,28 @@
-//! Watches: who is told of what has changed, in order, once, and without end.
+//! Watches: delivers every change to its watchers, in order and exactly once.
 //!
 //! ```text
-//! apply thread ── EventFeed, woken for its keys ──> Hub (one a client runtime) ──> outbox of a stream ──> api::watch
-//!                                                    └ catch-up: recent batches, or pages from the storage at a Pace ──> Telling
+//! apply thread ── EventFeed, woken for its keys ──> Hub (one per worker thread) ──> stream's outbox ──> api
+//!                                                    └ catch-up: recent batches, or pages from the storage (throttled) ──> Delivery
 //! ```
 //!
-//! A watcher is *synced* while the hub tells it of every batch as it comes. One that begins in the past, or whose stream
-//! has no room, is *lagging*: it is told of what it missed from the recent batches, or from the storage by queries off
-//! the write path, and joins the others when nothing is missing. While its stream has no room it is *stalled*.
+//! A watcher is *synced* while the hub delivers each batch to it on arrival. A watcher that starts
+//! in the past, or whose stream was full, is *lagging*. It gets the missed events from the recent
+//! batches, or from storage through queries off the write path, and then becomes synced. While its
+//! stream is full it is *stalled*.
 //!
-//! Where revisions come one at a time and nothing waits in an outbox, events pass it by (`Shortcut`).
+//! When revisions arrive one at a time and the outbox is empty, events bypass it ([`Shortcut`]).
 //!
 //! Invariants:
-//! - `Watcher::next` is the first revision that its stream's outbox does not cover yet. It never goes back, and moves
-//!   by whole revisions: so nothing is lost, repeated or torn, whatever way a revision comes.
-//! - `Hub` promises a revision as progress only when the outbox covers it for every watcher that the promise is for.
-//! - No event and no progress response waits for a later write: the hub asks the feed for every batch that one depends on.
-//! - What waits for a stream is bounded; what a stream cannot take is not kept for it, but read again later.
+//! - `Watcher::next` is the first revision that its stream's outbox does not cover yet. It never
+//!   decreases and moves by whole revisions, so no event is lost or repeated and no revision is
+//!   split, whichever path delivers it.
+//! - The hub reports a revision as progress only when the outbox covers it for every watcher that
+//!   the report applies to.
+//! - No event and no progress response waits for a later write: the hub asks the feed for every
+//!   batch that one depends on.
+//! - A stream's queue is bounded. Events that do not fit are dropped, and read again later.
 //!
-//! It must not hold up the apply thread, and knows nothing of gRPC.
+//! This module never blocks the apply thread, and knows nothing of gRPC.
 
 mod catch_up;
 mod delivery;

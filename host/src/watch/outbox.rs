@@ -1,4 +1,4 @@
-//! What one stream is to send, until its client takes it.
+//! A stream's queue of outgoing messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub enum WatchMessage {
         id: i64,
         revision: i64,
     },
-    /// A watcher that was not created.
+    /// A create request was rejected.
     Refused {
         revision: i64,
         reason: &'static str,
@@ -26,7 +26,7 @@ pub enum WatchMessage {
         id: i64,
         revision: i64,
     },
-    /// Cancelled by the server: what it asks for is no more.
+    /// Cancelled by the server, because the requested revision is compacted.
     Compacted {
         id: i64,
         compact_revision: i64,
@@ -40,7 +40,7 @@ pub enum WatchMessage {
         id: i64,
         revision: i64,
         events: Arc<[Arc<WatchEvent>]>,
-        /// Whether the previous values go with them. Whoever sends them looks them up.
+        /// Whether to include previous values. The sender looks them up.
         prev_kv: bool,
         fragment: bool,
     },
@@ -55,16 +55,17 @@ impl WatchMessage {
     }
 
     fn bytes(&self) -> usize {
-        /// What a message takes beside its events.
+        /// The size of a message without its events.
         const MESSAGE_BYTES: usize = 96;
         let WatchMessage::Events { events, .. } = self else { return MESSAGE_BYTES };
         MESSAGE_BYTES + events.iter().map(|event| event.bytes()).sum::<usize>()
     }
 }
 
-/// A way to a stream's client that wakes nobody: to run the stream's own task is half of what an event costs.
+/// Sends to a stream's client without waking the stream's task, which would be half the cost of an
+/// event.
 pub trait Shortcut: Send {
-    /// Sends the message now, or not at all, and says which. It must not call the hub.
+    /// Sends the message immediately or not at all, and returns which. Must not call the hub.
     fn send(&mut self, message: &WatchMessage) -> bool;
 }
 
@@ -74,7 +75,7 @@ impl std::fmt::Debug for dyn Shortcut {
     }
 }
 
-/// Bytes that wait for a client, counted with those of all streams of a hub.
+/// The bytes waiting for one client, also counted in the total of its hub.
 #[derive(Debug, Default)]
 struct Waiting {
     own: usize,
@@ -88,8 +89,8 @@ impl Waiting {
         self.all.fetch_sub(before, Ordering::Relaxed);
     }
 
-    /// How much may wait at most, one message aside.
-    fn most(&self) -> usize {
+    /// This stream's limit on waiting bytes. One message may exceed it.
+    fn limit(&self) -> usize {
         let others = self.all.load(Ordering::Relaxed) - self.own;
         let least = limits::WATCH_STREAM_LEAST_BYTES;
         limits::fair_share(limits::WATCH_QUEUES_BYTES, others, least)
@@ -103,40 +104,41 @@ impl Drop for Waiting {
     }
 }
 
-/// All that an event touches of a stream, and nothing else: where many are told, the caches have forgotten the rest.
+/// Holds only the stream state that an event touches, because with many streams the rest is not in
+/// the CPU cache.
 #[derive(Debug, Default)]
 pub struct Outbox {
     messages: VecDeque<WatchMessage>,
-    /// There only while all that was ever pushed has been sent: nothing overtakes by it.
+    /// Set only while every queued message has been sent, so that it cannot reorder messages.
     shortcut: Option<Box<dyn Shortcut>>,
-    /// Whoever waits for something to send.
+    /// The task that waits for a message.
     reader: Option<Waker>,
-    /// What was taken out, and its client does not read.
+    /// Bytes that were popped but that the client has not read.
     unread_bytes: usize,
-    /// The messages, and what is unread.
+    /// Queued plus unread bytes.
     waiting: Waiting,
 }
 
 impl Outbox {
-    /// `all_waiting` counts what waits for all streams of the hub.
+    /// `all_waiting` counts the waiting bytes of all streams of the hub.
     pub fn new(all_waiting: &Arc<AtomicUsize>) -> Outbox {
         let waiting = Waiting { own: 0, all: all_waiting.clone() };
         Outbox { waiting, ..Outbox::default() }
     }
 
-    /// Events that wait to be sent.
+    /// The number of queued events.
     pub fn pending_events(&self) -> i64 {
         self.messages.iter().map(WatchMessage::events).sum()
     }
 
-    /// A stream without room has something to send: so it is its own client's reading that makes room again.
+    /// A full stream always has data to send, so its own client can make room by reading.
     pub fn has_room(&self) -> bool {
-        self.waiting.own < self.waiting.most()
+        self.waiting.own < self.waiting.limit()
     }
 
-    /// What a response to a watcher that lags may have, a single revision aside.
-    pub fn most_response_bytes(&self) -> usize {
-        self.waiting.most().min(limits::WATCH_RESPONSE_BYTES)
+    /// The size limit for a response to a lagging watcher. A single revision may exceed it.
+    pub fn max_response_bytes(&self) -> usize {
+        self.waiting.limit().min(limits::WATCH_RESPONSE_BYTES)
     }
 
     pub fn set_unread(&mut self, bytes: usize) {
@@ -144,12 +146,12 @@ impl Outbox {
         self.waiting.set(self.waiting.own - before + bytes);
     }
 
-    /// All that was popped must have been sent.
+    /// Everything popped so far must have been sent.
     pub fn set_shortcut(&mut self, shortcut: Box<dyn Shortcut>) {
         self.shortcut = self.messages.is_empty().then_some(shortcut);
     }
 
-    /// Sends a message by the shortcut, or else pushes it.
+    /// Sends a message through the shortcut, or else queues it.
     pub fn send(&mut self, message: WatchMessage) {
         if !self.shortcut.as_mut().is_some_and(|shortcut| shortcut.send(&message)) {
             self.push(message);
@@ -161,7 +163,7 @@ impl Outbox {
         self.waiting.set(self.waiting.own + message.bytes());
         metrics().watches.pending_events.add(message.events());
         self.messages.push_back(message);
-        // One wake-up, however many messages.
+        // One wake-up for any number of messages.
         if let Some(reader) = self.reader.take() {
             reader.wake();
         }
@@ -174,7 +176,7 @@ impl Outbox {
         Some(message)
     }
 
-    /// Ready when there is something to `pop`. Only the last one to ask is woken.
+    /// Ready when there is something to `pop`. Only the latest caller is woken.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.messages.is_empty() {
             return Poll::Ready(());

@@ -1,4 +1,4 @@
-//! The hub beside a model that keeps every event and filters it anew.
+//! Tests the hub against a model that keeps every event and filters on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,11 +13,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::delivery::Telling;
+use super::delivery::Delivery;
 use super::*;
 use crate::apply::{EventFeed, WatchEvent};
 
-/// The rows of a store, as the machine would answer for them.
+/// A fake store that answers history queries as the state machine would.
 #[derive(Debug, Default)]
 struct Rows {
     rows: Mutex<BTreeMap<Vec<u8>, Bytes>>,
@@ -31,7 +31,7 @@ impl Rows {
         rows.last_key_value().map_or(1, |(key, _)| revision_of(key))
     }
 
-    /// Writes one revision, and gives its events.
+    /// Writes one revision and returns its events.
     fn write(&self, revision: i64, changes: &[(String, bool, usize)]) -> Vec<Arc<WatchEvent>> {
         let mut rows = self.rows.lock().unwrap();
         let mut events = Vec::new();
@@ -63,7 +63,7 @@ impl History for Rows {
         self.pages.fetch_add(1, Ordering::SeqCst);
         let Some(kv::request::Kind::WatchStep(step)) = kv::Request::decode(request).unwrap().kind
         else {
-            panic!("another request")
+            panic!("unexpected request")
         };
         let mut page = kv::WatchPage {
             next_revision: self.revision() + 1,
@@ -82,19 +82,19 @@ impl History for Rows {
             page.keys.push(key.clone().into());
             page.rows.push(row.clone());
         }
-        // As if it took its time.
+        // Simulate a slow read.
         tokio::task::yield_now().await;
         Ok(page.encode_to_vec().into())
     }
 }
 
-/// What a client knows of one watcher.
+/// A client's view of one watcher.
 struct Client {
     request: WatchRequest,
-    /// The first revision that it is to be told of.
+    /// The first revision that it should receive.
     from: i64,
-    told: Vec<(i64, Bytes, bool)>,
-    is_over: bool,
+    received: Vec<(i64, Bytes, bool)>,
+    is_compacted: bool,
 }
 
 impl Client {
@@ -118,7 +118,7 @@ impl Client {
     }
 }
 
-/// A stream and all that came of it.
+/// A stream and everything received from it.
 struct Reader<'h> {
     stream: WatchStream<'h>,
     clients: BTreeMap<i64, Client>,
@@ -127,11 +127,11 @@ struct Reader<'h> {
     wire: Wire,
 }
 
-/// What came by the shortcut, and is not read yet. It refuses some, so that later ones could overtake them.
+/// Messages sent through the shortcut and not read yet. It declines some, to expose reordering.
 #[derive(Clone, Default)]
 struct Wire(Arc<Mutex<VecDeque<WatchMessage>>>);
 
-/// Messages that all of them have taken.
+/// The number of messages that all shortcuts have accepted.
 static BY_SHORTCUT: AtomicU64 = AtomicU64::new(0);
 
 impl Shortcut for Wire {
@@ -144,7 +144,7 @@ impl Shortcut for Wire {
 }
 
 impl Reader<'_> {
-    /// For progress, after a cancellation now and then.
+    /// Requests progress, sometimes after cancelling a watcher.
     fn ask(&mut self, random: &mut StdRng) {
         if let Some(id) = self.clients.keys().next().copied()
             && random.random_range(0..3) == 0
@@ -155,9 +155,9 @@ impl Reader<'_> {
         self.stream.notify_progress();
     }
 
-    /// Takes messages, and checks what each of them promises.
-    fn read(&mut self, rows: &Rows, most: usize) {
-        for _ in 0..most {
+    /// Reads up to `limit` messages and checks each against the model.
+    fn read(&mut self, rows: &Rows, limit: usize) {
+        for _ in 0..limit {
             self.stream.set_shortcut(Box::new(self.wire.clone()));
             let sent = self.wire.0.lock().unwrap().pop_front();
             match sent.or_else(|| self.stream.pop()) {
@@ -168,30 +168,31 @@ impl Reader<'_> {
                         0 => revision + 1,
                         start => start,
                     };
-                    let client = Client { request, from, told: Vec::new(), is_over: false };
+                    let client =
+                        Client { request, from, received: Vec::new(), is_compacted: false };
                     assert!(self.clients.insert(id, client).is_none());
                 }
                 Some(WatchMessage::Events { id, revision, events, prev_kv, .. }) => {
                     let client = self.clients.get_mut(&id).expect("a watcher");
-                    assert!(!client.is_over);
+                    assert!(!client.is_compacted);
                     for event in events.iter() {
                         assert!(event.revision <= revision);
                         assert_eq!(prev_kv, client.request.prev_kv);
-                        client.told.push((
+                        client.received.push((
                             event.revision,
                             event.key().to_vec().into(),
                             event.is_delete,
                         ));
                     }
-                    // Whole revisions.
+                    // A response holds whole revisions.
                     let last = events.last().expect("no empty response").revision;
-                    assert_eq!(client.told, client.expects(rows, last), "watcher {id}");
+                    assert_eq!(client.received, client.expects(rows, last), "watcher {id}");
                 }
                 Some(WatchMessage::Progress { id, revision }) => {
                     for (_, client) in
                         self.clients.iter().filter(|(other, _)| id == -1 || **other == id)
                     {
-                        assert_eq!(client.told, client.expects(rows, revision));
+                        assert_eq!(client.received, client.expects(rows, revision));
                         assert!(client.from <= revision + 1);
                     }
                 }
@@ -200,8 +201,9 @@ impl Reader<'_> {
                 }
                 Some(WatchMessage::Compacted { id, compact_revision }) => {
                     let client = self.clients.get_mut(&id).expect("a watcher");
-                    client.is_over = true;
-                    let next = client.told.last().map_or(client.from, |told| told.0 + 1);
+                    client.is_compacted = true;
+                    let next =
+                        client.received.last().map_or(client.from, |received| received.0 + 1);
                     assert!(next < compact_revision);
                 }
                 Some(WatchMessage::Refused { reason, .. }) => panic!("{reason}"),
@@ -236,14 +238,14 @@ fn random_request(random: &mut StdRng, revision: i64) -> WatchRequest {
     }
 }
 
-/// One batch of a few revisions, of which the hub may not be given the events.
+/// Writes a batch of a few revisions, sometimes without passing its events to the hub.
 fn write_some(random: &mut StdRng, rows: &Rows, feed: &EventFeed) {
     let (mut events, mut revision) = (Vec::new(), feed.revision());
     for _ in 0..random.random_range(1..4) {
         revision += 1;
         let change = |key| {
             let bytes = match random.random_range(0..20) {
-                // Some fill a page of the storage by themselves, some only with others.
+                // Some values are large enough to fill pages and queues.
                 0 => limits::WATCH_STREAM_QUEUE_BYTES / random.random_range(2..8),
                 _ => 10,
             };
@@ -274,8 +276,8 @@ async fn read_while_idle(readers: &mut [Reader<'_>], rows: &Rows) {
             reader.stream.set_unread(0);
             reader.read(rows, usize::MAX);
         }
-        let is_told = |client: &Client| client.told == client.expects(rows, end);
-        if readers.iter().all(|reader| reader.clients.values().all(is_told)) {
+        let is_complete = |client: &Client| client.received == client.expects(rows, end);
+        if readers.iter().all(|reader| reader.clients.values().all(is_complete)) {
             return;
         }
         tokio::task::yield_now().await;
@@ -283,10 +285,10 @@ async fn read_while_idle(readers: &mut [Reader<'_>], rows: &Rows) {
     panic!("events are missing on an idle store");
 }
 
-/// Random writes, backlogs, watchers, readers of every speed, lost batches and idle periods: all is told once and in order,
-/// and every promise kept.
+/// Under random writes, backlogs, watchers, reader speeds, lost batches and idle periods, every
+/// event arrives once and in order, and every progress notification is correct.
 #[tokio::test]
-async fn whatever_happens_all_is_told_once_and_in_order() {
+async fn random_workload_delivers_every_event_once_in_order() {
     let mut pages = 0;
     for seed in 0..300 {
         println!("seed {seed}");
@@ -295,7 +297,7 @@ async fn whatever_happens_all_is_told_once_and_in_order() {
         let hub = Hub::new(feed.clone(), 0, Arc::default());
         let mut readers: Vec<Reader<'_>> = Vec::new();
         let drive = async {
-            // Short runs too: with few watchers, most batches concern none of them.
+            // Short runs too: with few watchers, most batches match none of them.
             for step in 0..if seed < 20 { 400 } else { 30 } {
                 match random.random_range(0..14) {
                     0 if readers.len() < 4 => {
@@ -311,11 +313,11 @@ async fn whatever_happens_all_is_told_once_and_in_order() {
                     }
                     4 => readers.iter_mut().for_each(|reader| reader.ask(&mut random)),
                     5 => {
-                        let most = random.random_range(0..20);
+                        let limit = random.random_range(0..20);
                         let unread_bytes = random.random_range(0..2) * limits::WATCH_QUEUES_BYTES;
                         for reader in &mut readers {
                             reader.stream.set_unread(unread_bytes);
-                            reader.read(&rows, most);
+                            reader.read(&rows, limit);
                         }
                     }
                     6 if step < 100 => write_backlog(&mut random, &rows, &feed),
@@ -341,7 +343,7 @@ async fn whatever_happens_all_is_told_once_and_in_order() {
 }
 
 #[tokio::test]
-async fn what_is_compacted_is_said_to_be_and_ids_stay_taken() {
+async fn compacted_watcher_is_cancelled_and_keeps_its_id() {
     let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Rows::default());
     let hub = Hub::new(feed.clone(), 0, Arc::default());
     for revision in 2..10 {
@@ -376,7 +378,7 @@ async fn what_is_compacted_is_said_to_be_and_ids_stay_taken() {
     assert!(stream.pop().is_none());
 }
 
-/// That the events are still in memory is no reason to tell of what etcd would refuse to tell of.
+/// As in etcd, a compacted revision cannot be watched, even if its events are still in memory.
 #[tokio::test]
 async fn recent_batches_do_not_hide_a_compaction() {
     let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Rows::default());
@@ -409,15 +411,15 @@ async fn recent_batches_do_not_hide_a_compaction() {
     let compacted =
         |it: &WatchMessage| matches!(it, WatchMessage::Compacted { id: 1, compact_revision: 5 });
     assert!(messages.iter().any(compacted), "{messages:?}");
-    let told = messages.iter().find_map(|message| match message {
+    let received = messages.iter().find_map(|message| match message {
         WatchMessage::Events { id: 2, events, .. } => Some(events.len()),
         _ => None,
     });
-    assert_eq!(told, Some(5), "{messages:?}");
+    assert_eq!(received, Some(5), "{messages:?}");
 }
 
 #[test]
-fn what_cannot_be_watched_is_refused_in_etcds_words() {
+fn invalid_watch_is_rejected_with_etcds_message() {
     let hub = Hub::new(Arc::new(EventFeed::new(3, 1)), 0, Arc::default());
     let stream = hub.open();
     let create = |id, key: &'static str, end: &'static str, start_revision| {
@@ -443,9 +445,10 @@ fn what_cannot_be_watched_is_refused_in_etcds_words() {
     assert_eq!(create(-7, "a", "", 99), Ok(-7));
 }
 
-/// 170 watchers with keys of 1.5 MiB took up all that there was, and everybody else's Watch, Lock and Campaign was refused.
+/// Without a fair share, 170 watchers with 1.5 MiB keys would block every other Watch, Lock and
+/// Campaign.
 #[test]
-fn a_stream_leaves_room_for_others() {
+fn one_stream_cannot_exhaust_the_watcher_budget() {
     let hub = Hub::new(Arc::new(EventFeed::new(3, 1)), 0, Arc::default());
     let is_created = |stream: &WatchStream<'_>, key: &Bytes| {
         stream.create(&WatchRequest { key: key.clone(), ..Default::default() });
@@ -468,9 +471,9 @@ fn a_stream_leaves_room_for_others() {
     assert_eq!(hub.lock().key_bytes, 0);
 }
 
-/// Each stream that nobody read kept half a megabyte: ten thousand of them, gigabytes.
+/// With only a per-stream limit of 0.5 MB, ten thousand unread streams would hold gigabytes.
 #[tokio::test]
-async fn what_nobody_reads_is_bounded_for_all_streams_together() {
+async fn unread_bytes_are_bounded_across_streams() {
     const STREAMS: i64 = 1_000;
     const VALUE_BYTES: usize = 32 << 10;
     let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Rows::default());
@@ -485,20 +488,20 @@ async fn what_nobody_reads_is_bounded_for_all_streams_together() {
         stream.create(&WatchRequest { key: "k".into(), start_revision, ..Default::default() });
         stream
     };
-    let deaf: Vec<_> = (2..2 + STREAMS).map(open).collect();
+    let unread: Vec<_> = (2..2 + STREAMS).map(open).collect();
     let waiting_bytes = || hub.lock().waiting_bytes.load(Ordering::SeqCst);
     let drive = async {
         while !hub.lock().lagging.is_empty() {
             tokio::task::yield_now().await;
         }
         let least = limits::WATCH_STREAM_LEAST_BYTES + 2 * VALUE_BYTES;
-        let most = limits::WATCH_QUEUES_BYTES + STREAMS as usize * least;
-        assert!(waiting_bytes() < most, "{} bytes wait", waiting_bytes());
-        // Who reads is told everything all the same.
-        let (reader, mut told) = (open(2), 0);
-        while told < last - 1 {
+        let limit = limits::WATCH_QUEUES_BYTES + STREAMS as usize * least;
+        assert!(waiting_bytes() < limit, "{} bytes wait", waiting_bytes());
+        // A client that reads still receives everything.
+        let (reader, mut received) = (open(2), 0);
+        while received < last - 1 {
             match reader.pop() {
-                Some(WatchMessage::Events { events, .. }) => told += events.len() as i64,
+                Some(WatchMessage::Events { events, .. }) => received += events.len() as i64,
                 Some(_) => {}
                 None => reader.ready().await,
             }
@@ -508,21 +511,21 @@ async fn what_nobody_reads_is_bounded_for_all_streams_together() {
         () = hub.run(&rows) => panic!("the feed ended"),
         () = drive => {}
     }
-    drop(deaf);
+    drop(unread);
     assert_eq!(waiting_bytes(), 0);
 }
 
-/// A state that had gone another way may have come further than the one that replaces it: what happened there next was told
-/// to nobody.
+/// A diverged state may be at a higher revision than its replacement. Later events must still be
+/// delivered.
 #[tokio::test]
-async fn a_revision_that_goes_back_hides_nothing() {
+async fn events_are_delivered_after_the_revision_goes_back() {
     let (feed, rows) = (Arc::new(EventFeed::new(9, 1)), Rows::default());
     let hub = Hub::new(feed.clone(), 0, Arc::default());
     feed.publish(5, None);
     let stream = hub.open();
     stream.create(&WatchRequest { key: "k".into(), ..Default::default() });
     feed.publish(6, Some(rows.write(6, &[("k".into(), false, 1)])));
-    let told = async {
+    let received = async {
         loop {
             match stream.pop() {
                 Some(WatchMessage::Events { revision, .. }) => return revision,
@@ -533,13 +536,14 @@ async fn a_revision_that_goes_back_hides_nothing() {
     };
     tokio::select! {
         () = hub.run(&rows) => panic!("the feed ended"),
-        revision = told => assert_eq!(revision, 6),
+        revision = received => assert_eq!(revision, 6),
     }
 }
 
-/// While a batch without events waits for its client runtime, no other one is sent; and perhaps none ever after.
+/// While a batch without events waits for its hub, no further batch is queued, and there may be no
+/// later write.
 #[tokio::test]
-async fn what_came_while_a_hub_was_behind_is_told_without_another_batch() {
+async fn lagging_hub_catches_up_without_another_batch() {
     let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Rows::default());
     let hub = Hub::new(feed.clone(), 0, Arc::default());
     let stream = hub.open();
@@ -548,12 +552,12 @@ async fn what_came_while_a_hub_was_behind_is_told_without_another_batch() {
     write(2);
     feed.publish(2, None);
     feed.publish(3, Some(write(3)));
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     let read = async {
-        while told.len() < 2 {
+        while received.len() < 2 {
             match stream.pop() {
                 Some(WatchMessage::Events { events, .. }) => {
-                    told.extend(events.iter().map(|event| event.revision));
+                    received.extend(events.iter().map(|event| event.revision));
                 }
                 Some(_) => {}
                 None => stream.ready().await,
@@ -564,10 +568,11 @@ async fn what_came_while_a_hub_was_behind_is_told_without_another_batch() {
         () = hub.run(&rows) => panic!("the feed ended"),
         () = read => {}
     }
-    assert_eq!(told, [2, 3]);
+    assert_eq!(received, [2, 3]);
 }
 
-/// A store with several pages of history, over so many keys in turn. Its last revision is `4 * keys + 1`.
+/// A store with several pages of history, written round-robin over `keys` keys. Its last revision
+/// is `4 * keys + 1`.
 fn long_history(keys: i64) -> (Hub, Rows) {
     let rows = Rows::default();
     let bytes = limits::WATCH_PAGE_BYTES / keys as usize;
@@ -584,19 +589,18 @@ fn watch_from_the_first(hub: &Hub, key: i64) -> WatchStream<'_> {
     stream
 }
 
-/// The revisions of the events that wait.
-fn revisions_told(stream: &WatchStream<'_>) -> Vec<i64> {
-    let told = std::iter::from_fn(|| stream.pop()).flat_map(|message| match message {
+/// The revisions of the queued events.
+fn received_revisions(stream: &WatchStream<'_>) -> Vec<i64> {
+    let received = std::iter::from_fn(|| stream.pop()).flat_map(|message| match message {
         WatchMessage::Events { events, .. } => events.to_vec(),
         other => panic!("{other:?}"),
     });
-    told.map(|event| event.revision).collect()
+    received.map(|event| event.revision).collect()
 }
 
-/// Of a thousand clients that came back together, the first few had the history read for themselves. All others followed a stretch
-/// behind, and had it read a second time.
+/// When many clients reconnect together, the history must be read only once.
 #[tokio::test]
-async fn who_comes_while_a_stretch_is_read_is_told_of_it() {
+async fn watcher_created_during_a_segment_read_shares_it() {
     const KEYS: i64 = 50;
     let (hub, rows) = long_history(KEYS);
     let drive = async {
@@ -607,10 +611,13 @@ async fn who_comes_while_a_stretch_is_read_is_told_of_it() {
         streams.extend((1..KEYS).map(|key| watch_from_the_first(&hub, key)));
         streams[0].ready().await;
         let pages = rows.pages.load(Ordering::SeqCst);
-        hub.past.clear();
+        hub.history_cache.clear();
         for (key, stream) in (0..).zip(&streams) {
             stream.ready().await;
-            assert_eq!(revisions_told(stream), [0, 1, 2, 3].map(|round| 2 + key + round * KEYS));
+            assert_eq!(
+                received_revisions(stream),
+                [0, 1, 2, 3].map(|round| 2 + key + round * KEYS)
+            );
         }
         assert_eq!(rows.pages.load(Ordering::SeqCst), pages);
     };
@@ -621,30 +628,31 @@ async fn who_comes_while_a_stretch_is_read_is_told_of_it() {
 }
 
 #[test]
-fn a_watcher_that_moved_or_stalled_between_two_steps_is_left_out() {
+fn delivery_skips_watcher_that_moved_or_stalled() {
     let hub = Hub::new(Arc::new(EventFeed::new(9, 1)), 0, Arc::default());
     let fills_a_response = [("k0".to_owned(), false, limits::WATCH_RESPONSE_BYTES)];
     let [second, third] = [2, 3].map(|revision| Rows::default().write(revision, &fills_a_response));
     let [steady, moved, stalled] = [0; 3].map(|key| watch_from_the_first(&hub, key));
-    let mut slow = Telling::new(&hub.lock(), vec![1, 2, 3], 9, 4);
-    slow.sort_out(&mut hub.lock(), &second);
+    let mut slow = Delivery::new(&hub.lock(), vec![1, 2, 3], 9, 4);
+    slow.route(&mut hub.lock(), &second);
 
-    let mut quick = Telling::new(&hub.lock(), vec![2], 9, 3);
-    quick.sort_out(&mut hub.lock(), &second);
+    let mut quick = Delivery::new(&hub.lock(), vec![2], 9, 3);
+    quick.route(&mut hub.lock(), &second);
     quick.finish(&mut hub.lock(), 1);
     stalled.set_unread(limits::WATCH_STREAM_QUEUE_BYTES);
-    slow.sort_out(&mut hub.lock(), &third);
+    slow.route(&mut hub.lock(), &third);
     stalled.set_unread(0);
     assert!(stalled.pop().is_none());
     slow.finish(&mut hub.lock(), 3);
 
-    assert_eq!([&steady, &moved, &stalled].map(revisions_told), [vec![2, 3], vec![2], vec![]]);
+    assert_eq!([&steady, &moved, &stalled].map(received_revisions), [vec![2, 3], vec![2], vec![]]);
     assert_eq!(hub.lock().lagging, [(4, 1), (3, 2), (1, 3)].into());
 }
 
-/// The backlog concerns no watcher when it is written, so it is still in the feed's queue when the second watcher starts.
+/// The backlog matches no watcher when it is written, so it is still in the feed's queue when the
+/// second watcher starts.
 #[tokio::test]
-async fn a_resumed_watcher_gets_its_whole_backlog_on_an_idle_store() {
+async fn resumed_watcher_gets_its_whole_backlog_on_an_idle_store() {
     for (count, bytes) in [(5, 200_000), (2_000, 2_000)] {
         let (feed, rows) = (Arc::new(EventFeed::new(1, 1)), Rows::default());
         let hub = Hub::new(feed.clone(), 0, Arc::default());
@@ -656,12 +664,12 @@ async fn a_resumed_watcher_gets_its_whole_backlog_on_an_idle_store() {
                 feed.publish(revision as u64, Some(events));
                 tokio::task::yield_now().await;
             }
-            let (resumed, mut told) = (watch_from_the_first(&hub, 0), Vec::new());
+            let (resumed, mut received) = (watch_from_the_first(&hub, 0), Vec::new());
             for _ in 0..10_000 {
-                told.extend(revisions_told(&resumed));
+                received.extend(received_revisions(&resumed));
                 tokio::task::yield_now().await;
             }
-            assert_eq!(told, Vec::from_iter(2..2 + count));
+            assert_eq!(received, Vec::from_iter(2..2 + count));
         };
         tokio::select! {
             () = hub.run(&rows) => panic!("the feed ended"),
@@ -680,7 +688,7 @@ async fn progress_does_not_wait_for_a_later_write() {
     let drive = async {
         let stream = watch_from_the_first(&hub, 0);
         stream.ready().await;
-        assert_eq!(revisions_told(&stream), [2]);
+        assert_eq!(received_revisions(&stream), [2]);
         stream.request_progress();
         feed.publish(3, Some(unpublished));
         for _ in 0..10 {

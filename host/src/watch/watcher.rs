@@ -1,4 +1,4 @@
-//! One watcher: what it asks for, and how far it has been told.
+//! One watcher: its request and its position.
 
 use std::sync::Arc;
 
@@ -7,19 +7,19 @@ use bytes::Bytes;
 use super::intervals::End;
 use crate::apply::WatchEvent;
 
-/// Names a watcher of a hub.
+/// Identifies a watcher within a hub.
 pub type WatcherKey = u64;
 
-/// What a client asks for.
+/// A client's request to create a watcher.
 #[derive(Debug, Clone, Default)]
 pub struct WatchRequest {
-    /// 0: any that is free.
+    /// 0 lets the server choose.
     pub id: i64,
-    /// Empty: the smallest key.
+    /// Empty means the smallest key.
     pub key: Bytes,
     /// As on the wire: empty for one key, a zero byte for everything from `key` on.
     pub range_end: Bytes,
-    /// 0: what happens from now on.
+    /// 0 means after the current revision.
     pub start_revision: i64,
     pub prev_kv: bool,
     pub no_put: bool,
@@ -29,21 +29,22 @@ pub struct WatchRequest {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    /// Told by the hub as batches come.
+pub enum SyncState {
+    /// Receives batches as they arrive.
     Synced,
-    /// To be told of what it missed.
+    /// Has missed events, and waits to be caught up.
     Lagging,
-    /// The same, but its stream has no room.
+    /// Lagging, and its stream is full.
     Stalled,
-    /// It asked for what is compacted. It is told nothing more; its id stays taken until it is cancelled, as in etcd.
+    /// Its next revision is compacted, so it receives nothing more. As in etcd, its ID stays in use
+    /// until the client cancels it.
     Compacted,
 }
 
-impl Standing {
-    /// Whether there is something that it is still to be told of, by others than the hub.
+impl SyncState {
+    /// Whether the watcher needs catching up.
     pub fn is_slow(self) -> bool {
-        matches!(self, Standing::Lagging | Standing::Stalled)
+        matches!(self, SyncState::Lagging | SyncState::Stalled)
     }
 }
 
@@ -52,25 +53,26 @@ pub struct Watcher {
     pub stream: u64,
     pub id: i64,
     pub key: Bytes,
-    /// None: a single key.
+    /// `None` for a single key.
     pub end: Option<End>,
     pub start_revision: i64,
     /// The first revision that its stream's outbox does not cover yet.
     pub next: i64,
-    pub standing: Standing,
-    /// Whether the storage has yet to say that where it begins is not compacted: the recent batches do not know.
-    pub asks_storage: bool,
+    pub sync_state: SyncState,
+    /// Whether storage must still confirm that the start revision is not compacted. The recent
+    /// batches cannot tell.
+    pub needs_compaction_check: bool,
     pub prev_kv: bool,
     pub fragment: bool,
     pub progress_notify: bool,
-    /// Whether it was told of no event since the last progress notification was due.
+    /// Whether it has had no event since the last progress notification was due.
     pub quiet: bool,
     no_put: bool,
     no_delete: bool,
 }
 
 impl Watcher {
-    /// None if the range is empty.
+    /// `None` if the range is empty.
     pub fn new(stream: u64, id: i64, request: &WatchRequest) -> Option<Watcher> {
         let key = match request.key.is_empty() {
             true => Bytes::from_static(&[0]),
@@ -89,8 +91,8 @@ impl Watcher {
             end,
             start_revision: request.start_revision,
             next: request.start_revision,
-            standing: Standing::Synced,
-            asks_storage: false,
+            sync_state: SyncState::Synced,
+            needs_compaction_check: false,
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
@@ -100,7 +102,7 @@ impl Watcher {
         })
     }
 
-    /// What it keeps of its client's, in bytes.
+    /// The size of the client-supplied key and range end.
     pub fn key_bytes(&self) -> usize {
         let end = match &self.end {
             Some(End::Before(end)) => end.len(),
@@ -109,7 +111,7 @@ impl Watcher {
         self.key.len() + end
     }
 
-    /// With which all keys begin that it watches: what both ends of a range have in common.
+    /// A prefix of every watched key: the common prefix of the range's bounds.
     pub fn prefix(&self) -> &[u8] {
         let common = match &self.end {
             None => self.key.len(),
@@ -125,7 +127,7 @@ impl Watcher {
         !(event.is_delete && self.no_delete || !event.is_delete && self.no_put)
     }
 
-    /// The events it wants; the same list if it wants all.
+    /// The events that pass its filters. The list is shared if all do.
     pub fn wanted(&self, events: &Arc<[Arc<WatchEvent>]>) -> Arc<[Arc<WatchEvent>]> {
         if events.iter().all(|event| self.wants(event)) {
             return events.clone();
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_is_what_all_keys_begin_with() {
+    fn prefix_is_common_to_all_watched_keys() {
         let prefix = |key: &'static [u8], range_end: &'static [u8]| {
             let (key, range_end) = (Bytes::from_static(key), Bytes::from_static(range_end));
             let request = WatchRequest { key, range_end, ..Default::default() };

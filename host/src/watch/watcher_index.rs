@@ -1,4 +1,4 @@
-//! Which watchers a key concerns.
+//! Finds the watchers of a key.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,15 +7,16 @@ use bytes::Bytes;
 use super::intervals::{End, Intervals};
 use super::watcher::WatcherKey;
 
-/// Watchers by what they watch. Single keys, which most watch, are found by a look into a map, ranges by a search.
+/// Watchers indexed by what they watch: a hash map for single keys, the common case, and an
+/// interval tree for ranges.
 #[derive(Debug, Default)]
-pub struct Interest {
+pub struct WatcherIndex {
     keys: HashMap<Bytes, BTreeSet<WatcherKey>>,
     ranges: Intervals<WatcherKey>,
 }
 
-impl Interest {
-    /// `end` is none for a single key.
+impl WatcherIndex {
+    /// `end` is `None` for a single key.
     pub fn insert(&mut self, key: &Bytes, end: Option<&End>, watcher: WatcherKey) {
         match end {
             Some(end) => self.ranges.insert(key, end, watcher),

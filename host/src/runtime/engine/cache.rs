@@ -1,7 +1,9 @@
-//! Compiled components on disk. Only a cache: whatever is missing, damaged or of another version is compiled anew.
+//! On-disk cache of compiled components. A file that is missing, corrupt or from another engine
+//! version is recompiled.
 //!
-//! A file is named by the component's hash and by the engine's exact version, and holds the XXH3-128 of the artefact,
-//! then the artefact. The engine adds its settings and the processor's features, and checks them.
+//! A file is named after the component's hash and the exact engine version. It holds the XXH3-128
+//! of the artefact, followed by the artefact. Wasmtime embeds and checks its own settings and the
+//! CPU features.
 
 use std::fs;
 use std::io::{self, Write};
@@ -16,7 +18,7 @@ use super::ENGINE_VERSION;
 
 const DIGEST_BYTES: usize = 16;
 
-/// The component's compiled form, from the cache if it is there. `digest` is the component's hash.
+/// Returns the compiled component, from the cache if possible. `digest` is the component's hash.
 pub(crate) fn compiled(
     engine: &Engine,
     folder: Option<&Path>,
@@ -29,17 +31,18 @@ pub(crate) fn compiled(
         Ok(Some(component)) => return Ok(component),
         Ok(None) => {}
         Err(reason) => {
-            tracing::warn!(path = %path.display(), "compiling anew: the compiled machine is of no use: {reason}");
+            tracing::warn!(path = %path.display(), "cached component is unusable, recompiling: {reason}");
         }
     }
     let component = Component::from_binary(engine, component)?;
     if let Err(error) = write(&path, &component.serialize()?) {
-        tracing::warn!(path = %path.display(), "the compiled machine is not kept: {error}");
+        tracing::warn!(path = %path.display(), "cannot cache the compiled component: {error}");
     }
     Ok(component)
 }
 
-/// Deletes the files of all components that the test refuses, and those of other versions of the engine.
+/// Deletes the files of components for which `keep` returns false, and those of other engine
+/// versions.
 pub(crate) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Result<()> {
     for file in fs::read_dir(folder)? {
         let path = file?.path();
@@ -47,7 +50,7 @@ pub(crate) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Resu
         let hash = name.split('-').next().and_then(digest_of);
         let is_kept =
             hash.is_some_and(|hash| keep(&hash) && path == super::cache::path(folder, &hash));
-        // A component that is being compiled has no whole file yet.
+        // Skip temporary files: their component is still being compiled.
         if !is_kept && name.ends_with(".cwasm") {
             fs::remove_file(&path)?;
         }
@@ -83,24 +86,24 @@ fn read(engine: &Engine, path: &Path) -> Result<Option<Component>, String> {
 
 #[expect(
     unsafe_code,
-    reason = "The engine cannot check that machine code is what its own compiler wrote. This file is written by \
-              `write` below alone, in the member's own data directory, and damage is ruled out by its digest; whoever \
-              may write there else may replace the member's whole state as well."
+    reason = "Wasmtime cannot verify that machine code came from its own compiler. Only `write` below \
+     writes this file, in the member's own data directory, and the checksum detects corruption. \
+     Anyone else who can write there can also replace the member's entire state."
 )]
 fn deserialize(engine: &Engine, artefact: &[u8]) -> wasmtime::Result<Component> {
     // SAFETY: `artefact` is what `Component::serialize` returned to an earlier process; see above.
     unsafe { Component::deserialize(engine, artefact) }
 }
 
-/// Puts a file in place as a whole, or not at all.
+/// Writes the file atomically.
 fn write(path: &Path, artefact: &[u8]) -> io::Result<()> {
     let mut file = Vec::with_capacity(DIGEST_BYTES + artefact.len());
     file.extend_from_slice(&xxh3_128(artefact).to_le_bytes());
     file.extend_from_slice(artefact);
-    let unfinished = path.with_extension(format!("{}.tmp", std::process::id()));
+    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     if let Some(folder) = path.parent() {
         create_private_directory(folder)?;
     }
-    create_private(&unfinished)?.write_all(&file)?;
-    fs::rename(&unfinished, path)
+    create_private(&temporary)?.write_all(&file)?;
+    fs::rename(&temporary, path)
 }

@@ -1,7 +1,7 @@
-//! Compiles what came by the network: one component after the other, on a thread of its own, in a bounded time.
+//! Compiles uploaded components one at a time on a dedicated thread, with a timeout.
 //!
-//! Compiling cannot be stopped. One that takes too long is not waited for: it goes on, holds up whatever is to be
-//! compiled next, and nothing else; what it gives is kept in the cache.
+//! Compilation cannot be cancelled. After a timeout it keeps running and delays only the
+//! compilations queued after it. Its result still goes into the cache.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -17,51 +17,53 @@ type Job = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct Compiler {
     jobs: Option<SyncSender<Job>>,
-    within: Duration,
+    timeout: Duration,
 }
 
 impl Compiler {
-    /// The thread ends when this is dropped, and it is done with what it has begun.
-    pub fn start(within: Duration) -> Self {
+    /// The thread exits once this is dropped and its queued jobs are done.
+    pub fn start(timeout: Duration) -> Self {
         let (jobs, queue) = sync_channel::<Job>(COMPILATIONS);
         let run = move || {
             panics::contain();
             for job in queue {
-                // Who waits learns of it by the channel that is gone.
+                // After a panic, the caller sees its channel disconnect.
                 drop(catch_unwind(AssertUnwindSafe(job)));
             }
         };
         let thread = std::thread::Builder::new().name("compiler".to_owned()).spawn(run);
         if let Err(error) = &thread {
-            tracing::error!(%error, "no component can be compiled while this member runs");
+            tracing::error!(%error, "cannot start the compiler thread; uploaded components cannot be compiled until this \
+             member restarts");
         }
-        Self { jobs: thread.is_ok().then_some(jobs), within }
+        Self { jobs: thread.is_ok().then_some(jobs), timeout }
     }
 
-    /// Runs what compiles, and waits for it.
+    /// Runs `compile` on the compiler thread and waits for the result.
     ///
     /// # Errors
     ///
-    /// [`RuntimeError::CompileTime`]: it is not done in time, or has to wait for others that are not.
+    /// [`RuntimeError::CompileTime`] on timeout, which includes the time spent in the queue, or if
+    /// the queue is full.
     pub fn run<T: Send + 'static>(
         &self,
         compile: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
     ) -> Result<T, RuntimeError> {
-        let late = || RuntimeError::CompileTime { seconds: self.within.as_secs() };
-        let jobs = self.jobs.as_ref().ok_or_else(late)?;
+        let timed_out = || RuntimeError::CompileTime { seconds: self.timeout.as_secs() };
+        let jobs = self.jobs.as_ref().ok_or_else(timed_out)?;
         let (sender, result) = sync_channel(1);
         let waiting = Arc::new(());
         let is_awaited = Arc::downgrade(&waiting);
         let job = move || {
-            // Whoever no longer waits has been told why, and it is not even begun.
+            // Skip the job if the caller has already timed out.
             if is_awaited.strong_count() > 0 {
                 drop(sender.send(compile()));
             }
         };
-        jobs.try_send(Box::new(job)).map_err(|_| late())?;
-        match result.recv_timeout(self.within) {
+        jobs.try_send(Box::new(job)).map_err(|_| timed_out())?;
+        match result.recv_timeout(self.timeout) {
             Ok(result) => result,
-            Err(RecvTimeoutError::Timeout) => Err(late()),
+            Err(RecvTimeoutError::Timeout) => Err(timed_out()),
             Err(RecvTimeoutError::Disconnected) => {
                 Err(RuntimeError::Invalid("the compiler gave up on it".to_owned()))
             }
@@ -76,23 +78,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_takes_too_long_is_not_waited_for() {
+    fn slow_compilation_times_out() {
         let compiler = Compiler::start(Duration::from_millis(50));
         let (release, held) = sync_channel::<()>(0);
         let slow = compiler.run(move || {
-            // Until the other end is gone.
+            // Blocks until the sender is dropped.
             Ok(held.iter().count())
         });
         assert!(matches!(slow, Err(RuntimeError::CompileTime { .. })), "{slow:?}");
-        let behind = compiler.run(|| Ok(2));
-        assert!(matches!(behind, Err(RuntimeError::CompileTime { .. })), "{behind:?}");
+        let queued = compiler.run(|| Ok(2));
+        assert!(matches!(queued, Err(RuntimeError::CompileTime { .. })), "{queued:?}");
         for _ in 0..2 * COMPILATIONS {
             let refused = compiler.run(|| Ok(3));
             assert!(matches!(refused, Err(RuntimeError::CompileTime { .. })), "{refused:?}");
         }
         drop(release);
-        let patient = Compiler { within: Duration::from_secs(20), ..compiler };
-        let deadline = Instant::now() + patient.within;
+        let patient = Compiler { timeout: Duration::from_secs(20), ..compiler };
+        let deadline = Instant::now() + patient.timeout;
         let mut after = patient.run(|| Ok(4)).ok();
         while after.is_none() && Instant::now() < deadline {
             std::thread::yield_now();
@@ -102,10 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_a_refusal() {
+    fn compiler_panic_rejects_the_component() {
         let compiler = Compiler::start(Duration::from_secs(20));
-        let refused =
-            compiler.run(|| -> Result<(), RuntimeError> { panic!("a defect of the compiler") });
+        let refused = compiler.run(|| -> Result<(), RuntimeError> { panic!("compiler bug") });
         assert!(matches!(refused, Err(RuntimeError::Invalid(_))), "{refused:?}");
         assert_eq!(compiler.run(|| Ok(5)).ok(), Some(5));
     }

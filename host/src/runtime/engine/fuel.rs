@@ -1,47 +1,49 @@
-//! What computation may cost, in units of fuel. Pinned: every replica must find the same entries too expensive.
+//! Fuel costs and budgets. They are pinned, because every replica must run out of fuel on the same
+//! entries.
 //!
-//! Fuel is a circuit breaker against machines that would never end. It is in no response and in no digest. Nothing here
-//! may change without a new [`super::Environment`].
+//! Fuel is a circuit breaker for guests that do not terminate. It appears in no response and no
+//! digest. Nothing here may change without a new [`instar_config::Environment`].
 //!
-//! One unit is about one WebAssembly instruction; the engine executes 5 to 30 thousand million a second. What the
-//! host does for a machine is charged at what it takes in the same measure, so that no machine can buy hours of the
-//! host's time with a loop of a few instructions. Charges depend on what a call gets, never on how it is stored.
+//! One unit is about one WebAssembly instruction; the engine executes 5 to 30 billion per second.
+//! Host work is charged at its equivalent cost, so that a short guest loop cannot consume hours of
+//! host CPU time. Charges depend on the data that a call returns, never on how it is stored.
 
 use wasmtime::{OperatorCost, VariableOperatorCost};
 
-/// For every call of an import.
+/// Charged per call of an import.
 pub(crate) const PER_IMPORT: u64 = 500;
-/// For every row that an import reads, counts or removes.
+/// Charged per row that an import reads, counts or removes.
 pub(crate) const PER_ROW_READ: u64 = 1_000;
-/// For every row that an import writes or removes.
+/// Charged per row that an import writes or removes.
 pub(crate) const PER_ROW_WRITTEN: u64 = 5_000;
 
-/// What one call may use of the machine it runs on.
+/// Resource limits for one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     /// In units of fuel.
     pub fuel: u64,
-    /// The most linear memory, in bytes.
+    /// Maximum linear memory, in bytes.
     pub memory_bytes: usize,
 }
 
-/// The budgets of all kinds of calls.
+/// The budget for each kind of call.
 ///
-/// Batches differ between replicas, so what an entry may use must not depend on them. In a batch, where instances are
-/// shared, an entry therefore gets less than it is due. One that fails there is run again on its own with all it is
-/// due, as are those that began together with it, and only that decides. For the two to agree, whatever passes in a batch must pass alone too: the gap between
-/// them is wide enough for what a fresh instance has to do first, and for whatever entries before have left behind.
+/// Replicas batch entries differently, so an entry's limits must not depend on its batch. In a
+/// shared instance, an entry therefore gets less than its full budget. If it fails there, it and
+/// the entries that began with it are each rerun alone with the full budget, and only that run
+/// counts. Anything that succeeds in a batch must also succeed alone: the gap between the two
+/// budgets covers the initialisation of a fresh instance and any benefit left by earlier entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budgets {
     /// For an entry that shares its instance, or for several that begin together.
     pub shared: Budget,
     /// For an entry that is alone in its instance, and for one step of `rebuild`.
     pub alone: Budget,
-    /// For an entry of a machine on probation, where each is alone: until it has shown that it comes to an end, it gets
-    /// little. What costs the machine before much, it may spend more on ([`Self::PROBATION_FACTOR`]). Entries once shared
-    /// instances here with less; only what they did alone counted, so this needed no new environment.
+    /// For an entry during probation, where each has its own instance. The budget is small, because
+    /// the state machine has not yet shown that it terminates. It is raised for entries that are
+    /// also expensive on the previous state machine ([`Self::PROBATION_FACTOR`]).
     pub probation: Budget,
-    /// For one step of `migrate`, for which the apply thread stands still.
+    /// For one step of `migrate`, which blocks the apply thread.
     pub step: Budget,
     /// For a query, and for one step of `check`.
     pub query: Budget,
@@ -52,10 +54,11 @@ pub struct Budgets {
 const MIB: usize = 1 << 20;
 
 impl Budgets {
-    /// A machine on probation may use so many times what the one before it uses for the same.
+    /// On probation, a state machine may use this multiple of the fuel that its predecessor needs
+    /// for the same request.
     pub const PROBATION_FACTOR: u64 = 8;
 
-    /// What a test can use up in some milliseconds.
+    /// Budgets that a test can exhaust in a few milliseconds.
     #[cfg(test)]
     pub const SMALL: Budgets = {
         const fn budget(fuel: u64, mebibytes: usize) -> Budget {
@@ -71,9 +74,9 @@ impl Budgets {
         }
     };
 
-    /// The budgets that replicas run with. An entry that removes a million keys at once needs about a fifth of what it
-    /// may use; one that never ends is stopped after 7 to 40 seconds, or, on probation, after 0.1 to 0.5; a step of a
-    /// migration after 5 to 30 milliseconds.
+    /// The production budgets. An entry that deletes a million keys uses about a fifth of its
+    /// budget. An infinite loop is stopped after 7 to 40 s, or 0.1 to 0.5 s on probation; a
+    /// migration step after 5 to 30 ms.
     pub const PINNED: Self = Self {
         shared: Budget { fuel: 20_000_000_000, memory_bytes: 256 * MIB },
         alone: Budget { fuel: 200_000_000_000, memory_bytes: 512 * MIB },
@@ -84,8 +87,9 @@ impl Budgets {
     };
 }
 
-/// The cost of each instruction. What differs from one unit an instruction (none for those that generate no code) is
-/// stated here; a test pins the whole table, so that an update of the engine cannot change it unseen.
+/// Instruction costs for state machines. The default is one unit, or zero for instructions that
+/// generate no code; exceptions are listed here. A test pins the whole table, so that a wasmtime
+/// update cannot change it unnoticed.
 pub(crate) fn operator_cost() -> OperatorCost {
     let mut cost = OperatorCost::new();
     cost.Call = 2;
@@ -106,8 +110,9 @@ pub(crate) fn operator_cost() -> OperatorCost {
     cost
 }
 
-/// The cost of each instruction of a module: apply waits for it, so an instruction costs what it can take at worst, some
-/// nanoseconds' worth. A load takes a hundred where no cache has the line; a division or a root waits for the one before.
+/// Instruction costs for modules. The apply thread waits for modules, so each instruction is
+/// charged its worst case in nanoseconds: about 100 for a load that misses the cache, and the full
+/// latency for a division or square root.
 pub(crate) fn module_operator_cost() -> OperatorCost {
     let mut cost = operator_cost();
     macro_rules! costs {
@@ -140,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_alone_gets_at_least_twice_what_it_gets_in_a_batch() {
+    fn solo_budget_is_at_least_twice_the_shared_budget() {
         let Budgets { shared, alone, .. } = Budgets::PINNED;
         assert!(alone.fuel >= 2 * shared.fuel && alone.memory_bytes >= 2 * shared.memory_bytes);
     }

@@ -1,5 +1,5 @@
-//! How WebAssembly is executed: the engine's settings. Those that can show in a result are pinned by the
-//! [`super::Environment`].
+//! Wasmtime engine configuration. Settings that can affect a result are pinned by the
+//! [`instar_config::Environment`].
 
 pub(crate) mod cache;
 pub(crate) mod compiler;
@@ -16,62 +16,65 @@ use wasmtime::{
 
 use fuel::Budgets;
 
-/// The exact version of wasmtime. wasmtime itself accepts compiled code of any release with its major version, although a
-/// patch release may generate other code, so the cache is keyed on this.
+/// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
+/// any release with the same major version, although a patch release may generate different code.
 pub(crate) const ENGINE_VERSION: &str = "48.0.11";
 
-/// The stack that guest code may use, in bytes. Whoever calls a machine does so on a thread with at least twice as
-/// much left. How deep a recursion gets in it depends on the compiled code, and so on the engine's version and the
-/// processor's architecture, but not on its model: code is generated for the architecture's baseline. All members
-/// therefore have one architecture ([`super::Environment::pins_architecture`]).
+/// Stack size for guest code, in bytes. A calling thread must have at least twice as much left. The
+/// recursion depth that fits depends on the generated code, and so on the engine version and the
+/// CPU architecture. It does not depend on the CPU model, because code is generated for the
+/// architecture's baseline. All members must therefore have the same architecture
+/// ([`instar_config::Environment::pins_architecture`]).
 const GUEST_STACK_BYTES: usize = 512 << 10;
 
-/// Function tables of a guest hold its indirectly called functions.
+/// Maximum size of a guest's function table, which holds its indirectly called functions.
 const TABLE_ELEMENTS: usize = 20_000;
 
-/// Memory that a slot of the pool keeps from one use to the next, in bytes: cheaper to clear than to fault in again.
+/// Bytes that a pool slot keeps resident between uses. Zeroing them is cheaper than faulting them
+/// in again.
 const KEEP_RESIDENT_BYTES: usize = 4 << 20;
-/// The same where the kernel cannot tell which pages were written, so that all of it is cleared every time.
+/// The same limit for kernels that cannot report dirty pages, where all of it is zeroed every time.
 const KEEP_RESIDENT_UNSCANNED_BYTES: usize = 256 << 10;
 
-/// What runs on an engine. There is one of each kind a process.
+/// The kind of guest that an engine runs. A process has one engine per kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Guests {
-    Machines,
-    /// Whoever wrote them, apply waits for them: what may take long costs them more.
-    Modules,
+pub(crate) enum GuestKind {
+    Machine,
+    /// Third-party code that blocks the apply thread, so potentially slow instructions cost more
+    /// fuel.
+    Module,
 }
 
-pub(crate) fn engine(guests: Guests) -> wasmtime::Result<Engine> {
+pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
     let mut config = Config::new();
     config
-        // Named, it is the architecture as such, without what this processor has beyond it: all members of one
-        // architecture run the same instructions, in frames of the same size.
+        // An explicit target disables detection of CPU features, so all members of one architecture
+        // run the same instructions with the same frame sizes.
         .target(env!("INSTAR_TARGET"))?
         .strategy(Strategy::Cranelift)
         .cranelift_opt_level(OptLevel::Speed)
         .cranelift_regalloc_algorithm(RegallocAlgorithm::Backtracking)
         .cranelift_nan_canonicalization(true)
         .consume_fuel(true)
-        .operator_cost(match guests {
-            Guests::Machines => fuel::operator_cost(),
-            Guests::Modules => fuel::module_operator_cost(),
+        .operator_cost(match kind {
+            GuestKind::Machine => fuel::operator_cost(),
+            GuestKind::Module => fuel::module_operator_cost(),
         })
         .max_wasm_stack(GUEST_STACK_BYTES)
         .concurrency_support(false)
         .shared_memory(false)
-        // A trace of frames costs time at every trap, and says nothing once names are stripped.
+        // Backtraces slow down every trap, and are useless once names are stripped.
         .wasm_backtrace_max_frames(None)
         .generate_address_map(false)
-        .allocation_strategy(InstanceAllocationStrategy::Pooling(pool(guests)));
+        .allocation_strategy(InstanceAllocationStrategy::Pooling(pool(kind)));
     for (feature, enabled) in features() {
         config.wasm_features(feature, enabled);
     }
     Engine::new(&config)
 }
 
-/// What guests may use of WebAssembly, stated in full where an engine's default could change: nothing that is not
-/// deterministic, and nothing that the engine's maintainers do not support in the first tier.
+/// The WebAssembly features that guests may use, listed explicitly in case wasmtime's defaults
+/// change. Only deterministic features with tier 1 support are enabled.
 fn features() -> [(WasmFeatures, bool); 20] {
     [
         (WasmFeatures::BULK_MEMORY, true),
@@ -97,17 +100,17 @@ fn features() -> [(WasmFeatures, bool); 20] {
     ]
 }
 
-/// Slots for instances, made once: taking one costs some microseconds.
-fn pool(guests: Guests) -> PoolingAllocationConfig {
-    let (instances, memory_bytes) = match guests {
-        Guests::Machines => (MACHINE_INSTANCES, MACHINE_MEMORY_BYTES),
-        Guests::Modules => (MODULE_INSTANCES, MODULE_MEMORY_BYTES),
+/// Preallocated instance slots. Taking one costs a few microseconds.
+fn pool(kind: GuestKind) -> PoolingAllocationConfig {
+    let (instances, memory_bytes) = match kind {
+        GuestKind::Machine => (MACHINE_INSTANCES, MACHINE_MEMORY_BYTES),
+        GuestKind::Module => (MODULE_INSTANCES, MODULE_MEMORY_BYTES),
     };
     let mut pool = PoolingAllocationConfig::new();
     let scanned = PoolingAllocationConfig::is_pagemap_scan_available();
     let keep = if scanned { KEEP_RESIDENT_BYTES } else { KEEP_RESIDENT_UNSCANNED_BYTES };
     pool.total_component_instances(instances)
-        // A component as wit-component makes it is three core modules with two tables.
+        // wit-component produces three core modules and two tables per component.
         .total_core_instances(3 * instances)
         .total_tables(2 * instances)
         .total_memories(instances)
@@ -150,16 +153,16 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_version_is_the_locked_one() {
+    fn engine_version_matches_cargo_lock() {
         let locked = format!("name = \"wasmtime\"\nversion = \"{ENGINE_VERSION}\"\n");
         assert!(include_str!("../../../../Cargo.lock").contains(&locked), "update ENGINE_VERSION");
     }
 
-    /// All values that replicated results depend on. What is not here is code: the engine's own, and that of the host's
-    /// commands (`raft/machine_commands` and its kin), which decide answers, too. A change to any of it needs a
-    /// new `Environment`, and keeps the old value for the environments that were released.
+    /// Pins all values that replicated results depend on. Results also depend on code: wasmtime's,
+    /// and that of the host's commands (`apply/machine/commands.rs` and similar). Changing any of
+    /// these needs a new `Environment`, and released environments must keep the old behaviour.
     #[test]
-    fn results_depend_on_what_the_environment_names() {
+    fn values_that_affect_results_are_pinned() {
         let enabled = features().into_iter().filter(|(_, is_enabled)| *is_enabled);
         let features: WasmFeatures = enabled.map(|(feature, _)| feature).collect();
         let budget = |fuel, mebibytes: usize| Budget { fuel, memory_bytes: mebibytes << 20 };

@@ -1,4 +1,4 @@
-//! What is looked at before a component is run: how much there is to compile, what it exports, and what it says of itself.
+//! Checks on a component before it is compiled, and on the names that it declares.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use wasmtime::component::{Component, ComponentExportIndex};
 use wasmtime::wasmparser::{Parser, Payload};
 
 use crate::runtime::machine::abi;
-use crate::runtime::machine::wit_version::Contract;
+use crate::runtime::machine::wit_version::WitVersion;
 use crate::runtime::{Description, Fault, RuntimeError};
 
-/// Refuses what cannot be a component, in fewer words than the engine has for it.
+/// Rejects bytes that are not a component, with a shorter message than wasmtime's.
 pub(crate) fn check_preamble(component: &[u8]) -> Result<(), RuntimeError> {
     let reason = if !component.starts_with(b"\0asm") {
         "it is no WebAssembly"
@@ -25,8 +25,9 @@ pub(crate) fn check_preamble(component: &[u8]) -> Result<(), RuntimeError> {
     Err(RuntimeError::Invalid(reason.to_owned()))
 }
 
-/// Refuses a component whose modules have too many functions, as far as it can be read: if it cannot, compiling it says
-/// why. To be asked of new ones only: what a cluster runs already has to be compiled.
+/// Rejects a component with too many functions. Parse errors are left for the compiler to report.
+/// Call this only for new components: one that the cluster already runs must be compiled
+/// regardless.
 pub(crate) fn check_functions(component: &[u8]) -> Result<(), RuntimeError> {
     let payloads = Parser::new(0).parse_all(component).map_while(Result::ok);
     let functions = payloads.map(|payload| match payload {
@@ -39,13 +40,13 @@ pub(crate) fn check_functions(component: &[u8]) -> Result<(), RuntimeError> {
     }
 }
 
-/// Where the contract's functions are in a component.
+/// The indices of a state machine's exported functions.
 pub(crate) struct Exports {
     pub describe: ComponentExportIndex,
     pub admit: ComponentExportIndex,
     pub apply: ComponentExportIndex,
     pub query: ComponentExportIndex,
-    /// Since the second version of the contract.
+    /// Added in version 2 of the WIT interface.
     pub figures: Option<ComponentExportIndex>,
     pub next_task: ComponentExportIndex,
     pub rebuild: ComponentExportIndex,
@@ -54,7 +55,7 @@ pub(crate) struct Exports {
 }
 
 impl Exports {
-    pub fn find(component: &Component, contract: Contract) -> Result<Self, RuntimeError> {
+    pub fn find(component: &Component, wit_version: WitVersion) -> Result<Self, RuntimeError> {
         let find = |name| {
             component
                 .get_export_index(None, name)
@@ -65,9 +66,9 @@ impl Exports {
             admit: find("admit")?,
             apply: find("apply")?,
             query: find("query")?,
-            figures: match contract {
-                Contract::V1 => None,
-                Contract::V2 => Some(find("figures")?),
+            figures: match wit_version {
+                WitVersion::V1 => None,
+                WitVersion::V2 => Some(find("figures")?),
             },
             next_task: find("next-task")?,
             rebuild: find("rebuild")?,
@@ -78,7 +79,7 @@ impl Exports {
 }
 
 impl Description {
-    /// What a declared table is.
+    /// Returns the kind of a declared table.
     pub(crate) fn kind(&self, table: TableId) -> Result<TableKind, Fault> {
         self.tables
             .iter()
@@ -134,7 +135,8 @@ impl TryFrom<abi::Description> for Description {
     }
 }
 
-/// Names go to logs, metrics and terminals: printable ASCII without blanks, and not too long.
+/// Names appear in logs, metrics and terminals, so they must be short, printable ASCII without
+/// spaces.
 pub(crate) fn is_name(text: &str) -> bool {
     (1..=MACHINE_NAME_BYTES).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_graphic())

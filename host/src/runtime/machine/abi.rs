@@ -1,6 +1,6 @@
-//! The types of the contract (`wit/machine.wit`) as they cross the boundary. Nothing outside of `runtime` sees them.
+//! The types of `wit/machine.wit` in their canonical ABI form. Private to `runtime`.
 
-#![expect(dead_code, reason = "cases that only generated code makes")]
+#![expect(dead_code, reason = "some variants are only constructed by generated code")]
 
 use wasmtime::component::{ComponentType, Lift, Lower};
 

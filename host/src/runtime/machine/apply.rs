@@ -1,14 +1,14 @@
-//! Applies committed entries, so that how they are divided into batches does not show.
+//! Applies committed entries. The outcomes do not depend on how the entries are batched.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use instar_storage::{Overlay, Rebuild, View};
 
-use super::apply_instance::Applying;
-use super::batch::Work;
+use super::apply_instance::ApplyInstance;
 use super::host_state::{HostState, Source, Writable};
-use super::outcome::{self, Claim};
+use super::outcome::{self, UncheckedOutcome};
+use super::runner::ApplyBatch;
 use super::{Machine, abi};
 use crate::runtime::{
     Applied, ApplyError, Budget, Budgets, CallError, Cost, Entry, Fault, LocalFailure, Rejection,
@@ -17,67 +17,68 @@ use crate::runtime::{
 impl Machine {
     /// Applies committed entries in order.
     ///
-    /// `overlay` is what the entries see and write to; `revision` is the state's revision before the first of them.
-    /// An entry that the machine fails on is answered with a rejection (gRPC code 13) and leaves nothing behind.
+    /// The entries read and write `overlay`. `revision` is the revision before the first entry. An
+    /// entry that faults is rejected with gRPC code 13 and leaves no writes.
     ///
     /// # Errors
     ///
-    /// This member cannot apply; the overlay is lost with all that was in it. The entries are committed, so it must
-    /// stop applying.
+    /// A local failure, after which the overlay and its writes are lost. The entries are committed,
+    /// so the member must stop applying.
     pub fn apply(
         &self,
         overlay: Overlay,
         revision: u64,
         entries: &[Entry],
     ) -> Result<Applied, ApplyError> {
-        self.apply_all(Batch::new(self, overlay, revision, entries))
+        self.apply_all(BatchRunner::new(self, overlay, revision, entries))
     }
 
-    /// As [`Self::apply`], for as many entries as are begun before `go_on` says no.
+    /// Like [`Self::apply`], but begins no further entries once `should_continue` returns false.
     ///
     /// # Errors
     ///
-    /// As [`Self::apply`].
+    /// See [`Self::apply`].
     pub fn apply_while(
         &self,
         overlay: Overlay,
         revision: u64,
         entries: &[Entry],
-        go_on: impl Fn() -> bool + Send + Sync + 'static,
+        should_continue: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Applied, ApplyError> {
-        let mut batch = Batch::new(self, overlay, revision, entries);
-        batch.work.go_on = Some(Arc::new(go_on));
-        self.apply_all(batch)
+        let mut runner = BatchRunner::new(self, overlay, revision, entries);
+        runner.batch.should_continue = Some(Arc::new(should_continue));
+        self.apply_all(runner)
     }
 
-    fn apply_all(&self, mut batch: Batch<'_>) -> Result<Applied, ApplyError> {
+    fn apply_all(&self, mut runner: BatchRunner<'_>) -> Result<Applied, ApplyError> {
         let shared = self.budgets().shared;
-        while batch.work.is_to_begin() {
-            match batch.run(shared) {
+        while runner.batch.can_begin() {
+            match runner.run(shared) {
                 Ok(()) => {}
-                Err(CallError::Local(failure)) => return Err(batch.failed(failure)),
+                Err(CallError::Local(failure)) => return Err(runner.failed(failure)),
                 Err(CallError::Fault(_)) => {
-                    if let Err(failure) = batch.run_each_alone() {
-                        return Err(batch.failed(failure));
+                    if let Err(failure) = runner.run_each_alone() {
+                        return Err(runner.failed(failure));
                     }
                 }
             }
         }
-        batch.finish()
+        runner.finish()
     }
 
-    /// Applies entries as a machine on probation may: each in an instance of its own, with little fuel (`fuel` at least),
-    /// and no further than it gets.
+    /// Applies entries during probation: each in its own instance, with a small budget (at least
+    /// `fuel`), up to the first fault.
     ///
-    /// Members divide entries differently. A machine that remembers some, as none may, would have members disagree: here
-    /// there is nothing to remember. The price is an instance an entry.
+    /// Members batch entries differently, so a state machine that wrongly keeps state in memory
+    /// between entries would make them diverge. A fresh instance per entry rules that out.
     ///
-    /// The failure of the first one counts. Another one that fails is left, with those behind it, to the next call, which
-    /// begins with it: so there are outcomes for the first of the entries only, and only the first can be a failure.
+    /// A fault in the first entry becomes its outcome. A later entry that faults is left, with
+    /// those after it, for the next call. The outcomes therefore cover a prefix of the entries, and
+    /// only the first can be a fault.
     ///
     /// # Errors
     ///
-    /// As [`Self::apply`].
+    /// See [`Self::apply`].
     pub fn apply_on_probation(
         &self,
         overlay: Overlay,
@@ -87,121 +88,127 @@ impl Machine {
     ) -> Result<Applied, ApplyError> {
         let Budgets { alone, probation, .. } = *self.budgets();
         let budget = Budget { fuel: fuel.clamp(probation.fuel, alone.fuel), ..probation };
-        let mut batch = Batch::new(self, overlay, revision, entries);
-        while batch.work.is_to_begin() {
-            let fault = match batch.run_one(budget) {
+        let mut runner = BatchRunner::new(self, overlay, revision, entries);
+        while runner.batch.can_begin() {
+            let fault = match runner.run_one(budget) {
                 Ok(()) => continue,
-                Err(CallError::Local(failure)) => return Err(batch.failed(failure)),
+                Err(CallError::Local(failure)) => return Err(runner.failed(failure)),
                 Err(CallError::Fault(fault)) => fault,
             };
-            let ended = match batch.work.outcomes.is_empty() {
-                true => batch.give_up(&fault),
-                false => batch.overlay().map(Overlay::discard_entry),
+            let result = match runner.batch.outcomes.is_empty() {
+                true => runner.reject(&fault),
+                false => runner.overlay().map(Overlay::discard_entry),
             };
-            ended.map_err(|failure| batch.failed(failure))?;
+            result.map_err(|failure| runner.failed(failure))?;
             break;
         }
-        batch.finish()
+        runner.finish()
     }
 
-    /// What it gets at first on probation, for an entry or a query.
+    /// The initial fuel limit for an entry or a query during probation.
     pub fn probation_fuel(&self) -> u64 {
         self.budgets().probation.fuel
     }
 
-    /// What it may use on probation for what has cost the machine before `fuel`; none if that is no more than it had.
+    /// The raised fuel limit during probation, for a request that cost the previous state machine
+    /// `fuel`. `None` if it is no higher than the initial limit.
     pub fn more_on_probation(&self, fuel: u64) -> Option<u64> {
         let tolerated = fuel.saturating_mul(Budgets::PROBATION_FACTOR);
         Some(tolerated).filter(|it| *it > self.probation_fuel())
     }
 
-    /// Has the instance that applied the last batch wait for the next one, if that begins with this state; or makes one
-    /// ahead, for which a client that is alone would wait otherwise. To be called when there is nothing better to do.
+    /// Keeps the instance of the last batch for the next one, provided that batch starts from
+    /// `state`. If it is not reusable, creates one in advance, which saves a lone client that
+    /// latency. Call this when idle.
     pub fn stand_by(&self, spent: ReusableInstance, state: &View) {
-        let mut standing_by = self.standing_by();
-        if let Some(mut applying) = spent.applying.filter(Applying::may_go_on) {
-            applying.left_at = Some(state.mark().digest);
-            *standing_by = Some(applying);
-        } else if standing_by.is_none() {
-            // What is in the way now is told by the batch that finds none.
-            *standing_by = self.new_applying().ok();
+        let mut idle_instance = self.idle_instance();
+        if let Some(mut instance) = spent.instance.filter(ApplyInstance::is_reusable) {
+            instance.state_digest = Some(state.mark().digest);
+            *idle_instance = Some(instance);
+        } else if idle_instance.is_none() {
+            // Ignore errors: the next batch retries and reports them.
+            *idle_instance = self.new_apply_instance().ok();
         }
     }
 
-    /// What goes on with this state: an instance that has left it so, or one that has applied nothing yet.
-    pub(crate) fn applying(&self, overlay: &Overlay) -> Result<Applying, CallError> {
+    /// Returns an instance for `overlay`: the idle one if it is unused or left exactly this state,
+    /// otherwise a new one.
+    pub(crate) fn take_apply_instance(
+        &self,
+        overlay: &Overlay,
+    ) -> Result<ApplyInstance, CallError> {
         let is_changed = overlay.rows_written() > 0;
         let digest = overlay.base().mark().digest;
-        let fits = |applying: &mut Applying| {
-            applying.is_new() || !is_changed && applying.left_at == Some(digest)
+        let is_usable = |instance: &mut ApplyInstance| {
+            instance.is_new() || !is_changed && instance.state_digest == Some(digest)
         };
-        let standing_by = self.standing_by().take_if(fits);
-        standing_by.map_or_else(|| self.new_applying(), Ok)
+        let idle_instance = self.idle_instance().take_if(is_usable);
+        idle_instance.map_or_else(|| self.new_apply_instance(), Ok)
     }
 }
 
-/// The instance that a batch was applied in. To clear its memory takes as long as a small batch does, so it is kept until the
-/// batch is answered, at least.
+/// The instance that applied a batch. Zeroing its memory takes as long as applying a small batch,
+/// so it is kept at least until the responses are sent.
 #[derive(Default)]
 pub struct ReusableInstance {
-    applying: Option<Applying>,
+    instance: Option<ApplyInstance>,
 }
 
-/// Entries being applied one after the other.
-struct Batch<'a> {
+/// Drives one batch through as many instances as it needs.
+struct BatchRunner<'a> {
     machine: &'a Machine,
     started: Instant,
-    /// The overlay, while no instance has it. The work is there, too, as long as one runs.
+    /// `None` while an instance runs: the instance then owns the overlay and `runner`.
     overlay: Option<Box<Overlay>>,
-    work: Work,
-    /// What its instances have used.
+    batch: ApplyBatch,
+    /// Fuel used by all instances so far.
     fuel: u64,
     spent: ReusableInstance,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> BatchRunner<'a> {
     fn new(machine: &'a Machine, overlay: Overlay, revision: u64, entries: &[Entry]) -> Self {
         let outcomes = Vec::with_capacity(entries.len());
         let entries = entries.iter().cloned().collect();
-        Batch {
+        BatchRunner {
             machine,
             started: Instant::now(),
             overlay: Some(Box::new(overlay)),
-            work: Work { entries, outcomes, revision, ..Work::default() },
+            batch: ApplyBatch { entries, outcomes, revision, ..ApplyBatch::default() },
             fuel: 0,
             spent: ReusableInstance::default(),
         }
     }
 
-    /// Applies entries in an instance that others may have been applied in.
+    /// Applies entries in a shared instance.
     fn run(&mut self, budget: Budget) -> Result<(), CallError> {
-        let applying = self.machine.applying(self.overlay()?)?;
-        self.run_in(applying, budget)
+        let instance = self.machine.take_apply_instance(self.overlay()?)?;
+        self.run_in(instance, budget)
     }
 
-    /// Applies the next entry in an instance of its own.
+    /// Applies the next entry in a fresh instance.
     fn run_one(&mut self, budget: Budget) -> Result<(), CallError> {
-        let applying = self.machine.new_applying()?;
-        let behind = self.work.entries.split_off(1);
-        let ended = self.run_in(applying, budget);
-        self.work.entries.extend(behind);
-        ended
+        let instance = self.machine.new_apply_instance()?;
+        let rest = self.batch.entries.split_off(1);
+        let result = self.run_in(instance, budget);
+        self.batch.entries.extend(rest);
+        result
     }
 
-    fn run_in(&mut self, applying: Applying, budget: Budget) -> Result<(), CallError> {
+    fn run_in(&mut self, instance: ApplyInstance, budget: Budget) -> Result<(), CallError> {
         self.spent = ReusableInstance::default();
         let overlay = self.overlay.take().ok_or(LocalFailure::Broken)?;
         let mut state = self.machine.state(Source::Writable(Writable::All(overlay)), budget);
-        state.work = std::mem::take(&mut self.work);
-        let (state, ended) = applying.apply(state);
+        state.batch = std::mem::take(&mut self.batch);
+        let (state, result) = instance.apply(state);
         let mut state = state.ok_or(LocalFailure::Broken)?;
         self.fuel += state.fuel_used;
-        self.overlay = state.yield_overlay();
-        self.work = std::mem::take(&mut state.work);
-        match ended {
-            Ok(applying) => self.spent.applying = Some(applying),
-            // What it did behind the last entry is nobody's.
-            Err(CallError::Fault(_)) if self.work.under_way.is_empty() => {
+        self.overlay = state.take_overlay();
+        self.batch = std::mem::take(&mut state.batch);
+        match result {
+            Ok(instance) => self.spent.instance = Some(instance),
+            // A fault after the last entry has ended belongs to no entry.
+            Err(CallError::Fault(_)) if self.batch.in_flight.is_empty() => {
                 self.overlay()?.discard_entry();
             }
             Err(error) => return Err(error),
@@ -209,30 +216,30 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// Applies the entries under way, one of which has failed in a shared instance, each in one of its own. Only what they do
-    /// here counts: see [`super::Budgets`].
+    /// After a fault in a shared instance, reruns each in-flight entry in its own instance. Only
+    /// this run counts: see [`Budgets`].
     fn run_each_alone(&mut self) -> Result<(), LocalFailure> {
         self.overlay()?.discard_entry();
-        for _ in 0..self.work.take_back() {
-            if !self.work.is_to_begin() {
+        for _ in 0..self.batch.requeue_in_flight() {
+            if !self.batch.can_begin() {
                 break;
             }
             match self.run_one(self.machine.budgets().alone) {
                 Ok(()) => {}
                 Err(CallError::Local(failure)) => return Err(failure),
-                Err(CallError::Fault(fault)) => self.give_up(&fault)?,
+                Err(CallError::Fault(fault)) => self.reject(&fault)?,
             }
         }
         Ok(())
     }
 
-    /// Answers an entry that the machine has failed on, of which nothing is left.
-    fn give_up(&mut self, fault: &Fault) -> Result<(), LocalFailure> {
-        let (revision, environment) = (self.work.revision, self.machine.environment());
+    /// Discards the writes of the entry that faulted, and rejects it.
+    fn reject(&mut self, fault: &Fault) -> Result<(), LocalFailure> {
+        let (revision, environment) = (self.batch.revision, self.machine.environment());
         let overlay = self.overlay()?;
         overlay.discard_entry();
         let outcome = outcome::failed(fault, overlay, revision, environment);
-        self.work.end(outcome);
+        self.batch.end(outcome);
         Ok(())
     }
 
@@ -241,21 +248,21 @@ impl<'a> Batch<'a> {
     }
 
     fn failed(&self, failure: LocalFailure) -> ApplyError {
-        let index = self.work.under_way.front().map_or(0, |entry| entry.index);
+        let index = self.batch.in_flight.front().map_or(0, |entry| entry.index);
         ApplyError { index, failure }
     }
 
     fn finish(self) -> Result<Applied, ApplyError> {
         let cost = Cost { fuel: self.fuel, time: self.started.elapsed() };
         let Some(overlay) = self.overlay else { return Err(self.failed(LocalFailure::Broken)) };
-        Ok(Applied { overlay: *overlay, outcomes: self.work.outcomes, spent: self.spent, cost })
+        Ok(Applied { overlay: *overlay, outcomes: self.batch.outcomes, spent: self.spent, cost })
     }
 }
 
-impl From<abi::Outcome> for Claim {
+impl From<abi::Outcome> for UncheckedOutcome {
     fn from(outcome: abi::Outcome) -> Self {
         let events = outcome.events.into_iter();
-        Claim {
+        UncheckedOutcome {
             response: outcome.response.map_err(Rejection::from),
             revision: outcome.revision,
             events: events.map(|row| (row.table, row.key)).collect(),
@@ -271,23 +278,21 @@ impl From<abi::Rejection> for Rejection {
 }
 
 impl HostState {
-    /// Gives the overlay up; what runs afterwards has no tables.
-    fn yield_overlay(&mut self) -> Option<Box<Overlay>> {
+    /// Takes the overlay out, leaving the instance without tables.
+    fn take_overlay(&mut self) -> Option<Box<Overlay>> {
         match std::mem::replace(&mut self.source, Source::Nothing) {
-            Source::Writable(Writable::All(overlay) | Writable::Rehearsed(overlay)) => {
-                Some(overlay)
-            }
+            Source::Writable(Writable::All(overlay) | Writable::DryRun(overlay)) => Some(overlay),
             _ => None,
         }
     }
 
     pub(crate) fn into_overlay(mut self) -> Option<Box<Overlay>> {
-        self.yield_overlay()
+        self.take_overlay()
     }
 
-    pub(crate) fn into_derivation(self) -> Option<Box<Rebuild>> {
+    pub(crate) fn into_rebuild(self) -> Option<Box<Rebuild>> {
         match self.source {
-            Source::Writable(Writable::Derived(derivation)) => Some(derivation),
+            Source::Writable(Writable::Derived(rebuild)) => Some(rebuild),
             _ => None,
         }
     }

@@ -1,12 +1,12 @@
-//! An instance that applies one batch after the other.
+//! A long-lived instance that applies successive batches.
 //!
-//! Where a machine asks for entries and there are none, its call does not end: it waits, on a stack of its own, and goes on
-//! with the next batch. An instance for each batch, and memory that is cleared after it, were a third of what it took to
-//! apply the put of a client that is alone.
+//! When the guest asks for entries and there are none, its call does not return. It is suspended on
+//! its own stack and resumed with the next batch. Creating an instance per batch and zeroing its
+//! memory took a third of the time to apply a lone client's put.
 //!
-//! What an instance has in its memory is no state all the same. It goes on only where the tables are as it left them, and not
-//! for ever: a machine that does remember something is found out, because members begin with new instances at different
-//! entries.
+//! Instance memory is still not state. An instance is reused only if the tables are as it left
+//! them, and only for a limited number of batches. Members replace instances at different entries,
+//! so a state machine that does keep state in memory is detected.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -23,43 +23,46 @@ use super::host_state::{HostState, Source};
 use super::instance::Instance;
 use crate::runtime::{CallError, Fault, LocalFailure};
 
-/// What the call comes to, which only a failure ends; without a state if there was no instance.
-type Ended = (Option<HostState>, CallError);
+/// The result of the long-running call, which ends only by failing. The state is `None` if
+/// instantiation failed.
+type CallResult = (Option<HostState>, CallError);
 
-pub(crate) struct Applying {
-    exchange: Arc<Exchange>,
-    call: Pin<Box<dyn Future<Output = Ended> + Send>>,
+pub(crate) struct ApplyInstance {
+    slot: Arc<BatchSlot>,
+    call: Pin<Box<dyn Future<Output = CallResult> + Send>>,
     batches: u32,
     has_grown: bool,
-    /// The digest of the state that the last batch has led to, once that is known.
-    pub left_at: Option<u128>,
+    /// The digest of the state after the last batch, once known.
+    pub state_digest: Option<u128>,
 }
 
-impl Applying {
-    /// Makes an instance, which waits for its first batch.
+impl ApplyInstance {
+    /// Creates an instance that waits for its first batch.
     pub fn new(
         pre: &InstancePre<HostState>,
         apply: ComponentExportIndex,
         state: HostState,
     ) -> Result<Self, CallError> {
-        let exchange = Arc::<Exchange>::default();
-        let state = HostState { exchange: Some(exchange.clone()), ..state };
+        let slot = Arc::<BatchSlot>::default();
+        let state = HostState { slot: Some(slot.clone()), ..state };
         let call = Box::pin(call(pre.clone(), apply, state));
-        let applying = Applying { exchange, call, batches: 0, has_grown: false, left_at: None };
-        let (_, ended) = applying.go_on();
-        ended
+        let applying =
+            ApplyInstance { slot, call, batches: 0, has_grown: false, state_digest: None };
+        let (_, result) = applying.resume();
+        result
     }
 
-    /// Applies what the state's work is. Gives the state back, and the instance if it may go on.
+    /// Applies the batch in `state`. Returns the state, and the instance if it did not fail.
     pub fn apply(mut self, state: HostState) -> (Option<HostState>, Result<Self, CallError>) {
         self.batches += 1;
-        let state = HostState { exchange: Some(self.exchange.clone()), ..state };
-        self.exchange.give(Passed::Batch(Box::new(state)));
-        self.go_on()
+        let state = HostState { slot: Some(self.slot.clone()), ..state };
+        self.slot.put(SlotContent::Batch(Box::new(state)));
+        self.resume()
     }
 
-    /// Whether it should have another batch. Memory that it once asked for it would keep.
-    pub fn may_go_on(&self) -> bool {
+    /// Whether the instance should get another batch. One whose memory has grown should not,
+    /// because Wasm memory never shrinks.
+    pub fn is_reusable(&self) -> bool {
         self.batches < APPLIED_BATCHES && !self.has_grown
     }
 
@@ -68,22 +71,28 @@ impl Applying {
         self.batches == 0
     }
 
-    fn go_on(mut self) -> (Option<HostState>, Result<Self, CallError>) {
+    fn resume(mut self) -> (Option<HostState>, Result<Self, CallError>) {
         match self.call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready((state, error)) => (state, Err(error)),
-            Poll::Pending => match self.exchange.take() {
-                Passed::Back(state) => {
+            Poll::Pending => match self.slot.take() {
+                SlotContent::Finished(state) => {
                     self.has_grown |= state.has_grown;
                     (Some(*state), Ok(self))
                 }
-                // Nothing else that it can wait for is in its imports.
-                Passed::Batch(_) | Passed::Nothing => (None, Err(LocalFailure::Broken.into())),
+                // No import can suspend for any other reason.
+                SlotContent::Batch(_) | SlotContent::Nothing => {
+                    (None, Err(LocalFailure::Broken.into()))
+                }
             },
         }
     }
 }
 
-async fn call(pre: InstancePre<HostState>, apply: ComponentExportIndex, state: HostState) -> Ended {
+async fn call(
+    pre: InstancePre<HostState>,
+    apply: ComponentExportIndex,
+    state: HostState,
+) -> CallResult {
     let mut instance = match Instance::new_async(&pre, state).await {
         Ok(instance) => instance,
         Err(error) => return (None, error),
@@ -92,13 +101,13 @@ async fn call(pre: InstancePre<HostState>, apply: ComponentExportIndex, state: H
     (Some(instance.into_state()), error)
 }
 
-/// Applies batch after batch.
+/// Applies batches until a failure.
 async fn apply_all(
     instance: &mut Instance,
     apply: &ComponentExportIndex,
 ) -> Result<Infallible, CallError> {
-    // A machine of the contract's second version may have either type: there are some in data directories from before that
-    // one had the first.
+    // In version 2 of the WIT interface, `apply` may have either signature: existing data
+    // directories hold components that use the earlier, single-entry one.
     if let Ok(many) = instance.typed(apply) {
         return apply_many(instance, &many).await;
     }
@@ -110,7 +119,7 @@ async fn apply_all(
     }
 }
 
-/// Calls an `apply` that asks for the entries behind the first one itself.
+/// Calls an `apply` that fetches the entries after the first one itself.
 async fn apply_many(
     instance: &mut Instance,
     apply: &TypedFunc<(abi::Entry,), ()>,
@@ -122,50 +131,51 @@ async fn apply_many(
 
 async fn next_entry(instance: &mut Instance) -> abi::Entry {
     loop {
-        if let Some(entry) = instance.state().work.begin() {
+        if let Some(entry) = instance.state().batch.begin() {
             return entry;
         }
         next_batch(instance.state()).await;
     }
 }
 
-/// Gives back what was applied, and waits until there is more to do.
+/// Returns the finished batch to the host, and waits for the next.
 pub(crate) async fn next_batch(state: &mut HostState) {
-    let Some(exchange) = state.exchange.take() else { return };
+    let Some(slot) = state.slot.take() else { return };
     let waiting = HostState::new(None, Source::Nothing, state.budget);
-    exchange.give(Passed::Back(Box::new(mem::replace(state, waiting))));
-    *state = poll_fn(|_| exchange.batch()).await;
+    slot.put(SlotContent::Finished(Box::new(mem::replace(state, waiting))));
+    *state = poll_fn(|_| slot.poll_batch()).await;
 }
 
-/// Where a state lies that one side has done with, until the other takes it: the instance, or whoever gives it batches.
+/// Passes a [`HostState`] back and forth between the apply thread and the suspended instance.
 #[derive(Default)]
-pub(crate) struct Exchange(Mutex<Passed>);
+pub(crate) struct BatchSlot(Mutex<SlotContent>);
 
 #[derive(Default)]
-enum Passed {
+enum SlotContent {
     #[default]
     Nothing,
     /// To the instance.
     Batch(Box<HostState>),
-    /// From it.
-    Back(Box<HostState>),
+    /// From the instance.
+    Finished(Box<HostState>),
 }
 
-impl Exchange {
-    fn give(&self, passed: Passed) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = passed;
+impl BatchSlot {
+    fn put(&self, content: SlotContent) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = content;
     }
 
-    fn take(&self) -> Passed {
+    fn take(&self) -> SlotContent {
         mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// For the instance; it is only asked again when there is one.
-    fn batch(&self) -> Poll<HostState> {
+    /// Polled by the instance. No waker is needed: the host polls again after it has put a batch
+    /// in.
+    fn poll_batch(&self) -> Poll<HostState> {
         match self.take() {
-            Passed::Batch(state) => Poll::Ready(*state),
+            SlotContent::Batch(state) => Poll::Ready(*state),
             other => {
-                self.give(other);
+                self.put(other);
                 Poll::Pending
             }
         }

@@ -1,5 +1,5 @@
-//! What stands behind one instance of a machine: the tables that it sees, the answer that it builds, and the limits it
-//! is under. It lives in the instance's store, and is taken back from there even after a trap.
+//! The host state of a state machine instance: its tables, the response it builds, and its limits.
+//! It lives in the instance's store and is recovered from there even after a trap.
 
 use std::sync::Arc;
 
@@ -8,41 +8,41 @@ use instar_config::limits::{ENTRY_WRITE_BYTES, ENTRY_WRITES, ROW_KEY_BYTES, ROW_
 use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables, View};
 use wasmtime::ResourceLimiter;
 
-use super::apply_instance::Exchange;
-use super::batch::Work;
+use super::apply_instance::BatchSlot;
+use super::batch::ApplyBatch;
 use crate::runtime::error::FaultKind;
 use crate::runtime::{Budget, Description, Fault, LocalFailure};
 
 /// The tables that a call sees.
 pub(crate) enum Source {
-    /// None: every access is a fault.
+    /// No tables: every access is a fault.
     Nothing,
     View(Arc<View>),
     Writable(Writable),
 }
 
-/// Tables that a call may write. The box makes them cheap to move out of the store and back, which an import does so that
-/// it can read the guest's memory, owned by the store as well, while it writes.
+/// Tables that a call may write. They are boxed to be cheap to move: an import takes them out of
+/// the store so that it can write them while it borrows guest memory, which the store also owns.
 pub(crate) enum Writable {
     All(Box<Overlay>),
     /// In `rebuild`.
     Derived(Box<Rebuild>),
-    /// In a rehearsal of `rebuild`.
-    Rehearsed(Box<Overlay>),
+    /// In a dry run of `rebuild`.
+    DryRun(Box<Overlay>),
 }
 
 impl Writable {
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         match self {
-            Writable::All(overlay) | Writable::Rehearsed(overlay) => overlay.put(table, key, value),
-            Writable::Derived(derivation) => derivation.put(table, key, value),
+            Writable::All(overlay) | Writable::DryRun(overlay) => overlay.put(table, key, value),
+            Writable::Derived(rebuild) => rebuild.put(table, key, value),
         }
     }
 
     pub fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
         match self {
-            Writable::All(overlay) | Writable::Rehearsed(overlay) => overlay.delete(table, key),
-            Writable::Derived(derivation) => derivation.delete(table, key),
+            Writable::All(overlay) | Writable::DryRun(overlay) => overlay.delete(table, key),
+            Writable::Derived(rebuild) => rebuild.delete(table, key),
         }
     }
 
@@ -53,50 +53,51 @@ impl Writable {
         end: &[u8],
     ) -> Result<u64, StorageError> {
         match self {
-            Writable::Derived(derivation) => derivation.delete_range(table, start, end),
-            Writable::All(overlay) | Writable::Rehearsed(overlay) => {
+            Writable::Derived(rebuild) => rebuild.delete_range(table, start, end),
+            Writable::All(overlay) | Writable::DryRun(overlay) => {
                 overlay.delete_range(table, start, end)
             }
         }
     }
 }
 
-/// Why a call was ended by the host.
-pub(crate) enum Ended {
+/// Why the host aborted a call.
+pub(crate) enum Abort {
     Fault(Fault),
     Local(LocalFailure),
 }
 
-impl From<Fault> for Ended {
+impl From<Fault> for Abort {
     fn from(fault: Fault) -> Self {
-        Ended::Fault(fault)
+        Abort::Fault(fault)
     }
 }
 
 pub(crate) struct HostState {
     pub source: Source,
-    /// For the call; entries that begin have it anew, those that begin together have it together.
+    /// The call's budget. It is renewed whenever entries begin; entries that begin together share
+    /// it.
     pub budget: Budget,
-    /// The body of a query's answer; none if the call may not build one.
+    /// The body of a query response. `None` if the call may not build one.
     pub answer: Option<Vec<u8>>,
-    /// What the call is to apply; nothing if it is not `apply`.
-    pub work: Work,
-    /// What calls have used, but for what entries, or the call, have used since they began.
+    /// The entries to apply. Empty unless the call is `apply`.
+    pub batch: ApplyBatch,
+    /// Fuel used up to the last renewal of the budget or the end of the last call.
     pub fuel_used: u64,
-    /// Whether the instance has asked for more memory than it began with.
+    /// Whether the instance has grown its memory.
     pub has_grown: bool,
-    /// Where an instance that applies waits for its next batch; none if it is there for something else.
-    pub exchange: Option<Arc<Exchange>>,
-    /// Set by whatever ends a call from inside: an import, or the limiter.
-    pub ended: Option<Ended>,
+    /// Where an apply instance waits for its next batch. `None` for other instances.
+    pub slot: Option<Arc<BatchSlot>>,
+    /// Set when an import or the resource limiter aborts the call.
+    pub ended: Option<Abort>,
     pub log_lines: u32,
-    /// Tables that nobody writes yet: see [`super::Machine::with_locked`].
+    /// Tables that must not be written yet: see [`super::Machine::with_locked`].
     pub locked: Arc<[TableId]>,
     /// Decides how outcomes are digested.
     pub environment: Environment,
     /// What this call has written so far.
     pub written: Written,
-    /// None until the machine has described itself; it has no tables before.
+    /// `None` until `describe` has returned. Before that the guest has no tables.
     pub description: Option<Arc<Description>>,
 }
 
@@ -106,10 +107,10 @@ impl HostState {
             source,
             budget,
             answer: None,
-            work: Work::default(),
+            batch: ApplyBatch::default(),
             fuel_used: 0,
             has_grown: false,
-            exchange: None,
+            slot: None,
             ended: None,
             log_lines: 0,
             locked: Arc::default(),
@@ -119,7 +120,7 @@ impl HostState {
         }
     }
 
-    /// Before each call and each entry: what is counted by them starts at nothing.
+    /// Resets the counters that are kept per call and per entry.
     pub fn begin_call(&mut self) {
         self.ended = None;
         self.log_lines = 0;
@@ -131,10 +132,8 @@ impl HostState {
         match &self.source {
             Source::Nothing => Err(Fault::new("it reached for its tables where it has none")),
             Source::View(view) => Ok(&**view),
-            Source::Writable(Writable::Derived(derivation)) => Ok(&**derivation),
-            Source::Writable(Writable::All(overlay) | Writable::Rehearsed(overlay)) => {
-                Ok(&**overlay)
-            }
+            Source::Writable(Writable::Derived(rebuild)) => Ok(&**rebuild),
+            Source::Writable(Writable::All(overlay) | Writable::DryRun(overlay)) => Ok(&**overlay),
         }
     }
 
@@ -145,7 +144,7 @@ impl HostState {
         }
     }
 
-    /// Whether one of the tables that were taken out may be written.
+    /// Checks that `table` may be written through `tables`.
     pub fn check_writable(&self, tables: &Writable, table: TableId) -> Result<(), Fault> {
         let kind = self.kind(table)?;
         if self.locked.contains(&table) {
@@ -157,7 +156,7 @@ impl HostState {
         Ok(())
     }
 
-    /// Takes the tables out, for writing; whoever takes them puts them back as the source.
+    /// Takes the tables out for writing. The caller must put them back in `source`.
     pub fn take_writable(&mut self) -> Result<Writable, Fault> {
         match std::mem::replace(&mut self.source, Source::Nothing) {
             Source::Writable(writable) => Ok(writable),
@@ -169,7 +168,7 @@ impl HostState {
     }
 }
 
-/// What an entry or another call has written, against the limits on an entry.
+/// Counts the writes of an entry or other call against the per-entry limits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Written {
     rows: u64,
@@ -209,8 +208,8 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Memory is the one resource whose refusal a guest could see and answer to. It does not get to: a refusal ends the
-/// call, so that what a call answers never depends on how much an instance had grown before.
+/// A guest could observe a failed `memory.grow` and react to it. To prevent that, exceeding the
+/// limit aborts the call, so a result never depends on how much the instance had grown before.
 impl ResourceLimiter for HostState {
     fn memory_growing(
         &mut self,
@@ -228,8 +227,8 @@ impl ResourceLimiter for HostState {
     }
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        // The growth was within all limits: it is the operating system that has no memory.
-        self.ended = Some(Ended::Local(LocalFailure::Resources(format!("{error:#}"))));
+        // The request was within all limits, so the operating system is out of memory.
+        self.ended = Some(Abort::Local(LocalFailure::Resources(format!("{error:#}"))));
         Err(error)
     }
 
@@ -247,7 +246,7 @@ impl ResourceLimiter for HostState {
     }
 
     fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.ended = Some(Ended::Local(LocalFailure::Resources(format!("{error:#}"))));
+        self.ended = Some(Abort::Local(LocalFailure::Resources(format!("{error:#}"))));
         Err(error)
     }
 }

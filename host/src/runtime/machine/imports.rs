@@ -1,7 +1,7 @@
-//! What a machine can reach: the interfaces of the contract, on top of [`HostState`].
+//! Host functions that a state machine imports, implemented on [`HostState`].
 //!
-//! Arguments are read where they lie, in the guest's memory; only results are copied. Every call is charged for what
-//! it makes the host do. Whatever breaks a rule ends the call.
+//! Arguments are read in place in guest memory; only results are copied. Every call is charged fuel
+//! for the host's work. Any violation aborts the call.
 
 use std::ops::ControlFlow;
 
@@ -13,46 +13,46 @@ use wasmtime::{Engine, StoreContextMut};
 
 use super::abi;
 use super::apply_instance::next_batch;
-use super::codec::{Change, Packed};
-use super::host_state::{Ended, HostState, Source, Writable, Written, check_key, check_value};
-use super::instance::Behind;
-use super::outcome::Claim;
-use super::wit_version::Contract;
+use super::codec::{Change, Decoder};
+use super::host_state::{Abort, HostState, Source, Writable, Written, check_key, check_value};
+use super::instance::StoreData;
+use super::outcome::UncheckedOutcome;
+use super::wit_version::WitVersion;
 use crate::runtime::engine::fuel::{PER_IMPORT, PER_ROW_READ, PER_ROW_WRITTEN};
 use crate::runtime::{Fault, LocalFailure};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;
 type List = WasmList<u8>;
 
-impl From<StorageError> for Ended {
+impl From<StorageError> for Abort {
     fn from(error: StorageError) -> Self {
-        Ended::Local(LocalFailure::Storage(error))
+        Abort::Local(LocalFailure::Storage(error))
     }
 }
 
-/// Whether an instance is there to apply entries.
+/// Whether an instance is used to apply entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Applies {
-    /// It may wait for more of them, so its calls are asynchronous.
+    /// It may wait for more entries, so its calls are asynchronous.
     Yes,
     No,
 }
 
-/// Offers the interfaces under their names, of all versions of the contract.
+/// Creates a linker with the imports of all supported WIT versions.
 pub(crate) fn linker(engine: &Engine, applies: Applies) -> wasmtime::Result<Linker<HostState>> {
     let mut linker = Linker::new(engine);
-    for contract in Contract::ALL {
-        add(&mut linker, contract, applies)?;
+    for wit_version in WitVersion::ALL {
+        add(&mut linker, wit_version, applies)?;
     }
     Ok(linker)
 }
 
 fn add(
     linker: &mut Linker<HostState>,
-    contract: Contract,
+    wit_version: WitVersion,
     applies: Applies,
 ) -> wasmtime::Result<()> {
-    let interface = |name| contract.interface(name);
+    let interface = |name| wit_version.interface(name);
     let mut tables = linker.instance(&interface("tables"))?;
     tables.func_wrap("get", get)?;
     tables.func_wrap("scan", scan)?;
@@ -60,7 +60,7 @@ fn add(
     tables.func_wrap("put", put)?;
     tables.func_wrap("delete", delete)?;
     tables.func_wrap("delete-range", delete_range)?;
-    if contract != Contract::V1 {
+    if wit_version != WitVersion::V1 {
         tables.func_wrap("write", write)?;
         let mut entries = linker.instance(&interface("entries"))?;
         match applies {
@@ -69,8 +69,8 @@ fn add(
                 entries.func_wrap_async("begin", |cx, ()| Box::new(begin(cx)))?;
             }
             Applies::No => {
-                entries.func_wrap("next", none_ended)?;
-                entries.func_wrap("begin", none_begun)?;
+                entries.func_wrap("next", next_outside_apply)?;
+                entries.func_wrap("begin", begin_outside_apply)?;
             }
         }
         entries.func_wrap("end", end)?;
@@ -91,7 +91,7 @@ fn get(mut cx: Cx, (table, key): (u32, List)) -> wasmtime::Result<(Option<Vec<u8
         host.tables()?.get(table, key, &mut |value| row = Some(value.to_vec()))?;
         Ok(row)
     })();
-    let row = settle(&mut cx, row)?;
+    let row = or_abort(&mut cx, row)?;
     charge(&mut cx, row.as_ref().map_or(0, |row| PER_ROW_READ + row.len() as u64))?;
     Ok((row,))
 }
@@ -112,7 +112,7 @@ fn scan(
             }
             count += 1;
             for part in [key, value] {
-                // Both are within limits that are far below 4 GiB.
+                // The limits on keys and values are far below 4 GiB.
                 rows.extend_from_slice(&(part.len() as u32).to_le_bytes());
                 rows.extend_from_slice(part);
             }
@@ -120,7 +120,7 @@ fn scan(
         })?;
         Ok((abi::Page { rows, more }, u64::from(count)))
     })();
-    let (page, count) = settle(&mut cx, page)?;
+    let (page, count) = or_abort(&mut cx, page)?;
     charge(&mut cx, count * PER_ROW_READ + page.rows.len() as u64)?;
     Ok((page,))
 }
@@ -132,25 +132,25 @@ fn count(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result
         let (start, end) = (start.as_le_slice(&cx), end.as_le_slice(&cx));
         Ok(host.tables()?.count(table, start, end)?)
     })();
-    let rows = settle(&mut cx, rows)?;
+    let rows = or_abort(&mut cx, rows)?;
     charge(&mut cx, rows.saturating_mul(PER_ROW_READ))?;
     Ok((rows,))
 }
 
 fn put(mut cx: Cx, (table, key, value): (u32, List, List)) -> wasmtime::Result<()> {
-    let units = writing(&mut cx, |cx, tables| {
+    let units = with_writer(&mut cx, |cx, tables| {
         tables.change(table, key.as_le_slice(cx), Some(value.as_le_slice(cx)))
     })?;
     charge(&mut cx, units)
 }
 
 fn delete(mut cx: Cx, (table, key): (u32, List)) -> wasmtime::Result<()> {
-    let units = writing(&mut cx, |cx, tables| tables.change(table, key.as_le_slice(cx), None))?;
+    let units = with_writer(&mut cx, |cx, tables| tables.change(table, key.as_le_slice(cx), None))?;
     charge(&mut cx, units)
 }
 
 fn delete_range(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {
-    let rows = writing(&mut cx, |cx, tables| {
+    let rows = with_writer(&mut cx, |cx, tables| {
         tables.delete_range(table, start.as_le_slice(cx), end.as_le_slice(cx))
     })?;
     charge(&mut cx, rows.saturating_mul(PER_ROW_WRITTEN))?;
@@ -162,9 +162,9 @@ fn write(mut cx: Cx, (changes,): (List,)) -> wasmtime::Result<()> {
     charge(&mut cx, units)
 }
 
-/// Writes packed changes. Returns what that costs, besides the call.
+/// Writes packed changes. Returns their fuel cost, excluding the per-call charge.
 fn write_changes(cx: &mut Cx, changes: &List) -> wasmtime::Result<u64> {
-    writing(cx, |cx, tables| tables.change_all(Packed::new(changes.as_le_slice(cx))))
+    with_writer(cx, |cx, tables| tables.change_all(Decoder::new(changes.as_le_slice(cx))))
 }
 
 async fn next(
@@ -173,62 +173,62 @@ async fn next(
 ) -> wasmtime::Result<(abi::Entry,)> {
     let units = write_changes(&mut cx, &changes)?;
     charge(&mut cx, units)?;
-    let ended = cx.data_mut().end_entry(outcome.into()).map_err(Ended::from);
-    settle(&mut cx, ended)?;
-    Ok((begun(&mut cx, |host| Ok(host.work.begin())).await?,))
+    let ended = cx.data_mut().end_entry(outcome.into()).map_err(Abort::from);
+    or_abort(&mut cx, ended)?;
+    Ok((wait_for_entries(&mut cx, |host| Ok(host.batch.begin())).await?,))
 }
 
 async fn begin(mut cx: Cx<'_>) -> wasmtime::Result<(Vec<u8>,)> {
-    Ok((begun(&mut cx, HostState::begin_entries).await?,))
+    Ok((wait_for_entries(&mut cx, HostState::begin_entries).await?,))
 }
 
-/// What is to begin next; waits for it.
-async fn begun<T>(
+/// Waits until `begin` yields entries, and renews the budget.
+async fn wait_for_entries<T>(
     cx: &mut Cx<'_>,
     begin: fn(&mut HostState) -> Result<Option<T>, Fault>,
 ) -> wasmtime::Result<T> {
     loop {
-        let begun = begin(cx.data_mut()).map_err(Ended::from);
-        let begun = settle(cx, begun)?;
+        let entries = begin(cx.data_mut()).map_err(Abort::from);
+        let entries = or_abort(cx, entries)?;
         renew_budget(cx)?;
-        match begun {
-            Some(begun) => return Ok(begun),
+        match entries {
+            Some(entries) => return Ok(entries),
             None => next_batch(cx.data_mut()).await,
         }
     }
 }
 
-fn none_ended(cx: Cx, _: (List, abi::Outcome)) -> wasmtime::Result<(abi::Entry,)> {
-    none_to_apply(cx)
+fn next_outside_apply(cx: Cx, _: (List, abi::Outcome)) -> wasmtime::Result<(abi::Entry,)> {
+    outside_apply(cx)
 }
 
-fn none_begun(cx: Cx, (): ()) -> wasmtime::Result<(Vec<u8>,)> {
-    none_to_apply(cx)
+fn begin_outside_apply(cx: Cx, (): ()) -> wasmtime::Result<(Vec<u8>,)> {
+    outside_apply(cx)
 }
 
-fn none_to_apply<T>(mut cx: Cx) -> wasmtime::Result<T> {
-    settle(&mut cx, Err(Fault::new("it asked for entries in a call that applies none").into()))
+fn outside_apply<T>(mut cx: Cx) -> wasmtime::Result<T> {
+    or_abort(&mut cx, Err(Fault::new("it asked for entries in a call that applies none").into()))
 }
 
 fn end(mut cx: Cx, (outcomes,): (List,)) -> wasmtime::Result<()> {
     charge(&mut cx, 0)?;
     let mut left = outcomes.len();
     while left > 0 {
-        let (claim, units) = writing(&mut cx, |cx, tables| {
+        let (unchecked, units) = with_writer(&mut cx, |cx, tables| {
             let all = outcomes.as_le_slice(cx);
-            let mut rest = Packed::new(&all[all.len() - left..]);
-            let (claim, units) = tables.end(&mut rest)?;
+            let mut rest = Decoder::new(&all[all.len() - left..]);
+            let (unchecked, units) = tables.end(&mut rest)?;
             left = rest.len();
-            Ok((claim, units))
+            Ok((unchecked, units))
         })?;
         spend(&mut cx, units)?;
-        let ended = cx.data_mut().end_entry(claim).map_err(Ended::from);
-        settle(&mut cx, ended)?;
+        let ended = cx.data_mut().end_entry(unchecked).map_err(Abort::from);
+        or_abort(&mut cx, ended)?;
     }
     Ok(())
 }
 
-/// Gives entries that have begun the means of a call.
+/// Resets the fuel to a full budget for the entries that begin.
 fn renew_budget(cx: &mut Cx) -> wasmtime::Result<()> {
     let used = cx.data().budget.fuel.saturating_sub(cx.get_fuel()?);
     let host = cx.data_mut();
@@ -237,33 +237,35 @@ fn renew_budget(cx: &mut Cx) -> wasmtime::Result<()> {
     cx.set_fuel(fuel)
 }
 
-/// Lets `write` write while it reads the guest's memory, which the store owns as it owns the tables.
-fn writing<R>(
+/// Runs `write` with the tables taken out of the store, so that it can borrow guest memory at the
+/// same time.
+fn with_writer<R>(
     cx: &mut Cx,
-    write: impl FnOnce(&Cx, &mut Writing<'_>) -> Result<R, Ended>,
+    write: impl FnOnce(&Cx, &mut TableWriter<'_>) -> Result<R, Abort>,
 ) -> wasmtime::Result<R> {
-    let taken = cx.data_mut().take_writable().map_err(Ended::from);
-    let mut tables = settle(cx, taken)?;
+    let taken = cx.data_mut().take_writable().map_err(Abort::from);
+    let mut tables = or_abort(cx, taken)?;
     let host = cx.data();
-    let mut writing = Writing { host, tables: &mut tables, written: host.written };
-    let result = write(cx, &mut writing);
-    let written = writing.written;
+    let mut writer = TableWriter { host, tables: &mut tables, written: host.written };
+    let result = write(cx, &mut writer);
+    let written = writer.written;
     let host = cx.data_mut();
     host.source = Source::Writable(tables);
     host.written = written;
-    settle(cx, result)
+    or_abort(cx, result)
 }
 
-/// Tables that were taken out of the store, and the rules for writing to them.
-struct Writing<'a> {
+/// Tables taken out of the store. Enforces the rules for writing them.
+struct TableWriter<'a> {
     host: &'a HostState,
     tables: &'a mut Writable,
     written: Written,
 }
 
-impl Writing<'_> {
-    /// Puts a row, or removes it if there is no value. Returns what that costs, besides the call.
-    fn change(&mut self, table: u32, key: &[u8], value: Option<&[u8]>) -> Result<u64, Ended> {
+impl TableWriter<'_> {
+    /// Puts a row, or deletes it if `value` is `None`. Returns the fuel cost, excluding the
+    /// per-call charge.
+    fn change(&mut self, table: u32, key: &[u8], value: Option<&[u8]>) -> Result<u64, Abort> {
         self.host.check_writable(self.tables, table)?;
         check_key(key)?;
         match value {
@@ -278,29 +280,30 @@ impl Writing<'_> {
         Ok(PER_ROW_WRITTEN + bytes as u64)
     }
 
-    /// Makes packed changes. Returns what they cost.
-    fn change_all(&mut self, mut changes: Packed<'_>) -> Result<u64, Ended> {
+    /// Applies packed changes. Returns their fuel cost.
+    fn change_all(&mut self, mut changes: Decoder<'_>) -> Result<u64, Abort> {
         let mut units = 0;
         while !changes.is_empty() {
-            let none = || Fault::new("it wrote a list of changes that is none");
-            let Change { table, key, value } = changes.change().ok_or_else(none)?;
+            let malformed = || Fault::new("it wrote a list of changes that is none");
+            let Change { table, key, value } = changes.change().ok_or_else(malformed)?;
             units += self.change(table, key, value)?;
         }
         Ok(units)
     }
 
-    /// Reads what came of the next entry, and makes its changes. Returns what the machine says of it, and what they cost.
-    fn end(&mut self, outcomes: &mut Packed<'_>) -> Result<(Claim, u64), Ended> {
-        let next = self.host.work.under_way.front().map(|entry| entry.index);
-        let none = || Fault::new("it ended entries with a list that is none");
-        let ended = outcomes.ended().ok_or_else(none)?;
+    /// Decodes the next entry's outcome and applies its changes. Returns the outcome and the fuel
+    /// cost.
+    fn end(&mut self, outcomes: &mut Decoder<'_>) -> Result<(UncheckedOutcome, u64), Abort> {
+        let next = self.host.batch.in_flight.front().map(|entry| entry.index);
+        let malformed = || Fault::new("it ended entries with a list that is none");
+        let ended = outcomes.ended().ok_or_else(malformed)?;
         if next != Some(ended.index) {
             return Err(Fault::new("it ended an entry that was not the next one").into());
         }
-        Ok((ended.claim, self.change_all(ended.changes)?))
+        Ok((ended.unchecked, self.change_all(ended.changes)?))
     }
 
-    fn delete_range(&mut self, table: u32, start: &[u8], end: &[u8]) -> Result<u64, Ended> {
+    fn delete_range(&mut self, table: u32, start: &[u8], end: &[u8]) -> Result<u64, Abort> {
         self.host.check_writable(self.tables, table)?;
         let rows = self.tables.delete_range(table, start, end)?;
         self.written.add(rows, 0)?;
@@ -317,7 +320,7 @@ fn append(mut cx: Cx, (bytes,): (List,)) -> wasmtime::Result<()> {
         answer.extend_from_slice(bytes);
         Ok(())
     });
-    settle(&mut cx, appended)?;
+    or_abort(&mut cx, appended)?;
     charge(&mut cx, bytes.len() as u64)
 }
 
@@ -355,13 +358,13 @@ fn append_rows(
         let rows = (keys.len() / key_length) as u64;
         Ok(rows * PER_ROW_READ + (answer.len() - before) as u64)
     });
-    let units = settle(&mut cx, appended)?;
+    let units = or_abort(&mut cx, appended)?;
     charge(&mut cx, units)
 }
 
 fn length(mut cx: Cx, (): ()) -> wasmtime::Result<(u64,)> {
     let length = extend_answer(&mut cx, |_, answer| Ok(answer.len() as u64));
-    Ok((settle(&mut cx, length)?,))
+    Ok((or_abort(&mut cx, length)?,))
 }
 
 fn write_log(mut cx: Cx, (level, message): (abi::LogLevel, WasmStr)) -> wasmtime::Result<()> {
@@ -381,11 +384,12 @@ fn write_log(mut cx: Cx, (level, message): (abi::LogLevel, WasmStr)) -> wasmtime
     Ok(())
 }
 
-/// Lets `extend` append to the answer while it reads the guest's memory.
+/// Runs `extend` with the response buffer taken out of the store, so that it can borrow guest
+/// memory at the same time.
 fn extend_answer<R>(
     cx: &mut Cx,
-    extend: impl FnOnce(&Cx, &mut Vec<u8>) -> Result<R, Ended>,
-) -> Result<R, Ended> {
+    extend: impl FnOnce(&Cx, &mut Vec<u8>) -> Result<R, Abort>,
+) -> Result<R, Abort> {
     let Some(mut answer) = cx.data_mut().answer.take() else {
         return Err(Fault::new("it built an answer in a call that is no query").into());
     };
@@ -398,7 +402,7 @@ fn too_long() -> Fault {
     Fault::new(format!("its answer is longer than {ANSWER_BYTES} bytes"))
 }
 
-/// A number as protobuf has it.
+/// Appends a protobuf varint.
 pub(crate) fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         buffer.push(number as u8 | 0x80);
@@ -407,10 +411,10 @@ pub(crate) fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
     buffer.push(number as u8);
 }
 
-/// Ends the call if there is no result, and leaves the reason with the host.
-pub(crate) fn settle<R, S: Behind>(
+/// On an error, records the reason and aborts the call.
+pub(crate) fn or_abort<R, S: StoreData>(
     cx: &mut StoreContextMut<'_, S>,
-    result: Result<R, Ended>,
+    result: Result<R, Abort>,
 ) -> wasmtime::Result<R> {
     result.map_err(|ended| {
         cx.data_mut().host().ended = Some(ended);
@@ -418,12 +422,12 @@ pub(crate) fn settle<R, S: Behind>(
     })
 }
 
-/// Charges a call of an import, and `units` of fuel for what it did.
+/// Charges the per-call cost of an import plus `units` of fuel.
 pub(crate) fn charge<S>(cx: &mut StoreContextMut<'_, S>, units: u64) -> wasmtime::Result<()> {
     spend(cx, PER_IMPORT.saturating_add(units))
 }
 
-/// Charges `units` of fuel, and no more.
+/// Charges exactly `units` of fuel.
 pub(crate) fn spend<S>(cx: &mut StoreContextMut<'_, S>, units: u64) -> wasmtime::Result<()> {
     match cx.get_fuel()?.checked_sub(units) {
         Some(left) => cx.set_fuel(left),

@@ -1,4 +1,4 @@
-//! One instance of a machine, in a store of its own, and the division of what can go wrong in it.
+//! A component instance in its own store, and the classification of its errors.
 
 use instar_config::limits::MACHINE_CALL_BYTES;
 use wasmtime::component::{
@@ -6,42 +6,41 @@ use wasmtime::component::{
 };
 use wasmtime::{Store, Trap};
 
-use super::host_state::{Ended, HostState};
+use super::host_state::{Abort, HostState};
 use crate::runtime::error::FaultKind;
 use crate::runtime::{CallError, Fault, LocalFailure};
 
-/// What a store holds: a [`HostState`], and whatever else an instance's imports reach.
-pub(crate) trait Behind: Send + 'static {
+/// The data of a store: the common state, plus whatever else the guest's imports need.
+pub(crate) trait StoreData: Send + 'static {
     fn host(&mut self) -> &mut HostState;
 }
 
-impl Behind for HostState {
+impl StoreData for HostState {
     fn host(&mut self) -> &mut HostState {
         self
     }
 }
 
-pub(crate) struct Instance<S: Behind = HostState> {
+pub(crate) struct Instance<S: StoreData = HostState> {
     store: Store<S>,
     instance: wasmtime::component::Instance,
 }
 
-impl<S: Behind> Instance<S> {
-    /// Makes an instance.
+impl<S: StoreData> Instance<S> {
     pub fn new(pre: &InstancePre<S>, state: S) -> Result<Self, CallError> {
         let mut store = store(pre, state);
         let instance = pre.instantiate(&mut store);
-        Self::made(store, instance)
+        Self::instantiated(store, instance)
     }
 
-    /// Makes an instance whose imports may wait: its exports are to be called by [`Self::call_async`].
+    /// Creates an instance whose imports may suspend. Call its exports with [`Self::call_async`].
     pub async fn new_async(pre: &InstancePre<S>, state: S) -> Result<Self, CallError> {
         let mut store = store(pre, state);
         let instance = pre.instantiate_async(&mut store).await;
-        Self::made(store, instance)
+        Self::instantiated(store, instance)
     }
 
-    fn made(
+    fn instantiated(
         mut store: Store<S>,
         instance: wasmtime::Result<wasmtime::component::Instance>,
     ) -> Result<Self, CallError> {
@@ -49,14 +48,14 @@ impl<S: Behind> Instance<S> {
             Ok(instance) => Ok(Instance { store, instance }),
             Err(error) => {
                 let ended = store.data_mut().host().ended.take();
-                // Before the machine's first instruction, what fails is the host.
+                // An unclassified instantiation error is the host's failure, not the guest's.
                 let resources = || LocalFailure::Resources(format!("{error:#}")).into();
-                Err(divide(ended, &error).unwrap_or_else(resources))
+                Err(classify(ended, &error).unwrap_or_else(resources))
             }
         }
     }
 
-    /// Looks up an export, whose type was checked when the machine was loaded; do it once an instance.
+    /// Looks up an export whose type was checked at load time. Do this once per instance.
     pub fn export<P, R>(
         &mut self,
         index: &ComponentExportIndex,
@@ -68,7 +67,7 @@ impl<S: Behind> Instance<S> {
         self.typed(index).map_err(|_| LocalFailure::Broken)
     }
 
-    /// Looks up an export whose type is not known to be right.
+    /// Looks up an export and checks its type.
     pub fn typed<P, R>(&mut self, index: &ComponentExportIndex) -> wasmtime::Result<TypedFunc<P, R>>
     where
         P: ComponentNamedList + Lower,
@@ -77,7 +76,7 @@ impl<S: Behind> Instance<S> {
         self.instance.get_typed_func(&mut self.store, index)
     }
 
-    /// Calls an export with the whole budget. After an error the instance is of no use any more.
+    /// Calls an export with a full budget. After an error the instance is unusable.
     pub fn call<P, R>(&mut self, export: &TypedFunc<P, R>, parameters: P) -> Result<R, CallError>
     where
         P: ComponentNamedList + Lower,
@@ -88,7 +87,7 @@ impl<S: Behind> Instance<S> {
         self.end_call(result)
     }
 
-    /// As [`Self::call`], on a stack of its own, where the machine stays while an import waits.
+    /// Like [`Self::call`], but on a separate stack, so that an import can suspend the guest.
     pub async fn call_async<P, R>(
         &mut self,
         export: &TypedFunc<P, R>,
@@ -116,7 +115,7 @@ impl<S: Behind> Instance<S> {
         state.fuel_used += state.budget.fuel.saturating_sub(left);
         result.map_err(|error| {
             let ended = self.store.data_mut().host().ended.take();
-            divide(ended, &error).unwrap_or_else(|| malformed().into())
+            classify(ended, &error).unwrap_or_else(|| malformed().into())
         })
     }
 
@@ -124,18 +123,18 @@ impl<S: Behind> Instance<S> {
         self.store.data_mut()
     }
 
-    /// What calls have used with the state that is behind the instance now.
+    /// Fuel used by calls since the current state was installed.
     pub fn fuel_used(&mut self) -> u64 {
         self.state().host().fuel_used
     }
 
-    /// Throws the instance away, and gives back what stood behind it.
+    /// Drops the instance and returns its store data.
     pub fn into_state(self) -> S {
         self.store.into_data()
     }
 }
 
-fn store<S: Behind>(pre: &InstancePre<S>, mut state: S) -> Store<S> {
+fn store<S: StoreData>(pre: &InstancePre<S>, mut state: S) -> Store<S> {
     let fuel = state.host().budget.fuel;
     let mut store = Store::new(pre.engine(), state);
     store.limiter(|state| state.host());
@@ -145,20 +144,20 @@ fn store<S: Behind>(pre: &InstancePre<S>, mut state: S) -> Store<S> {
 }
 
 fn set_fuel<S>(store: &mut Store<S>, fuel: u64) {
-    store.set_fuel(fuel).expect("the engine consumes fuel");
+    store.set_fuel(fuel).expect("fuel is enabled");
 }
 
-/// What neither trapped nor was ended by the host is a result that does not follow the canonical ABI: a list beyond
-/// the end of memory, a string that is not UTF-8, a case that the type does not have.
+/// An error that is neither a trap nor an abort by the host means that the result violates the
+/// canonical ABI: an out-of-bounds list, invalid UTF-8, or an unknown variant case.
 fn malformed() -> Fault {
     Fault::new("it returned what the contract does not allow")
 }
 
-/// Tells the machine's failures from this member's; none if the error itself does not say.
-fn divide(ended: Option<Ended>, error: &wasmtime::Error) -> Option<CallError> {
+/// Classifies an error as a guest fault or a local failure. `None` if the error does not say which.
+fn classify(ended: Option<Abort>, error: &wasmtime::Error) -> Option<CallError> {
     match ended {
-        Some(Ended::Fault(fault)) => return Some(fault.into()),
-        Some(Ended::Local(failure)) => return Some(failure.into()),
+        Some(Abort::Fault(fault)) => return Some(fault.into()),
+        Some(Abort::Local(failure)) => return Some(failure.into()),
         None => {}
     }
     if error.is::<wasmtime::OutOfMemory>() || error.is::<wasmtime::PoolConcurrencyLimitError>() {

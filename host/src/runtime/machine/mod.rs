@@ -1,4 +1,4 @@
-//! Components that became machines.
+//! State machines: compiled components that implement `wit/machine.wit`.
 
 pub(crate) mod abi;
 pub(crate) mod apply;
@@ -26,65 +26,67 @@ use wasmtime::Engine;
 use wasmtime::component::{Component, InstancePre, Linker};
 
 use super::engine::validate::{Exports, check_preamble};
-use super::engine::{self, Guests, cache};
+use super::engine::{self, GuestKind, cache};
 use super::module::{self, Module, ModuleState, Telemetry};
 use super::{Budget, Budgets, CallError, Description, LocalFailure, RuntimeError};
-use apply_instance::Applying;
+use apply_instance::ApplyInstance;
 use host_state::{HostState, Source};
 use imports::Applies;
 use instance::Instance;
 use query::Querier;
-use wit_version::Contract;
+use wit_version::WitVersion;
 
-/// The engines, and what machines and modules may reach through them. One a process.
+/// The engines and linkers for state machines and modules. There is one per process.
 pub struct Runtime {
     engine: Engine,
     linker: Linker<HostState>,
-    applying_linker: Linker<HostState>,
+    apply_linker: Linker<HostState>,
     module_engine: Engine,
     module_linker: Linker<ModuleState>,
     cache_dir: Option<PathBuf>,
-    /// Whether others use the cache, too.
+    /// Whether other processes use the cache too.
     is_cache_shared: bool,
     budgets: Budgets,
 }
 
 impl Runtime {
-    /// Sets the engine up. `cache_dir` is where compiled components are kept; without it, each is compiled at every
-    /// start, which takes a second or so.
+    /// Sets up the engines. Compiled components are cached in `cache_dir`. Without it, each is
+    /// compiled at every start, which takes about a second.
     ///
     /// # Errors
     ///
-    /// [`RuntimeError::Engine`]: this machine cannot run it; mostly too little address space.
+    /// [`RuntimeError::Engine`] if the engine cannot start on this host, usually for lack of
+    /// address space.
     pub fn new(cache_dir: Option<PathBuf>) -> Result<Self, RuntimeError> {
         Self::with_budgets(cache_dir, Budgets::PINNED)
     }
 
-    /// As [`Self::new`], with a cache that other processes use as well. Nothing is deleted from it.
+    /// Like [`Self::new`], with a cache shared with other processes. Nothing is deleted from it.
     ///
     /// # Errors
     ///
-    /// As [`Self::new`].
+    /// See [`Self::new`].
     pub fn with_shared_cache(cache_dir: PathBuf) -> Result<Self, RuntimeError> {
         Ok(Runtime { is_cache_shared: true, ..Self::new(Some(cache_dir))? })
     }
 
-    /// As [`Self::new`], with budgets of the caller's: for tests, which have no time to use up the pinned ones.
+    /// Like [`Self::new`], with custom budgets. For tests, where exhausting the pinned ones would
+    /// take too long.
     pub fn with_budgets(
         cache_dir: Option<PathBuf>,
         budgets: Budgets,
     ) -> Result<Self, RuntimeError> {
         let broken = |error: wasmtime::Error| RuntimeError::Engine(format!("{error:#}"));
-        let engine = engine::engine(Guests::Machines).map_err(broken)?;
+        let engine = engine::engine(GuestKind::Machine).map_err(broken)?;
         let linker = imports::linker(&engine, Applies::No).map_err(broken)?;
-        let applying_linker = imports::linker(&engine, Applies::Yes).map_err(broken)?;
-        let module_engine = engine::engine(Guests::Modules).map_err(broken)?;
+        let apply_linker = imports::linker(&engine, Applies::Yes).map_err(broken)?;
+        let module_engine = engine::engine(GuestKind::Module).map_err(broken)?;
         let mut module_linker = Linker::new(&module_engine);
         module::add_to_linker(&mut module_linker).map_err(broken)?;
         Ok(Runtime {
             engine,
             linker,
-            applying_linker,
+            apply_linker,
             module_engine,
             module_linker,
             cache_dir,
@@ -93,11 +95,11 @@ impl Runtime {
         })
     }
 
-    /// Makes a module of a component, as [`Self::load`] makes a machine.
+    /// Like [`Self::load`], for a module.
     ///
     /// # Errors
     ///
-    /// Says what of the component does not follow the contract of modules.
+    /// The component does not conform to the WIT interface for modules.
     pub fn load_module(
         &self,
         component: &[u8],
@@ -107,12 +109,13 @@ impl Runtime {
         Module::new(&self.module_engine, &self.module_linker, digest, &compiled, journal)
     }
 
-    /// Deletes what is kept on disk of components that the test refuses, if nobody else may want it.
+    /// Deletes the cache files of components for which `keep` returns false, unless the cache is
+    /// shared.
     pub fn sweep(&self, keep: impl Fn(&[u8; 32]) -> bool) {
         if let Some(folder) = self.cache_dir.as_ref().filter(|_| !self.is_cache_shared)
             && let Err(error) = cache::sweep(folder, keep)
         {
-            tracing::warn!(path = %folder.display(), "compiled machines stay though they are of no use: {error}");
+            tracing::warn!(path = %folder.display(), "cannot delete unused compiled components: {error}");
         }
     }
 
@@ -127,29 +130,29 @@ impl Runtime {
         check_preamble(component)?;
         let digest = component_digest(component);
         let compiled = cache::compiled(engine, self.cache_dir.as_deref(), &digest, component)
-            .map_err(not_compiled)?;
+            .map_err(compile_error)?;
         Ok((digest, compiled))
     }
 
-    /// Makes a machine of a component: checks what it imports and exports, compiles it or takes the compiled form from
-    /// the cache, and asks it what it is.
+    /// Loads a state machine: compiles the component or reads it from the cache, checks its imports
+    /// and exports, and calls `describe`.
     ///
     /// # Errors
     ///
-    /// Says what of the component does not follow the contract.
+    /// The component does not conform to the WIT interface.
     pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let (digest, compiled) = self.compiled(&self.engine, component)?;
-        let contract = Contract::of(&self.engine, &compiled)?;
-        let exports = Exports::find(&compiled, contract)?;
+        let wit_version = WitVersion::of(&self.engine, &compiled)?;
+        let exports = Exports::find(&compiled, wit_version)?;
         let linked = |linker: &Linker<_>| {
             let pre = linker.instantiate_pre(&compiled);
             pre.map_err(|error| RuntimeError::Invalid(format!("{error:#}")))
         };
-        let (pre, applying_pre) = (linked(&self.linker)?, linked(&self.applying_linker)?);
+        let (pre, apply_pre) = (linked(&self.linker)?, linked(&self.apply_linker)?);
         let description = Arc::new(describe(&pre, &exports, self.budgets.brief)?);
         let budgets = self.budgets;
-        let standing_by = Mutex::default();
-        let inner = Inner { pre, applying_pre, exports, description, digest, budgets, standing_by };
+        let idle_instance = Mutex::default();
+        let inner = Inner { pre, apply_pre, exports, description, digest, budgets, idle_instance };
         Ok(Machine {
             inner: Arc::new(inner),
             locked: Arc::default(),
@@ -158,8 +161,9 @@ impl Runtime {
     }
 }
 
-/// What the operating system refuses is no fault of the component's.
-fn not_compiled(error: wasmtime::Error) -> RuntimeError {
+/// Classifies a compile error. An operating system error is a local failure, not the component's
+/// fault.
+fn compile_error(error: wasmtime::Error) -> RuntimeError {
     let reason = format!("{error:#}");
     match error.is::<wasmtime::OutOfMemory>() || error.is::<rustix::io::Errno>() {
         true => RuntimeError::Call(LocalFailure::Resources(reason).into()),
@@ -167,7 +171,7 @@ fn not_compiled(error: wasmtime::Error) -> RuntimeError {
     }
 }
 
-/// Asks a machine what it is, and finds out whether its functions have the contract's types.
+/// Type-checks the exports and calls `describe`.
 fn describe(
     pre: &InstancePre<HostState>,
     exports: &Exports,
@@ -200,7 +204,7 @@ fn describe(
     description.try_into()
 }
 
-/// A machine, ready to run. Clones are the same machine.
+/// A compiled state machine. Clones share the compiled code.
 #[derive(Clone)]
 pub struct Machine {
     inner: Arc<Inner>,
@@ -210,14 +214,14 @@ pub struct Machine {
 
 struct Inner {
     pre: InstancePre<HostState>,
-    /// Of instances that apply.
-    applying_pre: InstancePre<HostState>,
+    /// For apply instances.
+    apply_pre: InstancePre<HostState>,
     exports: Exports,
     description: Arc<Description>,
     digest: [u8; 32],
     budgets: Budgets,
-    /// See [`Machine::stand_by`].
-    standing_by: Mutex<Option<Applying>>,
+    /// The idle apply instance: see [`Machine::keep_warm`].
+    idle_instance: Mutex<Option<ApplyInstance>>,
 }
 
 impl Machine {
@@ -230,13 +234,13 @@ impl Machine {
         &self.inner.description
     }
 
-    /// The same machine, which fails where it writes to one of these tables: they are of a schema that the rows are not
-    /// brought to yet.
+    /// Returns a copy that faults on writes to `tables`, which belong to a schema that the rows
+    /// have not been migrated to yet.
     pub fn with_locked(&self, tables: Vec<TableId>) -> Self {
         Machine { locked: tables.into(), ..self.clone() }
     }
 
-    /// The same machine in another execution environment. One that was just loaded is in the oldest.
+    /// Switches to another execution environment. A freshly loaded state machine uses the oldest.
     pub fn in_environment(self, environment: Environment) -> Self {
         Machine { environment, ..self }
     }
@@ -245,7 +249,7 @@ impl Machine {
         self.environment
     }
 
-    /// Makes a reader; it takes an instance with its first call.
+    /// Creates a querier, which instantiates the component on its first call.
     pub fn reader(&self) -> Querier {
         Querier::new(self.clone())
     }
@@ -258,11 +262,11 @@ impl Machine {
         &self.inner.exports
     }
 
-    pub(crate) fn standing_by(&self) -> MutexGuard<'_, Option<Applying>> {
-        self.inner.standing_by.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn idle_instance(&self) -> MutexGuard<'_, Option<ApplyInstance>> {
+        self.inner.idle_instance.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state behind a new instance.
+    /// Creates the host state for a new instance.
     pub(crate) fn state(&self, source: Source, budget: Budget) -> HostState {
         let mut state = HostState::new(Some(self.inner.description.clone()), source, budget);
         state.locked = self.locked.clone();
@@ -270,14 +274,12 @@ impl Machine {
         state
     }
 
-    /// Makes an instance.
     pub(crate) fn instance(&self, state: HostState) -> Result<Instance, CallError> {
         Instance::new(&self.inner.pre, state)
     }
 
-    /// Makes an instance that applies.
-    pub(crate) fn new_applying(&self) -> Result<Applying, CallError> {
+    pub(crate) fn new_apply_instance(&self) -> Result<ApplyInstance, CallError> {
         let state = self.state(Source::Nothing, self.inner.budgets.shared);
-        Applying::new(&self.inner.applying_pre, self.inner.exports.apply, state)
+        ApplyInstance::new(&self.inner.apply_pre, self.inner.exports.apply, state)
     }
 }

@@ -1,7 +1,9 @@
-//! The KV machine linked natively, behind the same interface as a component: to measure what the sandbox costs.
+//! The KV state machine linked natively, behind the same API as a component, to measure the
+//! overhead of the sandbox.
 //!
-//! Never for serving: a panic of the machine ends the process, nothing bounds what it computes, and whatever component
-//! is loaded, it is the linked machine that runs. Writes, outcomes and digests are those of the component.
+//! Not for production: a guest panic crashes the process, there is no fuel limit, and the linked
+//! code runs no matter which component is loaded. Writes, outcomes and digests equal those of the
+//! component.
 
 use std::cell::RefCell;
 use std::ops::ControlFlow;
@@ -26,7 +28,7 @@ use crate::runtime::{
     RuntimeError, StepError, Telemetry,
 };
 
-/// As [`super::machine::Runtime`].
+/// Native stand-in for the WebAssembly `Runtime`.
 pub struct Runtime;
 
 impl Runtime {
@@ -45,7 +47,7 @@ impl Runtime {
         Self::new(cache_dir)
     }
 
-    /// Modules are what the sandbox is for.
+    /// Always fails: modules need the sandbox.
     pub fn load_module(
         &self,
         _component: &[u8],
@@ -55,7 +57,7 @@ impl Runtime {
         Err(RuntimeError::Invalid(reason.to_owned()))
     }
 
-    /// Nothing is compiled here.
+    /// Does nothing: there is no cache.
     pub fn sweep(&self, _keep: impl Fn(&[u8; 32]) -> bool) {}
 
     pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
@@ -79,7 +81,7 @@ impl Runtime {
     }
 }
 
-/// As [`super::machine::Machine`].
+/// Native stand-in for [`super::Machine`].
 #[derive(Clone)]
 pub struct Machine {
     description: Arc<Description>,
@@ -96,12 +98,12 @@ impl Machine {
         &self.description
     }
 
-    /// What the linked machine writes is its own affair.
+    /// Locks are not enforced on native code.
     pub fn with_locked(&self, _tables: Vec<TableId>) -> Self {
         self.clone()
     }
 
-    /// The same machine in another execution environment. One that was just loaded is in the oldest.
+    /// Switches to another execution environment. A freshly loaded state machine uses the oldest.
     pub fn in_environment(self, environment: Environment) -> Self {
         Machine { environment, ..self }
     }
@@ -114,7 +116,7 @@ impl Machine {
         Querier(())
     }
 
-    /// There are no instances here.
+    /// Does nothing: there are no instances.
     pub fn stand_by(&self, _spent: ReusableInstance, _state: &View) {}
 
     pub fn apply(
@@ -126,7 +128,7 @@ impl Machine {
         self.apply_while(overlay, revision, entries, || true)
     }
 
-    /// Nothing bounds the linked machine.
+    /// The same as [`Self::apply`]: native code has no fuel limit.
     pub fn apply_on_probation(
         &self,
         overlay: Overlay,
@@ -150,11 +152,11 @@ impl Machine {
         mut overlay: Overlay,
         mut revision: u64,
         entries: &[Entry],
-        go_on: impl Fn() -> bool + Send + Sync + 'static,
+        should_continue: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Applied, ApplyError> {
         let started = Instant::now();
         let mut outcomes = Vec::with_capacity(entries.len());
-        for entry in entries.iter().take_while(|_| go_on()) {
+        for entry in entries.iter().take_while(|_| should_continue()) {
             let outcome = self
                 .apply_entry(&mut overlay, revision, entry)
                 .map_err(|failure| ApplyError { index: entry.index, failure })?;
@@ -176,14 +178,14 @@ impl Machine {
         let entry = guest_kv::Entry { index: *index, time_ms: *time_ms, command };
         let returned = guest_kv::apply(&mut rows, entry);
         rows.finish()?;
-        let claim = outcome::Claim {
+        let unchecked = outcome::UncheckedOutcome {
             response: returned.response.map_err(Rejection::from),
             revision: returned.revision,
             events: returned.events.into_iter().map(|row| (row.table, row.key)).collect(),
             task_pending: returned.task_pending,
         };
         let kind = |table| self.description.kind(table);
-        Ok(outcome::accept(claim, overlay, before, self.environment, kind).unwrap_or_else(
+        Ok(outcome::accept(unchecked, overlay, before, self.environment, kind).unwrap_or_else(
             |fault| {
                 overlay.discard_entry();
                 outcome::failed(&fault, overlay, before, self.environment)
@@ -194,7 +196,7 @@ impl Machine {
     pub fn rebuild(&self, mut tables: Rebuild) -> Result<Rebuild, StepError> {
         let mut cursor = Vec::new();
         loop {
-            let mut rows = Rows::new(Source::Derivation(&mut tables));
+            let mut rows = Rows::new(Source::Rebuild(&mut tables));
             let progress = guest_kv::rebuild(&mut rows, &cursor);
             rows.finish()?;
             match progress {
@@ -220,7 +222,7 @@ impl Machine {
         }
     }
 
-    /// Of the linked machine nothing is to be found out.
+    /// Native code is not dry-run.
     pub fn rehearse(
         &self,
         _from_schema: u32,
@@ -268,7 +270,7 @@ impl Machine {
     }
 }
 
-/// As [`super::reader::Querier`].
+/// Native stand-in for [`super::query::Querier`].
 pub struct Querier(());
 
 impl Querier {
@@ -335,10 +337,11 @@ impl From<guest_kv::Rejection> for Rejection {
 enum Source<'a> {
     View(&'a View),
     Overlay(&'a mut Overlay),
-    Derivation(&'a mut Rebuild),
+    Rebuild(&'a mut Rebuild),
 }
 
-/// The machine's tables. It knows no errors: the first one is kept here, and what the call gives is of no use then.
+/// The guest's tables. The guest's API is infallible, so the first storage error is kept here and
+/// invalidates the call's result.
 struct Rows<'a> {
     source: Source<'a>,
     error: RefCell<Option<StorageError>>,
@@ -357,7 +360,7 @@ impl<'a> Rows<'a> {
         match &self.source {
             Source::View(view) => *view,
             Source::Overlay(overlay) => *overlay,
-            Source::Derivation(derivation) => *derivation,
+            Source::Rebuild(rebuild) => *rebuild,
         }
     }
 
@@ -424,7 +427,7 @@ impl guest_kv::tables::Tables for Rows<'_> {
         let written = match &mut self.source {
             Source::View(_) => return,
             Source::Overlay(overlay) => overlay.put(table, key, value),
-            Source::Derivation(derivation) => derivation.put(table, key, value),
+            Source::Rebuild(rebuild) => rebuild.put(table, key, value),
         };
         self.keep(written);
     }
@@ -433,13 +436,13 @@ impl guest_kv::tables::Tables for Rows<'_> {
         let deleted = match &mut self.source {
             Source::View(_) => return,
             Source::Overlay(overlay) => overlay.delete(table, key),
-            Source::Derivation(derivation) => derivation.delete(table, key),
+            Source::Rebuild(rebuild) => rebuild.delete(table, key),
         };
         self.keep(deleted);
     }
 }
 
-/// The body of an answer.
+/// The body of a query response.
 struct Body<'a> {
     rows: &'a Rows<'a>,
     bytes: Vec<u8>,

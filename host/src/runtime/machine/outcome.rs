@@ -1,7 +1,8 @@
-//! Checks what a machine returns for an entry against what the entry did, and digests it.
+//! Validates the outcome that a state machine returns against the entry's writes, and computes its
+//! digest.
 //!
-//! Of a rejection the digest covers the gRPC code. Environments without stable codes cover its text too, so no text that can be
-//! produced in one of them may be reworded.
+//! The digest covers a rejection's gRPC code. In environments without stable codes it also covers
+//! the text, so no text that they can produce may be reworded.
 
 use bytes::Bytes;
 use instar_config::Environment;
@@ -13,64 +14,65 @@ use crate::runtime::{Fault, Outcome, Rejection, RowRef};
 
 /// gRPC's `INTERNAL`.
 const INTERNAL: u32 = 13;
-/// gRPC's codes besides `OK`.
+/// The gRPC codes other than `OK`.
 const CODES: std::ops::RangeInclusive<u32> = 1..=16;
 
-/// What a machine returned for an entry, before anyone has looked at it.
-pub(crate) struct Claim {
+/// An outcome as the guest returned it, before validation.
+pub(crate) struct UncheckedOutcome {
     pub response: Result<Vec<u8>, Rejection>,
     pub revision: u64,
     pub events: Vec<(TableId, Vec<u8>)>,
     pub task_pending: bool,
 }
 
-/// Checks a claim and finishes the entry in the overlay. On a fault the entry's writes are still there to be discarded.
+/// Validates an outcome and finishes the entry in the overlay. After a fault, the caller must
+/// discard the entry's writes.
 ///
-/// `before` is the state's revision before the entry; `kind` says what a declared table is.
+/// `before` is the revision before the entry. `kind` returns the kind of a declared table.
 pub(crate) fn accept(
-    claim: Claim,
+    unchecked: UncheckedOutcome,
     overlay: &mut Overlay,
     before: u64,
     environment: Environment,
     kind: impl Fn(TableId) -> Result<TableKind, Fault>,
 ) -> Result<Outcome, Fault> {
-    if claim.revision < before {
+    if unchecked.revision < before {
         return Err(Fault::new("it set the revision back"));
     }
-    match &claim.response {
+    match &unchecked.response {
         Ok(body) if body.len() > RESPONSE_BYTES => {
             return Err(Fault::new(format!("its response is longer than {RESPONSE_BYTES} bytes")));
         }
         Ok(_) => {}
         Err(rejection) => {
             check_rejection(rejection)?;
-            if !overlay.entry_is_empty() || !claim.events.is_empty() {
+            if !overlay.entry_is_empty() || !unchecked.events.is_empty() {
                 return Err(Fault::new("it rejected an entry and wrote all the same"));
             }
         }
     }
-    if claim.events.len() > ENTRY_EVENTS {
+    if unchecked.events.len() > ENTRY_EVENTS {
         return Err(Fault::new(format!("it named more than {ENTRY_EVENTS} events")));
     }
-    for (table, key) in &claim.events {
+    for (table, key) in &unchecked.events {
         if kind(*table)? != TableKind::Durable || !overlay.wrote(*table, key) {
             return Err(Fault::new("it named an event for a row that it did not write"));
         }
     }
-    let events = claim.events.into_iter();
+    let events = unchecked.events.into_iter();
     let outcome = Outcome {
-        response: claim.response.map(Bytes::from),
-        revision: claim.revision,
+        response: unchecked.response.map(Bytes::from),
+        revision: unchecked.revision,
         events: events.map(|(table, key)| RowRef { table, key: key.into() }).collect(),
-        task_pending: claim.task_pending,
+        task_pending: unchecked.task_pending,
         digest: 0,
         fault: None,
     };
     Ok(finish(outcome, overlay, environment))
 }
 
-/// The answer to an entry that the machine failed on: nothing written, nothing told, the revision as it was. The
-/// entry's writes must have been discarded.
+/// The outcome of an entry that faulted: no writes, no events, and an unchanged revision. The
+/// caller must have discarded the entry's writes.
 pub(crate) fn failed(
     fault: &Fault,
     overlay: &mut Overlay,
@@ -90,7 +92,7 @@ pub(crate) fn failed(
 }
 
 impl Outcome {
-    /// Of an entry that is the host's own, and wrote into the overlay what it had to.
+    /// The outcome of a host command whose writes are already in `overlay`.
     pub fn of_host(
         response: Result<Bytes, Rejection>,
         overlay: &mut Overlay,
@@ -109,7 +111,7 @@ impl Outcome {
     }
 }
 
-/// Checks the form of a refusal.
+/// Validates a rejection's code and length.
 pub(crate) fn check_rejection(rejection: &Rejection) -> Result<(), Fault> {
     if !CODES.contains(&rejection.code) {
         return Err(Fault::new(format!("it rejected with {}, no gRPC code", rejection.code)));

@@ -1,7 +1,8 @@
-//! Answers queries, in an instance that stays warm from one to the next.
+//! Runs queries in an instance that is reused between calls.
 //!
-//! A warm instance saves the 10 to 20 µs of a fresh one. It keeps nothing that an answer may depend on: it is thrown
-//! away after a failure, and now and then without one, so that a machine that did keep something is found out.
+//! Reuse saves the 10 to 20 µs of instantiation. Responses must not depend on instance memory. The
+//! instance is replaced after any failure, and periodically without one, which exposes a state
+//! machine that does keep state.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ use crate::runtime::{
 
 type Replied<T> = Result<T, abi::Rejection>;
 
-/// Asks a machine; one for each thread that does so. It holds no view of the storage between calls.
+/// Queries a state machine. Use one per thread. It holds no storage view between calls.
 pub struct Querier {
     machine: Machine,
     warm: Option<Warm>,
@@ -44,11 +45,12 @@ impl Querier {
         Querier { machine, warm: None }
     }
 
-    /// Asks how a request is to be served. `max_txn_ops` is the operator's limit on the operations of a transaction.
+    /// Asks how a request is to be served. `max_txn_ops` is the configured limit on operations per
+    /// transaction.
     ///
     /// # Errors
     ///
-    /// [`QueryError::Rejected`] if the request is refused without looking at any state.
+    /// [`QueryError::Rejected`] if the request is invalid regardless of state.
     pub fn admit(&mut self, request: &[u8], max_txn_ops: u32) -> Result<Admission, QueryError> {
         let budget = self.machine.budgets().brief;
         let limits = abi::RequestLimits { operations: max_txn_ops };
@@ -65,11 +67,11 @@ impl Querier {
         Ok(Admission { route, heavy })
     }
 
-    /// Answers a request on a view, which it holds no longer than the call takes.
+    /// Runs a query on `view`, which is released when the call returns.
     ///
     /// # Errors
     ///
-    /// [`QueryError::Rejected`] if the machine refuses; nothing of what it had appended is in any answer then.
+    /// [`QueryError::Rejected`] if the state machine rejects it. Any partial response is discarded.
     pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
         self.answer(view, request, self.machine.budgets().query)
     }
@@ -91,7 +93,7 @@ impl Querier {
         Ok(QueryResponse { revision, body: Bytes::from(body), next })
     }
 
-    /// As [`Self::query`], with no more than this fuel. Gives what it used, too.
+    /// Like [`Self::query`], with at most `fuel`. Also returns the fuel used.
     pub fn query_within(
         &mut self,
         view: &Arc<View>,
@@ -99,14 +101,15 @@ impl Querier {
         fuel: u64,
     ) -> Result<(QueryResponse, u64), QueryError> {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
-        let due = self.machine.budgets().query;
-        let budget = Budget { fuel: fuel.min(due.fuel), ..due };
+        let full = self.machine.budgets().query;
+        let budget = Budget { fuel: fuel.min(full.fuel), ..full };
         let answer = self.answer(view, request, budget)?;
         let after = self.warm.as_mut().map_or(before, |warm| warm.instance.fuel_used());
         Ok((answer, after - before))
     }
 
-    /// Asks what there is to tell of the state in numbers. A machine of an older contract has nothing to say.
+    /// Returns the metrics that the state machine exports. Empty for version 1 of the WIT
+    /// interface.
     pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineFigure>, QueryError> {
         let budget = self.machine.budgets().query;
         let figures = self.call(Source::View(view.clone()), budget, |warm| {
@@ -121,7 +124,7 @@ impl Querier {
         Ok(figures.into_iter().map(checked).collect::<Result<_, _>>().map_err(CallError::Fault)?)
     }
 
-    /// Asks for the command that the leader is to propose for the machine's own upkeep; none if there is nothing to do.
+    /// Returns the next maintenance command for the leader to propose, if any.
     pub fn next_task(&mut self, view: &Arc<View>) -> Result<Option<Bytes>, QueryError> {
         let budget = self.machine.budgets().brief;
         let task = self.call(Source::View(view.clone()), budget, |warm| {
@@ -144,7 +147,7 @@ impl Querier {
         let state = warm.instance.state();
         state.source = source;
         state.budget = budget;
-        // After an error the instance is gone, and with it all that stood behind it.
+        // On an error, the instance and its host state are dropped.
         let result = call(&mut warm)?;
         warm.instance.state().source = Source::Nothing;
         warm.calls += 1;
@@ -192,7 +195,7 @@ fn checked(figure: abi::Figure) -> Result<MachineFigure, Fault> {
     Ok(MachineFigure { name, help, value })
 }
 
-/// Checks bytes that will come back to the machine, or go to the log.
+/// Checks the size of bytes that will be passed back to the guest or proposed to the log.
 pub(crate) fn continuation(bytes: Vec<u8>) -> Result<Bytes, Fault> {
     if bytes.len() > CONTINUATION_BYTES {
         let limit = CONTINUATION_BYTES;

@@ -1,5 +1,6 @@
-//! Long work in steps: derived tables from durable ones, rows of an older schema into newer ones, and the machine's
-//! own checks. Each step has an instance of its own, so that none can keep anything but its cursor.
+//! Long operations that run in steps: rebuilding derived tables, migrating the schema, and the
+//! state machine's consistency check. Each step gets a fresh instance, so only the cursor carries
+//! over.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use super::query::continuation;
 use super::{Machine, abi};
 use crate::runtime::{CallError, Fault, LocalFailure, StepError};
 
-/// Stores the writes of a step, and gives the view that the next one starts from.
+/// Commits the writes of a step, and returns the view for the next one.
 pub type Commit<'a> = dyn FnMut(Overlay) -> Result<Arc<View>, StorageError> + 'a;
 
 impl Machine {
-    /// Makes the derived tables, which must be empty, from the durable ones.
+    /// Rebuilds the derived tables, which must be empty, from the durable ones.
     pub fn rebuild(&self, tables: Rebuild) -> Result<Rebuild, StepError> {
         let export = &self.exports().rebuild;
         let (mut tables, mut cursor) = (Box::new(tables), Vec::new());
@@ -29,20 +30,21 @@ impl Machine {
             let state = self.state(source, self.budgets().alone);
             let (reply, state) =
                 self.step::<_, (abi::Progress,)>(state, export, (cursor.clone(),))?;
-            tables = state.into_derivation().ok_or(LocalFailure::Broken)?;
+            tables = state.into_rebuild().ok_or(LocalFailure::Broken)?;
             match reply.0 {
                 abi::Progress::Done => return Ok(*tables),
-                abi::Progress::More(next) => cursor = advanced(&cursor, next)?,
+                abi::Progress::More(next) => cursor = next_cursor(&cursor, next)?,
             }
         }
     }
 
-    /// Turns durable rows of `from_schema` into those of this machine's schema.
+    /// Migrates durable rows from `from_schema` to this state machine's schema.
     ///
     /// # Errors
     ///
-    /// [`StepError::Refused`] if the machine does not know that schema. Steps before an error are committed: give it
-    /// a state that can be thrown away, or that is put away as a whole afterwards.
+    /// [`StepError::Refused`] if the state machine does not know that schema. Steps before an error
+    /// stay committed, so use a state that can be discarded, or that is published atomically
+    /// afterwards.
     pub fn migrate(
         &self,
         from_schema: u32,
@@ -51,7 +53,7 @@ impl Machine {
     ) -> Result<(), StepError> {
         let mut cursor = Bytes::new();
         loop {
-            let state = self.state(written_over(Overlay::new(view)), self.budgets().step);
+            let state = self.state(writable(Overlay::new(view)), self.budgets().step);
             let (mut overlay, migrated) = self.migrate_in(state, from_schema, &cursor)?;
             overlay.finish_entry();
             view = commit(overlay).map_err(LocalFailure::Storage)?;
@@ -62,24 +64,24 @@ impl Machine {
         }
     }
 
-    /// One step of [`Self::migrate`] over a state, with its writes, or without any if it failed. What fails it is the
-    /// same on every replica: the machine's refusal, or its fault.
+    /// Runs one step of [`Self::migrate`] and returns its writes, or no writes if it failed. The
+    /// inner error, a refusal or a fault, is the same on every replica.
     ///
     /// # Errors
     ///
-    /// This member cannot take the step, which is committed, so it must stop applying.
+    /// A local failure. The step is committed, so the member must stop applying.
     pub fn migrate_step(
         &self,
         from_schema: u32,
         cursor: &[u8],
         view: &Arc<View>,
     ) -> Result<(Overlay, Result<Migrated, String>), LocalFailure> {
-        let state = self.state(written_over(Overlay::new(view.clone())), self.budgets().step);
+        let state = self.state(writable(Overlay::new(view.clone())), self.budgets().step);
         match self.migrate_in(state, from_schema, cursor) {
             Ok((overlay, migrated)) => Ok((overlay, Ok(migrated))),
             Err(StepError::Failed(CallError::Local(failure))) => Err(failure),
             Err(StepError::Failed(CallError::Fault(fault))) => {
-                tracing::error!("the machine failed on a step of its migration: {fault}");
+                tracing::error!("the state machine failed on a migration step: {fault}");
                 let stored = fault.stored(self.environment()).to_owned();
                 Ok((Overlay::new(view.clone()), Err(stored)))
             }
@@ -89,69 +91,78 @@ impl Machine {
         }
     }
 
-    /// Takes the steps of a migration over a state that nobody keeps, lets the machine check what came of it and make the
-    /// derived rows anew, and says how long the steps take; or that something of it fails. Rows that have its schema already are
-    /// only checked. It ends early after `patience`, which the derived rows have for themselves once more, or when it has written
-    /// what may be held in memory.
+    /// Dry-runs a migration on a throwaway overlay and times its steps, then runs `rebuild` and
+    /// `check` on the result. Rows that already have the target schema are only checked.
+    ///
+    /// Stops early after `time_limit`, or when the writes reach the in-memory limit. The rebuild
+    /// gets its own `time_limit`.
     pub fn rehearse(
         &self,
         from_schema: u32,
         view: Arc<View>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<DryRun, StepError> {
         let mut overlay = Overlay::new(view);
         overlay.declare(&self.description().tables);
         let began = Instant::now();
-        let (mut rehearsal, mut cursor) = (DryRun::default(), Bytes::new());
-        rehearsal.is_whole = from_schema == self.description().schema_version;
+        let (mut report, mut cursor) = (DryRun::default(), Bytes::new());
+        report.is_whole = from_schema == self.description().schema_version;
         let mut written_rows = Xxh3::new();
-        while !rehearsal.is_whole
-            && rehearsal.took < patience
+        while !report.is_whole
+            && report.took < time_limit
             && overlay.rows_written() < REHEARSAL_ROWS
         {
             let started = Instant::now();
-            let state = self.state(written_over(overlay), self.budgets().step);
+            let state = self.state(writable(overlay), self.budgets().step);
             let (written, migrated) = self.migrate_in(state, from_schema, &cursor)?;
             overlay = written;
             written_rows.update(&overlay.finish_entry().to_le_bytes());
             let took = started.elapsed();
-            rehearsal.steps += 1;
-            rehearsal.took += took;
-            rehearsal.longest = rehearsal.longest.max(took);
+            report.steps += 1;
+            report.took += took;
+            report.longest = report.longest.max(took);
             match migrated {
                 Migrated::More(next) => cursor = next,
                 Migrated::Done => {
-                    rehearsal.is_whole = true;
+                    report.is_whole = true;
                     break;
                 }
             }
         }
-        rehearsal.written = written_rows.digest();
-        if rehearsal.is_whole {
-            let left = patience.saturating_sub(began.elapsed());
-            if rehearsal.steps > 0 {
-                self.rehearse_rebuild(&overlay, patience)?;
+        report.written = written_rows.digest();
+        if report.is_whole {
+            let left = time_limit.saturating_sub(began.elapsed());
+            if report.steps > 0 {
+                self.rehearse_rebuild(&overlay, time_limit)?;
             }
             self.check_for(left, overlay)?;
         }
-        Ok(rehearsal)
+        Ok(report)
     }
 
-    /// Has the machine make the derived rows anew, as it must on every member that starts, and compares them with those that are
-    /// there: other members have these. It ends early as [`Self::rehearse`] does, and has compared nothing then.
+    /// Dry-runs `rebuild`, which every member runs at startup, and compares the result with the
+    /// existing derived rows, which the other members have. If it stops early, as [`Self::dry_run`]
+    /// can, nothing is compared.
     ///
     /// # Errors
     ///
-    /// [`StepError::Unfit`] if it fails, or makes other rows.
-    pub fn rehearse_rebuild(&self, overlay: &Overlay, patience: Duration) -> Result<(), StepError> {
-        let Some(made) = self.rebuild_for(patience, overlay.without_derived())? else {
+    /// [`StepError::Nondeterministic`] if the rebuild fails or produces different rows.
+    pub fn rehearse_rebuild(
+        &self,
+        overlay: &Overlay,
+        time_limit: Duration,
+    ) -> Result<(), StepError> {
+        let Some(rebuilt) = self.rebuild_for(time_limit, overlay.without_derived())? else {
             let version = &self.description().version;
-            tracing::info!("the rebuild of machine {version} was not rehearsed to its end");
+            tracing::info!(
+                "the dry run of `rebuild` for machine {version} stopped early at its time or size \
+             limit"
+            );
             return Ok(());
         };
         let tables = self.description().tables.iter();
         for table in tables.filter(|table| table.kind == TableKind::Derived) {
-            if digest_of(&made, table.id)? != digest_of(overlay, table.id)? {
+            if digest_of(&rebuilt, table.id)? != digest_of(overlay, table.id)? {
                 let name = &table.name;
                 return Err(StepError::Unfit(format!(
                     "a member that restarts would have other rows than the others: `rebuild` makes other ones of table {name}"
@@ -161,43 +172,44 @@ impl Machine {
         Ok(())
     }
 
-    /// As [`Self::rebuild`], over a state that nobody keeps; none if it does not come to its end in this time.
+    /// Like [`Self::rebuild`], on a throwaway overlay. `None` if it does not finish within the
+    /// limits.
     fn rebuild_for(
         &self,
-        patience: Duration,
+        time_limit: Duration,
         mut overlay: Overlay,
     ) -> Result<Option<Overlay>, StepError> {
-        let most_rows = overlay.rows_written() + REHEARSAL_ROWS;
+        let max_rows = overlay.rows_written() + REHEARSAL_ROWS;
         let (began, mut cursor) = (Instant::now(), Vec::new());
-        while began.elapsed() < patience && overlay.rows_written() < most_rows {
-            let source = Source::Writable(Writable::Rehearsed(Box::new(overlay)));
+        while began.elapsed() < time_limit && overlay.rows_written() < max_rows {
+            let source = Source::Writable(Writable::DryRun(Box::new(overlay)));
             let state = self.state(source, self.budgets().alone);
             let (export, parameters) = (&self.exports().rebuild, (cursor.clone(),));
             let stepped = self.step::<_, (abi::Progress,)>(state, export, parameters);
-            let (reply, state) = stepped.map_err(not_rebuilt)?;
+            let (reply, state) = stepped.map_err(rebuild_error)?;
             overlay = *state.into_overlay().ok_or(LocalFailure::Broken)?;
             overlay.finish_entry();
             match reply.0 {
                 abi::Progress::Done => return Ok(Some(overlay)),
                 abi::Progress::More(next) => {
-                    cursor = advanced(&cursor, next).map_err(not_rebuilt)?;
+                    cursor = next_cursor(&cursor, next).map_err(rebuild_error)?;
                 }
             }
         }
         Ok(None)
     }
 
-    /// As [`Self::check`], over a state that nobody keeps, as far as it comes in this time.
-    fn check_for(&self, patience: Duration, mut overlay: Overlay) -> Result<(), StepError> {
+    /// Like [`Self::check`], on a throwaway overlay, for at most `time_limit`.
+    fn check_for(&self, time_limit: Duration, mut overlay: Overlay) -> Result<(), StepError> {
         let (began, mut cursor) = (Instant::now(), Vec::new());
-        while began.elapsed() < patience {
-            let state = self.state(written_over(overlay), self.budgets().query);
+        while began.elapsed() < time_limit {
+            let state = self.state(writable(overlay), self.budgets().query);
             let (export, parameters) = (&self.exports().check, (cursor.clone(),));
             let (reply, state) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
             match reply.0.map_err(StepError::Refused)? {
                 abi::Progress::Done => break,
-                abi::Progress::More(next) => cursor = advanced(&cursor, next)?,
+                abi::Progress::More(next) => cursor = next_cursor(&cursor, next)?,
             }
             overlay = *state.into_overlay().ok_or(LocalFailure::Broken)?;
         }
@@ -216,16 +228,16 @@ impl Machine {
             self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
         let migrated = match reply.0.map_err(StepError::Refused)? {
             abi::Progress::Done => Migrated::Done,
-            abi::Progress::More(next) => Migrated::More(advanced(cursor, next)?.into()),
+            abi::Progress::More(next) => Migrated::More(next_cursor(cursor, next)?.into()),
         };
         Ok((*state.into_overlay().ok_or(LocalFailure::Broken)?, migrated))
     }
 
-    /// Checks the machine's own invariants.
+    /// Checks the state machine's own invariants.
     ///
     /// # Errors
     ///
-    /// [`StepError::Refused`] with the first one that does not hold.
+    /// [`StepError::Refused`] with the first violated invariant.
     pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {
         let export = &self.exports().check;
         let mut cursor = Vec::new();
@@ -235,12 +247,12 @@ impl Machine {
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, (cursor.clone(),))?;
             match reply.0.map_err(StepError::Refused)? {
                 abi::Progress::Done => return Ok(()),
-                abi::Progress::More(next) => cursor = advanced(&cursor, next)?,
+                abi::Progress::More(next) => cursor = next_cursor(&cursor, next)?,
             }
         }
     }
 
-    /// Calls an export in an instance made for it, and gives back what stood behind it.
+    /// Calls an export in a fresh instance, and returns the result and the host state.
     fn step<P, R>(
         &self,
         state: HostState,
@@ -258,8 +270,8 @@ impl Machine {
     }
 }
 
-/// What a failure of `rebuild` means to whoever is about to activate the machine.
-fn not_rebuilt(error: CallError) -> StepError {
+/// Converts a `rebuild` failure in a dry run into an error for the operator.
+fn rebuild_error(error: CallError) -> StepError {
     match error {
         CallError::Local(failure) => failure.into(),
         CallError::Fault(fault) => StepError::Unfit(format!(
@@ -281,32 +293,33 @@ fn digest_of(tables: &impl Tables, table: TableId) -> Result<u128, StorageError>
     Ok(rows.digest128())
 }
 
-/// What a migration would take, but for the disk.
+/// The measurements of a migration dry run. They exclude disk writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DryRun {
     pub steps: u64,
     pub took: Duration,
     pub longest: Duration,
-    /// Whether it came to its end.
+    /// Whether the migration ran to completion.
     pub is_whole: bool,
     /// XXH3-64 of all that was written.
     pub written: u64,
 }
 
-/// Where a migration stands after a step.
+/// The state of a migration after a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Migrated {
     More(Bytes),
     Done,
 }
 
-/// What stands behind a call that may write every table.
-fn written_over(overlay: Overlay) -> Source {
+/// The source for a call that may write every table.
+fn writable(overlay: Overlay) -> Source {
     Source::Writable(Writable::All(Box::new(overlay)))
 }
 
-/// The next cursor, which must not be the one before: a step that gets nowhere would be repeated for ever.
-fn advanced(before: &[u8], next: Vec<u8>) -> Result<Vec<u8>, CallError> {
+/// Validates the next cursor. It must differ from the previous one, or the step would repeat
+/// forever.
+fn next_cursor(before: &[u8], next: Vec<u8>) -> Result<Vec<u8>, CallError> {
     if next == before {
         return Err(Fault::new("a step of its upkeep led back to where it began").into());
     }

@@ -1,7 +1,8 @@
-//! The versions of the contract with machines that this host supports: the one in `wit/`, and the one before it.
+//! The supported versions of the state machine's WIT interface: the current one and its
+//! predecessor.
 //!
-//! A machine follows one of them, and its imports say which. The older one offers no more than it did; what a machine of it
-//! lacks, the host does without.
+//! A component's imports determine its version. The older version is frozen, and the host does
+//! without the exports that it lacks.
 
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -11,16 +12,15 @@ use crate::runtime::RuntimeError;
 const PACKAGE: &str = "instar:machine";
 const INTERFACES: [&str; 4] = ["tables", "answer", "log", "entries"];
 
-/// A version of the contract.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Contract {
+pub(crate) enum WitVersion {
     /// `wit/1/machine.wit`
     V1,
     /// `wit/machine.wit`
     V2,
 }
 
-impl Contract {
+impl WitVersion {
     pub const ALL: [Self; 2] = [Self::V1, Self::V2];
 
     fn version(self) -> &'static str {
@@ -43,30 +43,30 @@ impl Contract {
         format!("{PACKAGE}/{name}@{}", self.version())
     }
 
-    /// Finds out which one a component follows. It may import what that offers, and nothing else.
+    /// Determines a component's version. It may import only the interfaces of that version.
     pub fn of(engine: &Engine, component: &Component) -> Result<Self, RuntimeError> {
-        let mut followed = None;
+        let mut found = None;
         for (name, _) in component.component_type().imports(engine) {
             let offers =
                 |it: &Self| it.interfaces().iter().any(|known| it.interface(known) == name);
-            let Some(contract) = Self::ALL.into_iter().find(offers) else {
-                return Err(refused(name));
+            let Some(wit_version) = Self::ALL.into_iter().find(offers) else {
+                return Err(unsupported_import(name));
             };
-            if followed.is_some_and(|followed| followed != contract) {
+            if found.is_some_and(|found| found != wit_version) {
                 return Err(RuntimeError::MixedContracts);
             }
-            followed = Some(contract);
+            found = Some(wit_version);
         }
-        Ok(followed.unwrap_or(Self::V2))
+        Ok(found.unwrap_or(Self::V2))
     }
 }
 
-/// Why an import is not offered.
-fn refused(import: &str) -> RuntimeError {
+/// The error for an unsupported import.
+fn unsupported_import(import: &str) -> RuntimeError {
     let (interface, version) = import.split_once('@').unwrap_or((import, ""));
     let is_known = INTERFACES.iter().any(|it| interface == format!("{PACKAGE}/{it}"));
     match is_known {
-        true => RuntimeError::Contract { found: format!("{PACKAGE}@{version}") },
+        true => RuntimeError::UnsupportedVersion { found: format!("{PACKAGE}@{version}") },
         false => RuntimeError::Import { name: import.to_owned() },
     }
 }

@@ -1,4 +1,4 @@
-//! The types of the contract (`wit/module/module.wit`) as they cross the boundary.
+//! The types of `wit/module/module.wit` in their canonical ABI form.
 
 use wasmtime::component::{ComponentType, Lift, Lower, flags};
 

@@ -1,6 +1,6 @@
-//! What stands behind one instance of a module, for one call: what it may read, and what it has written so far.
+//! The host state of a module instance for one call: what it may read, and its buffered writes.
 //!
-//! Writes are kept here, and nowhere else: whatever ends the call, the state has never heard of them.
+//! Writes are only buffered here, so a call that fails leaves no trace in the state.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,30 +14,30 @@ use instar_storage::Tables;
 use super::abi::{KeyRefusal, RowRefusal};
 use super::types::{Access, KeyValue, Written};
 use crate::runtime::engine::fuel::PER_ROW_READ;
-use crate::runtime::machine::host_state::{Ended, HostState, Source};
-use crate::runtime::machine::instance::Behind;
+use crate::runtime::machine::host_state::{Abort, HostState, Source};
+use crate::runtime::machine::instance::StoreData;
 use crate::runtime::{Budget, CallError, Fault};
 
 pub(in crate::runtime) struct ModuleState {
     host: HostState,
-    /// For its log lines.
+    /// The module's name, for log lines.
     pub name: String,
-    /// What it has logged: the level, and the text.
+    /// Logged lines, as level and text.
     pub lines: Vec<(&'static str, String)>,
-    /// None while it describes itself.
+    /// `None` during `describe`.
     access: Option<Access>,
     may_write: bool,
     written: Written,
     written_bytes: usize,
 }
 
-impl Behind for ModuleState {
+impl StoreData for ModuleState {
     fn host(&mut self) -> &mut HostState {
         &mut self.host
     }
 }
 
-/// A key's place in an order without an end, or before one.
+/// Whether `key` sorts before `end`. An empty `end` is unbounded.
 fn is_before(key: &[u8], end: &[u8]) -> bool {
     end.is_empty() || key < end
 }
@@ -73,23 +73,24 @@ impl ModuleState {
         })
     }
 
-    /// A range is granted if both its ends are under the same prefix, the last one just behind it at most.
+    /// A range is granted if it starts under a granted prefix and ends no later than that prefix
+    /// does.
     fn check_range(&mut self, start: &[u8], end: &[u8]) -> Result<Result<(), KeyRefusal>, Fault> {
         let inside = |prefix: &Bytes| {
-            let behind = behind(prefix);
+            let limit = prefix_end(prefix);
             start.starts_with(prefix)
-                && (behind.is_empty() || (!end.is_empty() && end <= behind.as_slice()))
+                && (limit.is_empty() || (!end.is_empty() && end <= limit.as_slice()))
         };
         let granted = self.access()?.prefixes.iter().any(inside);
         Ok(if granted { Ok(()) } else { Err(KeyRefusal::NotGranted) })
     }
 
-    /// One key, and what reading it used. Uses at most `fuel`, as all that read do.
+    /// Reads one key, and returns the fuel used. Like all reads, it uses at most `fuel`.
     pub fn get(
         &mut self,
         key: &[u8],
         fuel: u64,
-    ) -> Result<(Result<Option<KeyValue>, KeyRefusal>, u64), Ended> {
+    ) -> Result<(Result<Option<KeyValue>, KeyRefusal>, u64), Abort> {
         if let Err(refusal) = self.check_key(key)? {
             return Ok((Err(refusal), 0));
         }
@@ -104,14 +105,14 @@ impl ModuleState {
         Ok((Ok(found.clone()), used + found.as_ref().map_or(0, units_of)))
     }
 
-    /// Keys of a range, with what was written laid over what is there.
+    /// Reads a range of keys, merged with the buffered writes.
     pub fn range(
         &mut self,
         start: &[u8],
         end: &[u8],
         limit: u32,
         fuel: u64,
-    ) -> Result<(Result<Vec<KeyValue>, KeyRefusal>, u64), Ended> {
+    ) -> Result<(Result<Vec<KeyValue>, KeyRefusal>, u64), Abort> {
         if let Err(refusal) = self.check_range(start, end)? {
             return Ok((Err(refusal), 0));
         }
@@ -121,7 +122,7 @@ impl ModuleState {
         let limit = limit.min(MODULE_READ_ROWS);
         let mut rows = first_written(&self.written.keys, start, end, limit);
         let own_units = rows.len() as u64 * PER_ROW_READ;
-        // Each of those may hide a key.
+        // Each buffered write may hide a stored key.
         let asked = limit.saturating_add(rows.len() as u32);
         let (found, used) =
             self.access()?.keys.range(start, Some(end), asked, fuel).map_err(ended)?;
@@ -147,7 +148,7 @@ impl ModuleState {
         &mut self,
         key: Vec<u8>,
         value: Option<(Vec<u8>, i64)>,
-    ) -> Result<Result<(), KeyRefusal>, Ended> {
+    ) -> Result<Result<(), KeyRefusal>, Abort> {
         if let Err(refusal) = self.check_key(&key)? {
             return Ok(Err(refusal));
         }
@@ -164,7 +165,7 @@ impl ModuleState {
         Ok(Ok(()))
     }
 
-    pub fn stored(&mut self, key: &[u8]) -> Result<Option<Bytes>, Ended> {
+    pub fn stored(&mut self, key: &[u8]) -> Result<Option<Bytes>, Abort> {
         if let Some(written) = self.written.rows.get(key) {
             return Ok(written.clone());
         }
@@ -177,14 +178,15 @@ impl ModuleState {
         Ok(row)
     }
 
-    /// Rows of a range, with what was written laid over what is there, and what reading them used.
+    /// Reads a range of the module's own rows, merged with the buffered writes, and returns the
+    /// fuel used.
     pub fn stored_rows(
         &mut self,
         start: &[u8],
         end: &[u8],
         limit: u32,
         fuel: u64,
-    ) -> Result<(Vec<(Bytes, Bytes)>, u64), Ended> {
+    ) -> Result<(Vec<(Bytes, Bytes)>, u64), Abort> {
         let limit = limit.min(MODULE_READ_ROWS);
         if limit == 0 || (!end.is_empty() && start >= end) {
             return Ok((Vec::new(), 0));
@@ -193,20 +195,21 @@ impl ModuleState {
         let access = self.access()?;
         let prefix = &access.row_prefix;
         let first = [prefix, start].concat();
-        let behind = if end.is_empty() { behind(prefix) } else { [prefix, end].concat() };
-        // Rows that were removed must not make the page shorter; a row beyond the page cannot be left out.
+        let scan_end = if end.is_empty() { prefix_end(prefix) } else { [prefix, end].concat() };
+        // Scan extra rows, so that buffered deletions do not shorten the page.
         let mut left = limit as usize + rows.len();
         let units = |key: &[u8], value: &[u8]| PER_ROW_READ + (key.len() + value.len()) as u64;
         let own = rows.iter().map(|(key, value)| units(key, value.as_deref().unwrap_or_default()));
         let mut used: u64 = own.sum();
-        access.view.scan(access.table, &first, &behind, false, &mut |key, value| {
+        access.view.scan(access.table, &first, &scan_end, false, &mut |key, value| {
             let key = Bytes::copy_from_slice(&key[prefix.len()..]);
             used += units(&key, value);
             rows.entry(key).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
             left -= 1;
-            // Beyond its fuel, nothing of it is ever seen.
-            let is_over = left == 0 || used > fuel;
-            if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            // Once the fuel is exceeded the call traps, so the guest never sees the truncated
+            // result.
+            let is_done = left == 0 || used > fuel;
+            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         let alive = rows.into_iter().filter_map(|(key, row)| Some((key, row?)));
         Ok((alive.take(limit as usize).collect(), used))
@@ -216,7 +219,7 @@ impl ModuleState {
         &mut self,
         key: Vec<u8>,
         value: Option<Vec<u8>>,
-    ) -> Result<Result<(), RowRefusal>, Ended> {
+    ) -> Result<Result<(), RowRefusal>, Abort> {
         self.access()?;
         if !self.may_write {
             return Ok(Err(RowRefusal::ReadOnly));
@@ -230,7 +233,7 @@ impl ModuleState {
         Ok(Ok(()))
     }
 
-    /// Counts bytes that are to be written.
+    /// Checks a write against the limits, and counts its bytes if it fits.
     fn has_room(&mut self, rows: usize, bytes: usize) -> bool {
         let fits = rows <= MODULE_WRITES && self.written_bytes + bytes <= MODULE_WRITE_BYTES;
         if fits {
@@ -240,7 +243,8 @@ impl ModuleState {
     }
 }
 
-/// What was written to a range: as much of it as can be among the range's first `limit` rows, or hides one of these.
+/// The buffered writes in a range that can be among its first `limit` rows, or can hide one of
+/// them.
 fn first_written<T: Clone>(
     written: &BTreeMap<Bytes, Option<T>>,
     start: &[u8],
@@ -258,18 +262,18 @@ fn first_written<T: Clone>(
     first.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// What a key costs that a call is given.
+/// The fuel cost of returning a key to the guest.
 fn units_of(kv: &KeyValue) -> u64 {
     PER_ROW_READ + (kv.key.len() + kv.value.len()) as u64
 }
 
-/// As a call sees what it wrote itself: its revision is not known yet.
+/// A key as the call that wrote it sees it. Its revisions are not known yet.
 fn own(key: Bytes, (value, lease): (Bytes, i64)) -> KeyValue {
     KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease }
 }
 
-/// The first key behind all that begin so; empty if there is none.
-fn behind(prefix: &[u8]) -> Vec<u8> {
+/// The first key after all keys with this prefix, or empty if there is none.
+fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
@@ -280,9 +284,9 @@ fn behind(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-fn ended(error: CallError) -> Ended {
+fn ended(error: CallError) -> Abort {
     match error {
-        CallError::Fault(fault) => Ended::Fault(fault),
-        CallError::Local(failure) => Ended::Local(failure),
+        CallError::Fault(fault) => Abort::Fault(fault),
+        CallError::Local(failure) => Abort::Local(failure),
     }
 }

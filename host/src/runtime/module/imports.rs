@@ -1,5 +1,5 @@
-//! What a module can reach: the three interfaces of its contract, on top of [`ModuleState`]. Every call is charged for
-//! what it makes the host do.
+//! Host functions that a module imports, implemented on [`ModuleState`]. Every call is charged fuel
+//! for the host's work.
 
 use instar_config::limits::{LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES};
 use instar_config::logging;
@@ -11,12 +11,12 @@ use super::host_state::ModuleState;
 use super::interface;
 use crate::runtime::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
 use crate::runtime::machine::abi::LogLevel;
-use crate::runtime::machine::imports::{charge, settle, spend};
-use crate::runtime::machine::instance::Behind;
+use crate::runtime::machine::imports::{charge, or_abort, spend};
+use crate::runtime::machine::instance::StoreData;
 
 type Cx<'a> = StoreContextMut<'a, ModuleState>;
 
-/// Offers the interfaces under their names.
+/// Adds the three module interfaces to `linker`.
 pub(in crate::runtime) fn add_to_linker(linker: &mut Linker<ModuleState>) -> wasmtime::Result<()> {
     let mut kv = linker.instance(&interface("kv"))?;
     kv.func_wrap("get", get)?;
@@ -37,7 +37,7 @@ pub(in crate::runtime) fn add_to_linker(linker: &mut Linker<ModuleState>) -> was
 
 type Refused<T> = wasmtime::Result<(Result<T, KeyRefusal>,)>;
 
-/// Charges a call of an import that was given so many bytes, before anything is done, and says what is left for that.
+/// Charges up front for an import call with `bytes` of arguments, and returns the remaining fuel.
 fn begin(cx: &mut Cx, bytes: usize) -> wasmtime::Result<u64> {
     charge(cx, bytes as u64)?;
     cx.get_fuel()
@@ -46,7 +46,7 @@ fn begin(cx: &mut Cx, bytes: usize) -> wasmtime::Result<u64> {
 fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> Refused<Option<KeyRecord>> {
     let fuel = begin(&mut cx, key.len())?;
     let got = cx.data_mut().get(&key, fuel);
-    let (got, used) = settle(&mut cx, got)?;
+    let (got, used) = or_abort(&mut cx, got)?;
     spend(&mut cx, used)?;
     Ok((got.map(|kv| kv.map(KeyRecord::from)),))
 }
@@ -54,7 +54,7 @@ fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> Refused<Option<KeyRecord>> {
 fn range(mut cx: Cx, (start, end, limit): (Vec<u8>, Vec<u8>, u32)) -> Refused<Vec<KeyRecord>> {
     let fuel = begin(&mut cx, start.len() + end.len())?;
     let got = cx.data_mut().range(&start, &end, limit, fuel);
-    let (got, used) = settle(&mut cx, got)?;
+    let (got, used) = or_abort(&mut cx, got)?;
     spend(&mut cx, used)?;
     Ok((got.map(|found| found.into_iter().map(KeyRecord::from).collect()),))
 }
@@ -63,13 +63,13 @@ fn write_key(mut cx: Cx, key: Vec<u8>, value: Option<(Vec<u8>, i64)>) -> Refused
     let bytes = key.len() + value.as_ref().map_or(0, |(value, _)| value.len());
     charge(&mut cx, PER_ROW_WRITTEN + bytes as u64)?;
     let written = cx.data_mut().write_key(key, value);
-    Ok((settle(&mut cx, written)?,))
+    Ok((or_abort(&mut cx, written)?,))
 }
 
 fn stored(mut cx: Cx, (key,): (Vec<u8>,)) -> wasmtime::Result<(Option<Vec<u8>>,)> {
     begin(&mut cx, key.len())?;
     let row = cx.data_mut().stored(&key);
-    let row = settle(&mut cx, row)?;
+    let row = or_abort(&mut cx, row)?;
     spend(&mut cx, PER_ROW_READ + row.as_ref().map_or(0, |row| row.len() as u64))?;
     Ok((row.map(|row| row.to_vec()),))
 }
@@ -80,7 +80,7 @@ fn stored_rows(
 ) -> wasmtime::Result<(Vec<RowRecord>,)> {
     let fuel = begin(&mut cx, start.len() + end.len())?;
     let rows = cx.data_mut().stored_rows(&start, &end, limit, fuel);
-    let (rows, used) = settle(&mut cx, rows)?;
+    let (rows, used) = or_abort(&mut cx, rows)?;
     spend(&mut cx, used)?;
     let record = |(key, value): (bytes::Bytes, bytes::Bytes)| RowRecord {
         key: key.to_vec(),
@@ -97,7 +97,7 @@ fn write_row(
     let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
     charge(&mut cx, PER_ROW_WRITTEN + bytes as u64)?;
     let written = cx.data_mut().write_row(key, value);
-    Ok((settle(&mut cx, written)?,))
+    Ok((or_abort(&mut cx, written)?,))
 }
 
 fn write_log(mut cx: Cx, (level, message): (LogLevel, String)) -> wasmtime::Result<()> {

@@ -1,9 +1,9 @@
-//! Runs modules: components that follow the contract in `wit/module/`, beside the machine and inside its entries.
+//! Modules: components that implement `wit/module/` and run as part of applying an entry.
 //!
-//! - Every call has an instance of its own, so a module can keep nothing but what it wrote.
-//! - What a module reads costs it fuel, the machine's own work for it included: one figure bounds all that modules do in
-//!   an entry. Who calls one gives what is left of it, and has it lessened.
-//! - What it writes is given back ([`Written`]), never stored here.
+//! - Every call gets a fresh instance, so a module keeps only what it writes.
+//! - Reads cost fuel, including the state machine's work to serve them. One budget covers all
+//!   modules in an entry: the caller passes the remainder in, and each call deducts from it.
+//! - Writes are returned to the caller ([`Written`]), never stored here.
 
 mod abi;
 mod host_state;
@@ -41,12 +41,12 @@ const PACKAGE: &str = "instar:module";
 const VERSION: &str = "1.0.0";
 const INTERFACES: [&str; 3] = ["kv", "store", "log"];
 
-/// The full name of an interface of the contract.
+/// The fully qualified name of an interface.
 fn interface(name: &str) -> String {
     format!("{PACKAGE}/{name}@{VERSION}")
 }
 
-/// A module, ready to run. Clones are the same one.
+/// A compiled module. Clones share the compiled code.
 #[derive(Clone)]
 pub struct Module {
     inner: Arc<Inner>,
@@ -111,11 +111,11 @@ impl Module {
         &self.inner.description
     }
 
-    /// Runs a procedure. What was written counts only beside an answer that is no refusal.
+    /// Calls a procedure. The writes are valid only if the response is not a rejection.
     ///
     /// # Errors
     ///
-    /// [`CallError::Fault`]: the module's own failure, the same on every member.
+    /// [`CallError::Fault`] if the module fails, which it does identically on every member.
     pub fn call(
         &self,
         access: Access,
@@ -133,11 +133,11 @@ impl Module {
         Ok((checked(reply.0)?.map(Bytes::from), written))
     }
 
-    /// Asks whether operations may be done.
+    /// Asks the module whether to admit the operations.
     ///
     /// # Errors
     ///
-    /// As [`Self::call`].
+    /// See [`Self::call`].
     pub fn admit(
         &self,
         access: Access,
@@ -152,11 +152,11 @@ impl Module {
         checked(reply.0)
     }
 
-    /// Tells what an entry did, and gives what the module adds to it.
+    /// Notifies the module of an entry's changes, and returns the writes that it adds.
     ///
     /// # Errors
     ///
-    /// As [`Self::call`].
+    /// See [`Self::call`].
     pub fn react(
         &self,
         access: Access,
@@ -170,7 +170,7 @@ impl Module {
         self.run::<_, ()>(access, run, parameters).map(|((), written)| written)
     }
 
-    /// One call of an export, in the entry of an index, which has so much fuel left.
+    /// Calls `export` for the entry at `index`, and deducts the fuel used from `left`.
     fn run<P, R>(
         &self,
         access: Access,
@@ -211,7 +211,7 @@ fn checked<T>(reply: Result<T, RawRejection>) -> Result<Result<T, Rejection>, Ca
     Ok(reply)
 }
 
-/// A module may import what the contract offers, and nothing else.
+/// Checks that the module imports only the module interfaces.
 fn check_imports(engine: &Engine, component: &Component) -> Result<(), RuntimeError> {
     let allowed = INTERFACES.map(interface);
     for (name, _) in component.component_type().imports(engine) {
@@ -222,7 +222,7 @@ fn check_imports(engine: &Engine, component: &Component) -> Result<(), RuntimeEr
     Ok(())
 }
 
-/// Asks a module what it is, and finds out whether its functions have the contract's types.
+/// Type-checks the exports and calls `describe`.
 fn describe(
     pre: &InstancePre<ModuleState>,
     exports: &Exports,
@@ -243,7 +243,7 @@ fn describe(
         it.typed::<(), (abi::Description,)>(&exports.describe).map_err(wrong("describe"))?;
     let (description,) = instance.call(&describe, ())?;
     for (what, text) in [("name", &description.name), ("version", &description.version)] {
-        // A name is a part of paths.
+        // Names are used in paths.
         if !is_name(text) || text.contains('/') {
             let reason = format!(
                 "its {what} is {text:?}, and not 1 to {MACHINE_NAME_BYTES} printable ASCII characters without blanks and slashes"

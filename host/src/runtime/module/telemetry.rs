@@ -1,7 +1,7 @@
-//! What modules have done on this member since it started: what it cost, and the lines that they logged last.
+//! Resource usage and recent log lines of the modules on this member, since it started.
 //!
-//! - It is this member's own, and no part of the state: another member, or this one after a restart, knows something else.
-//! - Whoever runs a module waits for no reader. A reader that is slower than a module loses the oldest lines, and is told
+//! - The data is local and not replicated. It differs between members and is lost on restart.
+//! - Running a module never waits for a reader. A slow reader loses the oldest lines, and is told
 //!   how many.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::metrics::metrics;
 
-/// What of a module was run.
+/// The module export that was called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Export {
     Call,
@@ -22,7 +22,7 @@ pub enum Export {
 }
 
 impl Export {
-    /// Its name in the contract.
+    /// The name in the WIT interface.
     pub fn name(self) -> &'static str {
         match self {
             Export::Call => "call",
@@ -32,11 +32,11 @@ impl Export {
     }
 }
 
-/// What the runs of one export have come to.
+/// Totals over all runs of one export.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     pub runs: u64,
-    /// Those of them that the module failed in.
+    /// Runs that failed.
     pub failures: u64,
     pub fuel: u64,
     pub time: Duration,
@@ -47,21 +47,21 @@ pub struct Usage {
 pub struct Line {
     pub level: &'static str,
     pub text: String,
-    /// The entry that it was logged in.
+    /// The index of the entry during which it was logged.
     pub index: u64,
 }
 
-/// Lines that follow one another.
+/// Consecutive log lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     pub lines: Vec<Line>,
-    /// Where to read on.
+    /// The number of the next line to read.
     pub next: u64,
-    /// How many before these were given up.
+    /// How many lines before these were dropped.
     pub dropped: u64,
 }
 
-/// One run.
+/// One call of an export.
 pub(crate) struct Run {
     pub export: Export,
     pub index: u64,
@@ -73,14 +73,14 @@ pub(crate) struct Run {
 
 #[derive(Default)]
 struct Record {
-    maintenance: BTreeMap<Export, Usage>,
+    works: BTreeMap<Export, Usage>,
     lines: VecDeque<Line>,
-    /// The number of the first line that is kept.
+    /// The number of the oldest retained line.
     first: u64,
 }
 
-/// What is known of all modules, by name. As many as there are slots for: only modules that were activated run, and those
-/// that are removed are forgotten.
+/// Telemetry of all modules, by name. Bounded by the number of module slots, because only activated
+/// modules run and removed ones are forgotten.
 pub struct Telemetry {
     records: Mutex<BTreeMap<String, Record>>,
     grown: watch::Sender<()>,
@@ -115,18 +115,18 @@ impl Telemetry {
         }
     }
 
-    /// What each export of each module has cost.
-    pub fn maintenance(&self) -> Vec<(String, Export, Usage)> {
+    /// The usage of each export of each module.
+    pub fn works(&self) -> Vec<(String, Export, Usage)> {
         let records = self.lock();
         let of = |(name, record): (&String, &Record)| {
             let name = name.clone();
-            let maintenance = record.maintenance.clone();
-            maintenance.into_iter().map(move |(export, work)| (name.clone(), export, work))
+            let works = record.works.clone();
+            works.into_iter().map(move |(export, usage)| (name.clone(), export, usage))
         };
         records.iter().flat_map(of).collect()
     }
 
-    /// The number of the line that so many lines of a module come behind.
+    /// The line number from which to read a module's last `lines` lines.
     pub fn tail(&self, module: &str, lines: u64) -> u64 {
         let records = self.lock();
         records
@@ -139,36 +139,36 @@ impl Telemetry {
         self.lock().keys().cloned().collect()
     }
 
-    /// Forgets a module, which may come back as another one.
+    /// Forgets a removed module, whose name may be reused.
     pub fn forget(&self, module: &str) {
         self.lock().remove(module);
         let counters = &metrics().modules;
         for export in [Export::Call, Export::Admit, Export::React] {
-            // One that never ran has none.
+            // Removal fails if the export never ran.
             let labels = [module, export.name()];
             drop(counters.runs.remove_label_values(&labels));
             drop(counters.failures.remove_label_values(&labels));
             drop(counters.fuel.remove_label_values(&labels));
             drop(counters.seconds.remove_label_values(&labels));
         }
-        // Whoever follows it has to begin anew, too.
+        // Wake followers of the log, so that they restart from line 0.
         self.grown.send_replace(());
     }
 
-    /// The lines from number `from` on, `most` at most; none of a module that has not run.
-    pub fn lines(&self, module: &str, from: u64, most: usize) -> Page {
+    /// Returns up to `limit` lines, starting at number `from`. Empty if the module has not run.
+    pub fn lines(&self, module: &str, from: u64, limit: usize) -> Page {
         let records = self.lock();
         let Some(record) = records.get(module) else {
-            // If it comes back, its lines are counted anew.
+            // If the name is reused, line numbers restart at 0.
             return Page { lines: Vec::new(), next: 0, dropped: 0 };
         };
         let begin = from.max(record.first);
         let skipped = usize::try_from(begin - record.first).unwrap_or(usize::MAX);
-        let lines: Vec<Line> = record.lines.iter().skip(skipped).take(most).cloned().collect();
+        let lines: Vec<Line> = record.lines.iter().skip(skipped).take(limit).cloned().collect();
         Page { next: begin + lines.len() as u64, dropped: begin - from, lines }
     }
 
-    /// Changes whenever there are more lines, of whichever module.
+    /// Signals whenever any module logs new lines.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.grown.subscribe()
     }
@@ -180,11 +180,11 @@ impl Telemetry {
 
 impl Record {
     fn add(&mut self, run: Run) {
-        let work = self.maintenance.entry(run.export).or_default();
-        work.runs += 1;
-        work.failures += u64::from(run.failed);
-        work.fuel += run.fuel;
-        work.time += run.time;
+        let usage = self.works.entry(run.export).or_default();
+        usage.runs += 1;
+        usage.failures += u64::from(run.failed);
+        usage.fuel += run.fuel;
+        usage.time += run.time;
         for (level, text) in run.lines {
             if self.lines.len() == MODULE_LOG_LINES {
                 self.lines.pop_front();
@@ -206,51 +206,51 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_is_told_what_it_lost() {
-        let journal = Telemetry::default();
+    fn slow_reader_gets_the_dropped_count() {
+        let telemetry = Telemetry::default();
         for index in 0..=MODULE_LOG_LINES as u64 {
-            journal.record("m", run(index, 2));
+            telemetry.record("m", run(index, 2));
         }
-        let page = journal.lines("m", 1, 3);
+        let page = telemetry.lines("m", 1, 3);
         let texts: Vec<&str> = page.lines.iter().map(|line| line.text.as_str()).collect();
         let first = 2 * (MODULE_LOG_LINES as u64 + 1) - MODULE_LOG_LINES as u64;
         assert_eq!(texts, ["501.0", "501.1", "502.0"]);
         assert_eq!((page.dropped, page.next), (first - 1, first + 3));
-        assert_eq!(journal.lines("m", page.next, 1).dropped, 0);
-        let last = journal.tail("m", 1);
-        assert_eq!(journal.lines("m", last, 9).lines.len(), 1);
-        assert_eq!(journal.lines("m", last + 1, 9).lines, []);
-        assert_eq!(journal.lines("unknown", 0, 9).next, 0);
+        assert_eq!(telemetry.lines("m", page.next, 1).dropped, 0);
+        let last = telemetry.tail("m", 1);
+        assert_eq!(telemetry.lines("m", last, 9).lines.len(), 1);
+        assert_eq!(telemetry.lines("m", last + 1, 9).lines, []);
+        assert_eq!(telemetry.lines("unknown", 0, 9).next, 0);
     }
 
     #[test]
     fn runs_add_up() {
-        let journal = Telemetry::default();
-        (1..=4).for_each(|index| journal.record("m", run(index, 0)));
+        let telemetry = Telemetry::default();
+        (1..=4).for_each(|index| telemetry.record("m", run(index, 0)));
         let time = Duration::from_micros(28);
-        let work = Usage { runs: 4, failures: 2, fuel: 40, time };
-        assert_eq!(journal.maintenance(), [("m".to_owned(), Export::Call, work)]);
+        let usage = Usage { runs: 4, failures: 2, fuel: 40, time };
+        assert_eq!(telemetry.works(), [("m".to_owned(), Export::Call, usage)]);
     }
 
     #[test]
-    fn a_module_that_comes_back_begins_anew() {
-        let journal = Telemetry::default();
-        journal.record("back", run(1, 3));
-        assert_eq!(journal.modules(), ["back"]);
-        journal.forget("back");
-        assert_eq!((journal.modules().len(), journal.maintenance().len()), (0, 0));
-        let next = journal.lines("back", 3, 9).next;
-        journal.record("back", run(2, 1));
-        assert_eq!(journal.lines("back", next, 9).lines.len(), 1);
+    fn forgotten_module_restarts_at_line_zero() {
+        let telemetry = Telemetry::default();
+        telemetry.record("back", run(1, 3));
+        assert_eq!(telemetry.modules(), ["back"]);
+        telemetry.forget("back");
+        assert_eq!((telemetry.modules().len(), telemetry.works().len()), (0, 0));
+        let next = telemetry.lines("back", 3, 9).next;
+        telemetry.record("back", run(2, 1));
+        assert_eq!(telemetry.lines("back", next, 9).lines.len(), 1);
     }
 
     #[test]
-    fn lines_are_told_and_silence_is_not() {
-        let journal = Telemetry::default();
-        let mut grown = journal.subscribe();
-        journal.record("m", run(1, 0));
+    fn subscribers_wake_only_for_new_lines() {
+        let telemetry = Telemetry::default();
+        let mut grown = telemetry.subscribe();
+        telemetry.record("m", run(1, 0));
         assert!(!grown.has_changed().unwrap());
-        journal.record("m", run(2, 1));
+        telemetry.record("m", run(2, 1));
         assert!(grown.has_changed().unwrap());
         grown.mark_unchanged();
         assert!(!grown.has_changed().unwrap());

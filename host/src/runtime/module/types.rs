@@ -1,4 +1,4 @@
-//! What goes into a module and what comes out, in the host's own types.
+//! Inputs and outputs of a module, as host types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use instar_storage::{TableId, View};
 
 use crate::runtime::CallError;
 
-/// What a module says of itself. Checked.
+/// A module's validated self-description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModuleDescription {
     pub name: String,
@@ -16,7 +16,7 @@ pub struct ModuleDescription {
     pub serves: Hooks,
 }
 
-/// Which of its exports are to be called.
+/// The exports that the module wants called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hooks {
     pub call: bool,
@@ -24,7 +24,7 @@ pub struct Hooks {
     pub react: bool,
 }
 
-/// Where a call stands in the history of the cluster.
+/// The log index, replicated time and revision at which a call runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
     pub index: u64,
@@ -42,7 +42,7 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
-/// What a client asks for.
+/// A write that a client requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     Put {
@@ -50,14 +50,15 @@ pub enum Operation {
         value: Bytes,
         lease: i64,
     },
-    /// `range_end` as the contract has it: none for the one key, empty for all from there on.
+    /// `range_end` follows the WIT interface: `None` for a single key, empty for all keys from
+    /// `key` on.
     Delete {
         key: Bytes,
         range_end: Option<Bytes>,
     },
 }
 
-/// What an entry did to one key.
+/// An entry's change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TouchedKey {
     pub key: Bytes,
@@ -65,14 +66,15 @@ pub struct TouchedKey {
     pub previous: Option<KeyValue>,
 }
 
-/// The machine's keys as of before the entry: only who knows the machine's requests can read them.
+/// Reads the state machine's keys as of before the entry. The caller implements it, because the
+/// runtime does not know the request format.
 pub trait Keys: Send {
-    /// The first keys from `start` on and before `end`, in order; of `start` alone without an end. Uses at most `fuel`,
-    /// and says how much of it.
+    /// Returns up to `limit` keys in `start..end` in order, or only `start` if `end` is `None`.
+    /// Uses at most `fuel`, and returns the amount used.
     ///
     /// # Errors
     ///
-    /// The machine's failure, which is the module's then, or this member's.
+    /// A fault of the state machine, which counts as the module's, or a local failure.
     fn range(
         &mut self,
         start: &[u8],
@@ -82,21 +84,21 @@ pub trait Keys: Send {
     ) -> Result<(Vec<KeyValue>, u64), CallError>;
 }
 
-/// What a module may reach in one entry.
+/// What a module may access in one entry.
 pub struct Access {
     pub prefixes: Arc<[Bytes]>,
     pub keys: Box<dyn Keys>,
-    /// The state before the entry, with the module's own rows: in `table`, behind `row_prefix`.
+    /// The state before the entry. The module's own rows are in `table`, under `row_prefix`.
     pub view: Arc<View>,
     pub table: TableId,
     pub row_prefix: Vec<u8>,
 }
 
-/// What a module wrote in one entry, none of which is in the state yet.
+/// A module's buffered writes in one entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Keys with their values and leases; those that were deleted with none.
+    /// Keys with their values and leases. `None` is a deletion.
     pub keys: BTreeMap<Bytes, Option<(Bytes, i64)>>,
-    /// Rows of its own.
+    /// The module's own rows.
     pub rows: BTreeMap<Bytes, Option<Bytes>>,
 }

@@ -1,6 +1,8 @@
-//! Measurements, printed: `cargo test --release -p host costs -- --ignored --nocapture --test-threads 1`.
+//! Microbenchmarks: `cargo test --release -p host runtime::tests::bench -- --ignored --nocapture
+//! --test-threads 1`.
 //!
-//! With INSTAR_COMPONENT=FILE they are those of the machine in that file, which a change of the guest alone makes in seconds.
+//! Set `INSTAR_COMPONENT=FILE` to measure the state machine in that file, which avoids rebuilding
+//! the host after a change to the guest.
 
 use std::time::{Duration, Instant};
 
@@ -54,7 +56,7 @@ fn component() -> Vec<u8> {
     file.map_or_else(|| BUILT_IN.to_vec(), |file| std::fs::read(file).expect("a component"))
 }
 
-/// The least and the middle of some repetitions.
+/// Formats the minimum and median duration of `work`.
 fn timed(repetitions: usize, mut work: impl FnMut()) -> String {
     let mut times: Vec<Duration> = (0..repetitions)
         .map(|_| {
@@ -69,7 +71,7 @@ fn timed(repetitions: usize, mut work: impl FnMut()) -> String {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn load() {
     println!("component: {} KiB", BUILT_IN.len() >> 10);
     let folder = tempfile::tempdir().expect("a folder");
@@ -82,7 +84,7 @@ fn load() {
     println!("load, cached   {}", timed(20, || drop(cached.load(BUILT_IN).expect("a machine"))));
 }
 
-/// The same figures for both kinds of machine, whose types have nothing in common but their methods.
+/// Runs the same measurements on the component and on the native build, whose types share no trait.
 macro_rules! measure {
     ($name:literal, $runtime:expr) => {{
         let runtime = $runtime;
@@ -120,13 +122,13 @@ macro_rules! measure {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn calls() {
     measure!("component", Runtime::new(None).expect("an engine"));
     measure!("linked   ", native::Runtime::new(None).expect("a runtime"));
 }
 
-/// Applies puts for some seconds, and nothing else: for a profiler.
+/// Only applies puts, for several seconds. For use with a profiler.
 fn apply_for_long(batch_entries: u64) {
     let machine = runtime().load(&component()).expect("a machine");
     let mut replica = Replica::new(&machine);
@@ -141,21 +143,22 @@ fn apply_for_long(batch_entries: u64) {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn batches_of_one() {
     apply_for_long(1);
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn batches_of_a_hundred() {
     apply_for_long(100);
 }
 
-/// What a step of a compaction holds up the apply thread for, by the rows that it looks at and their values; most are dead. And
-/// how long it takes at most to begin to bring to disk what was removed since the last time, as the apply thread does.
+/// Measures how long a compaction step blocks the apply thread, by row limit and value size, when
+/// most rows are dead. Also measures the longest time to start a background checkpoint of the
+/// deletions, as the apply thread does.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn compaction_steps() {
     const DURABLE_INTERVAL: Duration = Duration::from_millis(500);
     const DURABLE_REMOVALS: u64 = 1_000;
@@ -180,13 +183,13 @@ fn compaction_steps() {
             if let Some(Kind::CompactionStep(step)) = &mut step.kind {
                 step.row_limit = row_limit;
             }
-            // As the leader does before it proposes one.
+            // The leader does this before it proposes a step.
             replica.state.wait_for_disk().expect("a disk");
             let start = Instant::now();
             replica.apply(&[step.encode_to_vec()]);
             times.push(start.elapsed());
-            let is_much = replica.state.removed_rows() >= DURABLE_REMOVALS;
-            if is_much || persisted.elapsed() >= DURABLE_INTERVAL {
+            let many_removed = replica.state.removed_rows() >= DURABLE_REMOVALS;
+            if many_removed || persisted.elapsed() >= DURABLE_INTERVAL {
                 let start = Instant::now();
                 replica.state.persist_behind(|_| ()).expect("a disk");
                 disk = disk.max(start.elapsed());
@@ -195,9 +198,9 @@ fn compaction_steps() {
         }
         times.sort();
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
-        let [least, middle, most] = [0, times.len() / 2, times.len() - 1].map(|at| ms(times[at]));
+        let [min, median, max] = [0, times.len() / 2, times.len() - 1].map(|at| ms(times[at]));
         println!(
-            "{revisions:7} revisions of {value_bytes:7} bytes, steps of {row_limit:5} rows: {least:7.2} {middle:7.2} {most:7.2} ms; disk {:7.2} ms",
+            "{revisions:7} revisions of {value_bytes:7} bytes, steps of {row_limit:5} rows: {min:7.2} {median:7.2} {max:7.2} ms; disk {:7.2} ms",
             ms(disk)
         );
     }

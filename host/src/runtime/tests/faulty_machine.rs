@@ -1,5 +1,5 @@
-//! A machine that breaks the contract: the process survives, the entry is rejected, and nothing of it is left. None of
-//! it depends on batches.
+//! A state machine that violates its interface: the process survives, and the entry is rejected and
+//! leaves no writes, regardless of batching.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -8,8 +8,8 @@ use rand::{Rng, SeedableRng};
 use super::bench::put_of;
 use super::{Replica, hostile, runtime};
 
-/// Commands that break the contract or a limit, and what their rejection says.
-const OFFENCES: [(&[u8], &str); 20] = [
+/// Commands that violate the interface or a limit, with their rejection texts.
+const VIOLATIONS: [(&[u8], &str); 20] = [
     (b"l", "it did not end within its limit on computing"),
     (b"n", "it did not end within its limit on computing"),
     (b"M", "it asked for more memory than it may have"),
@@ -33,13 +33,13 @@ const OFFENCES: [(&[u8], &str); 20] = [
 ];
 
 #[test]
-fn an_offence_is_rejected_and_leaves_nothing_behind() {
-    for (offence, reason) in OFFENCES {
+fn violation_is_rejected_and_leaves_no_writes() {
+    for (violation, reason) in VIOLATIONS {
         let mut alone = Replica::new(hostile());
         alone.apply(&[b"pone"]);
         let before = alone.rows();
-        let outcome = alone.apply(&[offence]).remove(0);
-        let command = String::from_utf8_lossy(offence);
+        let outcome = alone.apply(&[violation]).remove(0);
+        let command = String::from_utf8_lossy(violation);
         let rejection = outcome.response.as_ref().expect_err("a rejection");
         assert_eq!(rejection.code, 13, "{command}");
         assert!(rejection.message.ends_with(reason), "{command}: {}", rejection.message);
@@ -47,18 +47,18 @@ fn an_offence_is_rejected_and_leaves_nothing_behind() {
         assert!(!outcome.task_pending, "{command}");
         assert_eq!(alone.rows(), before, "{command}");
 
-        // In the middle of a batch it is the same.
+        // The result is the same in the middle of a batch.
         let mut together = Replica::new(hostile());
-        let outcomes = together.apply(&[b"pone", offence, b"ptwo"]);
+        let outcomes = together.apply(&[b"pone", violation, b"ptwo"]);
         assert_eq!(outcomes[1], outcome, "{command}");
         assert_eq!(outcomes[2], alone.apply(&[b"ptwo"])[0], "{command}");
         assert_eq!(together.rows(), alone.rows(), "{command}");
     }
 }
 
-/// What is called by a pointer is in a table, which is as large as the component declares it.
+/// Indirectly called functions live in a table, which may not grow beyond its declared size.
 #[test]
-fn a_table_of_functions_that_would_grow_is_an_offence() {
+fn growing_the_function_table_faults() {
     let machine = runtime().load(&::hostile::kv("table")).expect("a machine");
     let outcome = Replica::new(&machine).apply(&[b"provoke"]).remove(0);
     let message = outcome.response.expect_err("a rejection").message;
@@ -66,7 +66,7 @@ fn a_table_of_functions_that_would_grow_is_an_offence() {
 }
 
 #[test]
-fn a_rejection_with_a_code_that_is_none_is_an_offence() {
+fn rejection_with_invalid_code_faults() {
     let mut replica = Replica::new(hostile());
     for code in [0, 17, 255] {
         let outcome = replica.apply(&[[b'c', code]]).remove(0);
@@ -78,7 +78,7 @@ fn a_rejection_with_a_code_that_is_none_is_an_offence() {
     assert_eq!((rejection.code, &*rejection.message), (5, "no"));
 }
 
-/// A command that writes a list of changes, whose values are at most text.
+/// Builds a command that writes a packed list of changes.
 fn changes(changes: &[(u32, &str, Option<&str>)]) -> Vec<u8> {
     let mut command = vec![b'a'];
     for (table, key, value) in changes {
@@ -92,7 +92,7 @@ fn changes(changes: &[(u32, &str, Option<&str>)]) -> Vec<u8> {
 }
 
 #[test]
-fn changes_that_come_in_a_list_are_made_in_its_order_or_not_at_all() {
+fn packed_changes_apply_in_order_and_atomically() {
     let mut replica = Replica::new(hostile());
     let list = [(1, "a", Some("1")), (1, "b", Some("")), (1, "a", None), (1, "a", Some("2"))];
     let whole = changes(&list);
@@ -106,23 +106,23 @@ fn changes_that_come_in_a_list_are_made_in_its_order_or_not_at_all() {
         let rejection = replica.apply(&[&whole[..length]]).remove(0).response.expect_err("none");
         assert!(rejection.message.ends_with("a list of changes that is none"), "{rejection:?}");
     }
-    for (offence, reason) in [
+    for (violation, reason) in [
         ((98, "k", Some("")), "it named table 98, which it does not declare"),
         ((1, "", None), "it named a row with an empty key"),
     ] {
-        let command = changes(&[(1, "c", Some("")), offence]);
-        let rejection = replica.apply(&[command]).remove(0).response.expect_err("an offence");
+        let command = changes(&[(1, "c", Some("")), violation]);
+        let rejection = replica.apply(&[command]).remove(0).response.expect_err("a violation");
         assert!(rejection.message.ends_with(reason), "{rejection:?}");
     }
     assert_eq!(replica.rows(), before);
 }
 
 #[test]
-fn what_an_entry_is_due_does_not_depend_on_those_before_it() {
+fn entry_budget_is_independent_of_earlier_entries() {
     let mut replica = Replica::new(hostile());
-    // Five megabytes each, which the machine never gives back: a shared instance is full after two.
+    // Each leaks 5 MB, so a shared instance is full after two.
     let hoard = vec![b"m\x05"; 9];
-    // More than a shared instance may compute, less than an entry may: 10 or more units a round.
+    // More fuel than the shared budget, less than the solo budget: at least 10 units per iteration.
     let long: &[u8] = b"f\x00\x00\x30";
     let (hoarded, computed) = (replica.apply(&hoard), replica.apply(&[long; 2]));
     for outcome in hoarded.iter().chain(&computed) {
@@ -131,12 +131,12 @@ fn what_an_entry_is_due_does_not_depend_on_those_before_it() {
 }
 
 #[test]
-fn how_entries_are_divided_into_batches_does_not_show() {
+fn batching_does_not_affect_outcomes() {
     let seed = rand::random();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut commands = Vec::new();
-    let cheap: Vec<_> = OFFENCES.iter().filter(|(it, _)| !b"lnMh".contains(&it[0])).collect();
+    let cheap: Vec<_> = VIOLATIONS.iter().filter(|(it, _)| !b"lnMh".contains(&it[0])).collect();
     for _ in 0..300 {
         let key = random.random_range(b'a'..=b'h');
         commands.push(match random.random_range(0..20) {
@@ -149,31 +149,35 @@ fn how_entries_are_divided_into_batches_does_not_show() {
             _ => cheap.choose(&mut random).expect("some").0.to_vec(),
         });
     }
-    let divided = |random: &mut StdRng, most: usize| {
+    let divided = |random: &mut StdRng, max_batch: usize| {
         let (mut replica, mut outcomes) = (Replica::new(hostile()), Vec::new());
         let mut rest = &commands[..];
         while !rest.is_empty() {
-            let (batch, after) = rest.split_at(random.random_range(1..=most.min(rest.len())));
+            let (batch, after) = rest.split_at(random.random_range(1..=max_batch.min(rest.len())));
             outcomes.extend(replica.apply(batch));
             rest = after;
         }
         (outcomes, replica.rows())
     };
     let one_by_one = divided(&mut random, 1);
-    for most in [3, 17, 300] {
-        assert!(divided(&mut random, most) == one_by_one, "batches of up to {most} differ");
+    for max_batch in [3, 17, 300] {
+        assert!(
+            divided(&mut random, max_batch) == one_by_one,
+            "batches of up to {max_batch} differ"
+        );
     }
 }
 
-/// Several entries are begun at once, and what fails among them is known only when the machine ends them.
+/// When several entries begin together, the host learns which one failed only when the guest ends
+/// them.
 #[test]
-fn an_offence_among_entries_that_began_together_is_of_one_of_them() {
+fn violation_in_a_group_fails_only_its_own_entry() {
     for mode in ["trap", "rejection", "event-foreign", "begin-early", "end-twice", "end-and-write"]
     {
         let machine = runtime().load(&::hostile::kv(mode)).expect("a machine");
         let put = |number: usize| match number {
             5 | 40 | 41 | 59 => put_of("provoke", 10),
-            // More than is begun at once.
+            // Larger than the limit on entries that begin at once.
             20 => put_of("large", 10_000),
             number => put_of(&format!("key/{}", number % 7), 100),
         };

@@ -1,5 +1,5 @@
-//! The KV machine as a component: it is what the model of etcd's rules is, what the same code is natively, and it does
-//! not depend on how entries are divided into batches.
+//! The KV component matches the reference model of etcd and the native build of the same code,
+//! regardless of batching.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::runtime::machine::native;
 use crate::runtime::machine::query::Querier;
 use crate::runtime::{self, Machine, Migrated, QueryError};
 
-/// The seed of a campaign, printed so that it can be repeated: `INSTAR_SEED`, or a new one.
+/// `INSTAR_SEED`, or a random seed. It is printed so that a run can be reproduced.
 fn seed() -> u64 {
     let given = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = given.unwrap_or_else(rand::random);
@@ -24,20 +24,22 @@ fn seed() -> u64 {
     seed
 }
 
-/// How many operations a campaign has: `INSTAR_OPERATIONS`, or `INSTAR_CAMPAIGN` times as many as are promised.
+/// The number of operations in a run: `INSTAR_OPERATIONS`, or the default multiplied by
+/// `INSTAR_CAMPAIGN`.
 fn operations() -> u64 {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let promised = 200_000 * number("INSTAR_CAMPAIGN").unwrap_or(1).max(1);
-    number("INSTAR_OPERATIONS").unwrap_or(promised)
+    let default = 200_000 * number("INSTAR_CAMPAIGN").unwrap_or(1).max(1);
+    number("INSTAR_OPERATIONS").unwrap_or(default)
 }
 
-/// In one of so many episodes the library takes part.
+/// One in this many episodes also runs the native build.
 const LINKED_EVERY: u64 = 10;
 
-/// All that was applied in an episode, and what came of it.
+/// The commands of an episode and their outcomes.
 type Log = Rc<RefCell<Vec<(Vec<u8>, runtime::Outcome)>>>;
 
-/// The component, and perhaps the linked library beside it: then both apply every command, and must agree.
+/// The component, optionally with the native build. If both are present, they apply every command
+/// and must agree.
 struct Component {
     replica: Replica<'static>,
     reader: Querier,
@@ -150,7 +152,7 @@ fn rejection(error: QueryError) -> Rejection {
 }
 
 #[test]
-fn the_component_is_the_model_and_the_library() {
+fn component_matches_model_and_native_build() {
     let new = |seed: u64| match seed.is_multiple_of(LINKED_EVERY) {
         true => Component::with_library(),
         false => Component::new(Log::default()),
@@ -161,20 +163,23 @@ fn the_component_is_the_model_and_the_library() {
 }
 
 #[test]
-fn batches_and_restarts_do_not_show() {
+fn batching_and_restarts_do_not_affect_outcomes() {
     let log = Log::default();
     let seed = seed();
     model::run(seed, 1_500, || Component::new(log.clone())).expect("no difference");
     let log = log.borrow();
     let mut random = StdRng::seed_from_u64(seed);
-    for most in [2, 30, 400] {
+    for max_batch in [2, 30, 400] {
         let mut replica = Replica::new(kv());
         let mut rest = &log[..];
         while !rest.is_empty() {
-            let (batch, after) = rest.split_at(random.random_range(1..=most.min(rest.len())));
+            let (batch, after) = rest.split_at(random.random_range(1..=max_batch.min(rest.len())));
             let commands: Vec<_> = batch.iter().map(|(command, _)| command).collect();
             let outcomes = replica.apply(&commands);
-            assert!(outcomes.iter().eq(batch.iter().map(|(_, outcome)| outcome)), "up to {most}");
+            assert!(
+                outcomes.iter().eq(batch.iter().map(|(_, outcome)| outcome)),
+                "up to {max_batch}"
+            );
             rest = after;
             if random.random_bool(0.05) {
                 replica.forget_derived();
@@ -184,14 +189,15 @@ fn batches_and_restarts_do_not_show() {
     }
 }
 
-/// How a history is taken by two machines: at which entries the new one takes over, is taken back, takes over again,
-/// and raises the schema, with a step of the migration behind every so many entries from there on.
-struct Course {
+/// An upgrade schedule. `switches` are the entries at which the new state machine is activated,
+/// rolled back, activated again, and raises the schema. After that, a migration step runs every
+/// `pace` entries.
+struct Schedule {
     switches: [usize; 4],
     pace: usize,
 }
 
-impl Course {
+impl Schedule {
     fn machine<'a>(&self, entry: usize, [old, locked, new]: [&'a Machine; 3]) -> &'a Machine {
         match self.switches.iter().filter(|switch| **switch <= entry).count() {
             0 | 2 => old,
@@ -200,8 +206,8 @@ impl Course {
         }
     }
 
-    /// Whether an entry begins a batch, whatever else does: it is behind an entry of the host's.
-    fn is_behind_barrier(&self, entry: usize) -> bool {
+    /// Whether an entry follows a host command, and so always starts a batch.
+    fn follows_barrier(&self, entry: usize) -> bool {
         self.switches.contains(&entry) || self.steps_before(entry)
     }
 
@@ -209,11 +215,11 @@ impl Course {
         entry > self.switches[3] && entry.is_multiple_of(self.pace)
     }
 
-    /// Takes a history in batches of up to so many entries.
-    fn take(
+    /// Applies `log` in batches of up to `max_batch` entries.
+    fn run(
         &self,
         log: &[Vec<u8>],
-        most: usize,
+        max_batch: usize,
         random: &mut StdRng,
     ) -> (Vec<runtime::Outcome>, Replica<'static>) {
         let next = runtime().load(::machines::KV_1_1).expect("a machine");
@@ -234,8 +240,8 @@ impl Course {
                     .expect("a commit");
             }
             let to =
-                (from + 1..log.len()).find(|at| self.is_behind_barrier(*at)).unwrap_or(log.len());
-            let to = to.min(from + random.random_range(1..=most));
+                (from + 1..log.len()).find(|at| self.follows_barrier(*at)).unwrap_or(log.len());
+            let to = to.min(from + random.random_range(1..=max_batch));
             let machine = self.machine(from, [kv(), &locked, &next]);
             outcomes.extend(replica.apply_with(machine, &log[from..to]));
             from = to;
@@ -247,10 +253,10 @@ impl Course {
     }
 }
 
-/// Wherever another machine takes over, goes, and changes the rows, clients are answered the same, and replicas, which
-/// divide the log into other batches, have the same rows.
+/// Upgrades, rollbacks and migrations at any point do not change responses, and replicas with
+/// different batches end up with the same rows.
 #[test]
-fn another_machine_and_its_schema_do_not_show() {
+fn upgrade_and_migration_do_not_affect_responses() {
     let log = Log::default();
     let seed = seed();
     model::run(seed, 1_500, || Component::new(log.clone())).expect("no difference");
@@ -259,11 +265,15 @@ fn another_machine_and_its_schema_do_not_show() {
     for pace in [1, 9] {
         let mut switches = [0; 4].map(|_: usize| random.random_range(1..commands.len() * 2 / 3));
         switches.sort_unstable();
-        let course = Course { switches, pace };
-        let (one_by_one, replica) = course.take(&commands, 1, &mut random);
-        let told = |outcome: &runtime::Outcome| runtime::Outcome { digest: 0, ..outcome.clone() };
-        assert!(one_by_one.iter().map(told).eq(expected.iter().map(told)), "{switches:?}");
-        let (in_batches, other) = course.take(&commands, 200, &mut random);
+        let schedule = Schedule { switches, pace };
+        let (one_by_one, replica) = schedule.run(&commands, 1, &mut random);
+        let without_digest =
+            |outcome: &runtime::Outcome| runtime::Outcome { digest: 0, ..outcome.clone() };
+        assert!(
+            one_by_one.iter().map(without_digest).eq(expected.iter().map(without_digest)),
+            "{switches:?}"
+        );
+        let (in_batches, other) = schedule.run(&commands, 200, &mut random);
         assert!(one_by_one == in_batches, "{switches:?}");
         assert_eq!(replica.rows(), other.rows());
         let counts = |replica: &Replica<'_>| replica.rows_of(guest_kv::tables::DIRECTORY);
@@ -281,26 +291,26 @@ fn durable_tables_are_etcds_buckets() {
     );
 }
 
-/// What an instance has seen of a state that is replaced, as by a snapshot, it must not take to the next one.
+/// An instance must not be reused after its state has been replaced, for example by a snapshot.
 #[test]
-fn an_instance_goes_on_only_with_the_state_that_it_left() {
+fn instance_is_reused_only_on_the_state_it_left() {
     let machine = runtime().load(runtime::BUILT_IN).expect("a machine");
     let (mut one, mut other) = (Replica::new(&machine), Replica::new(&machine));
     let put = put_of("key", 100);
-    // It is taken away, as a batch takes it.
-    let goes_on = |replica: &Replica<'_>| {
-        let applying = machine.applying(&replica.state.overlay()).expect("an instance");
+    // Takes the idle instance, as a batch would.
+    let is_reused = |replica: &Replica<'_>| {
+        let applying = machine.take_apply_instance(&replica.state.overlay()).expect("an instance");
         !applying.is_new()
     };
-    assert!(!goes_on(&one));
+    assert!(!is_reused(&one));
     one.apply(&[&put]);
-    assert!(!goes_on(&other), "it was with another state");
-    assert!(goes_on(&one));
-    assert!(!goes_on(&one), "it has gone");
+    assert!(!is_reused(&other), "the instance belongs to another state");
+    assert!(is_reused(&one));
+    assert!(!is_reused(&one), "the instance was already taken");
     one.apply(&[&put]);
     other.apply(&[&put]);
-    assert!(!goes_on(&one));
-    // Memory that it had to ask for it would keep.
+    assert!(!is_reused(&one));
+    // An instance whose memory has grown is not reused.
     other.apply(&[put_of("key", 1 << 20)]);
-    assert!(!goes_on(&other));
+    assert!(!is_reused(&other));
 }

@@ -1,4 +1,4 @@
-//! What becomes a machine, and what does not; and the cache of compiled ones.
+//! Component validation and the compilation cache.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::runtime::machine::imports::put_varint;
 use crate::runtime::machine::{Machine, Runtime};
 use crate::runtime::{BUILT_IN, RuntimeError};
 
-/// The hostile machine with one string of its bytes replaced by another of the same length.
+/// The faulty test component, with one string replaced by another of the same length.
 fn patched(from: &str, to: &str) -> Vec<u8> {
     assert_eq!(from.len(), to.len());
     let mut bytes = ::hostile::HOSTILE.to_vec();
@@ -29,7 +29,7 @@ fn refusal(component: &[u8]) -> RuntimeError {
 }
 
 #[test]
-fn the_built_in_machine_is_the_kv_machine() {
+fn built_in_machine_is_kv() {
     let machine = super::kv();
     assert_eq!(machine.description().name, "kv");
     let linked = guest_kv::describe();
@@ -39,7 +39,7 @@ fn the_built_in_machine_is_the_kv_machine() {
 }
 
 #[test]
-fn what_is_no_machine_is_refused_with_a_reason() {
+fn invalid_component_is_rejected_with_a_reason() {
     assert!(matches!(refusal(b"no component"), RuntimeError::Invalid(_)));
     let module = b"\0asm\x01\0\0\0";
     assert!(matches!(refusal(module), RuntimeError::Invalid(_)));
@@ -52,9 +52,9 @@ fn what_is_no_machine_is_refused_with_a_reason() {
     assert!(matches!(refusal(&cut), RuntimeError::Invalid(_)));
 }
 
-/// Clients were told in a dozen lines which bytes the engine had expected.
+/// Wasmtime's own error is a dozen lines long.
 #[test]
-fn what_is_no_component_is_refused_in_a_few_words() {
+fn non_component_gets_a_short_error() {
     for (component, reason) in [
         (&b"no component"[..], "it is no WebAssembly"),
         (b"", "it is no WebAssembly"),
@@ -68,7 +68,7 @@ fn what_is_no_component_is_refused_in_a_few_words() {
     }
 }
 
-/// A component with one core module, which has nothing but this section and is instantiated.
+/// A component that instantiates one core module, which consists of this section only.
 fn component_of(section: u8, content: &[u8]) -> Vec<u8> {
     let mut module = b"\0asm\x01\0\0\0".to_vec();
     module.push(section);
@@ -82,7 +82,7 @@ fn component_of(section: u8, content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_component_may_have_so_many_functions_and_so_large_a_table_of_them() {
+fn function_count_and_table_size_are_limited() {
     let functions = |count: u64| {
         let mut content = Vec::new();
         put_varint(&mut content, count);
@@ -94,7 +94,7 @@ fn a_component_may_have_so_many_functions_and_so_large_a_table_of_them() {
     assert!(matches!(refused, Err(RuntimeError::TooManyFunctions { .. })), "{refused:?}");
 
     let table = |elements: u64| {
-        // One table, of functions, with a size to begin with and none to end with.
+        // One function table, with a minimum size and no maximum.
         let mut content = vec![1, 0x70, 0];
         put_varint(&mut content, elements);
         refusal(&component_of(4, &content))
@@ -106,7 +106,7 @@ fn a_component_may_have_so_many_functions_and_so_large_a_table_of_them() {
 }
 
 #[test]
-fn a_component_may_import_the_contract_and_nothing_else() {
+fn unknown_imports_are_rejected() {
     let foreign = patched("instar:machine/log@2.0.0", "instar:machine/fly@2.0.0");
     match refusal(&foreign) {
         RuntimeError::Import { name } => assert_eq!(name, "instar:machine/fly@2.0.0"),
@@ -114,7 +114,7 @@ fn a_component_may_import_the_contract_and_nothing_else() {
     }
     let newer = patched("instar:machine/log@2.0.0", "instar:machine/log@3.0.0");
     match refusal(&newer) {
-        RuntimeError::Contract { found } => assert_eq!(found, "instar:machine@3.0.0"),
+        RuntimeError::UnsupportedVersion { found } => assert_eq!(found, "instar:machine@3.0.0"),
         other => panic!("{other}"),
     }
     let mixed = patched("instar:machine/log@2.0.0", "instar:machine/log@1.0.0");
@@ -122,21 +122,21 @@ fn a_component_may_import_the_contract_and_nothing_else() {
 }
 
 #[test]
-fn a_machine_of_the_contract_before_runs_and_has_no_figures() {
+fn wit_v1_machine_runs_without_metrics() {
     let before = runtime().load(::machines::OF_CONTRACT_1).expect("a machine");
     let today = super::kv();
     assert_eq!(before.description(), today.description());
     let replica = Replica::new(&before);
     let view = replica.view();
     assert_eq!(before.reader().figures(&view).expect("an answer"), []);
-    let told = today.reader().figures(&view).expect("an answer");
-    assert_eq!(told[0].name, "etcd_debugging_mvcc_keys_total");
+    let exported = today.reader().figures(&view).expect("an answer");
+    assert_eq!(exported[0].name, "etcd_debugging_mvcc_keys_total");
 }
 
-/// When the second version of the contract was new, `apply` returned the outcome of one entry. Members with such a machine in
-/// their data directories did not start any more with a host that knew only what `apply` is today.
+/// In early components of WIT version 2, `apply` returns the outcome of a single entry. Members
+/// that have one in their data directory must still start.
 #[test]
-fn a_machine_that_takes_one_entry_a_call_does_what_todays_does() {
+fn single_entry_apply_matches_batched_apply() {
     let before = runtime().load(::machines::ONE_ENTRY_A_CALL).expect("a machine");
     assert_eq!(before.description(), super::kv().description());
     let batch = [put(1), put(2), b"no request".to_vec(), put(1)];
@@ -147,11 +147,11 @@ fn a_machine_that_takes_one_entry_a_call_does_what_todays_does() {
 }
 
 #[test]
-fn compiled_machines_of_no_use_are_deleted() {
+fn sweep_deletes_unused_cache_files() {
     let folder = tempfile::tempdir().expect("a folder");
     let runtime = Runtime::with_budgets(Some(folder.path().to_owned()), Budgets::SMALL);
     let runtime = runtime.expect("an engine");
-    let [kept, given_up] =
+    let [kept, unused] =
         [::hostile::HOSTILE, BUILT_IN].map(|it| runtime.load(it).expect("a machine").digest());
     let of_another_engine = folder.path().join(format!("{}-engine-1.cwasm", "ab".repeat(32)));
     for name in [&of_another_engine, &folder.path().join("notes.txt")] {
@@ -165,11 +165,11 @@ fn compiled_machines_of_no_use_are_deleted() {
     let hex = |digest: [u8; 32]| digest.map(|byte| format!("{byte:02x}")).concat();
     assert_eq!(left.len(), 2, "{left:?}");
     assert!(left.iter().any(|name| name.starts_with(&hex(kept))), "{left:?}");
-    assert!(!left.iter().any(|name| name.starts_with(&hex(given_up))), "{left:?}");
+    assert!(!left.iter().any(|name| name.starts_with(&hex(unused))), "{left:?}");
 }
 
 #[test]
-fn a_cache_that_members_share_is_swept_by_none() {
+fn shared_cache_is_not_swept() {
     let folder = tempfile::tempdir().expect("a folder");
     let of_another_member = folder.path().join(format!("{}-engine-1.cwasm", "ab".repeat(32)));
     fs::write(&of_another_member, "of use to it").expect("a file");
@@ -179,37 +179,37 @@ fn a_cache_that_members_share_is_swept_by_none() {
 }
 
 #[test]
-fn a_compiled_machine_is_kept_and_a_damaged_one_compiled_anew() {
+fn cache_is_reused_and_corrupt_file_is_recompiled() {
     let folder = tempfile::tempdir().expect("a folder");
     let load = || -> Machine {
         let runtime = Runtime::with_budgets(Some(folder.path().join("machine")), Budgets::SMALL);
         runtime.expect("an engine").load(::hostile::HOSTILE).expect("a machine")
     };
-    let maintenance = |machine: Machine| {
+    let works = |machine: Machine| {
         assert!(Replica::new(&machine).apply(&[b"pkey"])[0].response.is_ok());
     };
-    maintenance(load());
+    works(load());
     let files: Vec<_> = fs::read_dir(folder.path().join("machine")).expect("a folder").collect();
-    assert_eq!(files.len(), 1, "one file, and nothing unfinished");
+    assert_eq!(files.len(), 1, "no temporary file is left");
     let path = files[0].as_ref().expect("a file").path();
     let good = fs::read(&path).expect("the file");
 
-    maintenance(load());
-    assert_eq!(fs::read(&path).expect("the file"), good, "it was used as it is");
+    works(load());
+    assert_eq!(fs::read(&path).expect("the file"), good, "the cached file was reused");
 
     let mut damaged = good.clone();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 0x20;
     let foreign = {
-        // Whole, but nothing that the engine wrote.
+        // A valid checksum, but not wasmtime's output.
         let artefact = b"something else";
         let digest = xxhash_rust::xxh3::xxh3_128(artefact).to_le_bytes();
         [&digest[..], artefact].concat()
     };
     for useless in [&damaged[..], &good[..middle], &good[..3], &[], &foreign] {
         fs::write(&path, useless).expect("a file");
-        maintenance(load());
+        works(load());
         let now = fs::read(&path).expect("the file");
-        assert_eq!(now.len(), good.len(), "it was compiled anew");
+        assert_eq!(now.len(), good.len(), "the component was recompiled");
     }
 }

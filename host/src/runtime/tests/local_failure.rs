@@ -1,4 +1,4 @@
-//! What fails on this member alone is never an answer.
+//! A local failure never becomes a response.
 
 use instar_config::limits::MACHINE_INSTANCES;
 use instar_storage::State;
@@ -8,9 +8,9 @@ use crate::runtime::machine::Runtime;
 use crate::runtime::{CallError, LocalFailure, QueryError};
 
 #[test]
-fn a_storage_that_fails_stops_applying() {
+fn storage_failure_stops_applying() {
     let directory = tempfile::tempdir().expect("a directory");
-    // It lacks the tables that the machine declares.
+    // The state lacks the tables that the state machine declares.
     let state = State::open(directory.path(), &instar_storage::files(), &[]).expect("a state");
     let entry = Replica::new(hostile()).entry(7, b"pkey");
     let failed = hostile().apply(state.overlay(), 0, &[entry]).err().expect("a failure");
@@ -22,7 +22,7 @@ fn a_storage_that_fails_stops_applying() {
 }
 
 #[test]
-fn a_lack_of_instances_stops_applying_and_passes() {
+fn exhausted_instance_pool_stops_applying_until_a_slot_is_free() {
     let runtime = Runtime::with_budgets(None, Budgets::SMALL).expect("an engine");
     let machine = runtime.load(::hostile::HOSTILE).expect("a machine");
     let mut replica = Replica::new(&machine);

@@ -1,4 +1,4 @@
-//! The runtime with machines of both kinds: the real one, and one that breaks the contract.
+//! Runtime tests, with the real KV state machine and a deliberately faulty one.
 
 mod bench;
 mod faulty_machine;
@@ -22,19 +22,19 @@ fn runtime() -> &'static Runtime {
     RUNTIME.get_or_init(|| Runtime::with_budgets(None, Budgets::SMALL).expect("an engine"))
 }
 
-/// The machine that breaks the contract.
+/// The state machine that violates its interface on request.
 fn hostile() -> &'static Machine {
     static MACHINE: OnceLock<Machine> = OnceLock::new();
     MACHINE.get_or_init(|| runtime().load(::hostile::HOSTILE).expect("a machine"))
 }
 
-/// The KV machine.
+/// The KV state machine.
 fn kv() -> &'static Machine {
     static MACHINE: OnceLock<Machine> = OnceLock::new();
     MACHINE.get_or_init(|| runtime().load(super::BUILT_IN).expect("a machine"))
 }
 
-/// A replica: a machine and its state, in a directory of its own.
+/// A state machine and its state, in a temporary directory.
 struct Replica<'a> {
     machine: &'a Machine,
     state: State,
@@ -64,7 +64,7 @@ impl<'a> Replica<'a> {
         self.apply_with(self.machine, commands)
     }
 
-    /// As `apply`, by another machine.
+    /// Like `apply`, with another state machine.
     fn apply_with(&mut self, machine: &Machine, commands: &[impl AsRef<[u8]>]) -> Vec<Outcome> {
         let entries: Vec<_> = commands
             .iter()
@@ -76,7 +76,7 @@ impl<'a> Replica<'a> {
         let overlay = self.state.overlay();
         let applied = machine.apply(overlay, self.revision, &entries).expect("no local failure");
         self.revision = applied.outcomes.last().map_or(self.revision, |outcome| outcome.revision);
-        // No other state is taken for this one.
+        // A random digest, so that no other state is mistaken for this one.
         let mark = AppliedState { digest: rand::random(), ..AppliedState::default() };
         self.state.commit(applied.overlay.into_writes(), mark).expect("a commit");
         machine.stand_by(applied.spent, &self.view());
@@ -87,7 +87,7 @@ impl<'a> Replica<'a> {
         Entry { index, time_ms: index / 3, command: command.to_vec().into() }
     }
 
-    /// Makes the derived tables, which must be empty.
+    /// Rebuilds the derived tables, which must be empty.
     fn rebuild(&mut self) -> Result<(), StepError> {
         let machine = self.machine;
         self.state.rebuild(|tables| machine.rebuild(tables))

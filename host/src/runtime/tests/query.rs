@@ -1,4 +1,4 @@
-//! Queries: what they see, what they may not do, and that they hold nothing afterwards.
+//! Queries: what they can see and do, and that they release their view.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ fn body(answer: Result<QueryResponse, QueryError>) -> Vec<u8> {
 }
 
 #[test]
-fn a_query_sees_its_view_and_no_other() {
+fn query_sees_only_its_view() {
     let mut replica = filled();
     let mut reader = hostile().reader();
     let old = replica.view();
@@ -29,25 +29,25 @@ fn a_query_sees_its_view_and_no_other() {
 }
 
 #[test]
-fn rows_reach_the_answer_as_protobuf_fields() {
+fn rows_are_appended_as_protobuf_fields() {
     let replica = filled();
     let mut reader = hostile().reader();
     let row = |number: u64| [&[0x82, 0x01, 8][..], &number.to_le_bytes()].concat();
     assert_eq!(body(reader.query(&replica.view(), b"rk3k1")), [row(3), row(1)].concat());
-    for offence in [&b"rk3k"[..], b"rk9", b"0k1", b"1k1"] {
-        let failed = reader.query(&replica.view(), offence);
-        assert!(matches!(failed, Err(QueryError::Failed(CallError::Fault(_)))), "{offence:?}");
+    for violation in [&b"rk3k"[..], b"rk9", b"0k1", b"1k1"] {
+        let failed = reader.query(&replica.view(), violation);
+        assert!(matches!(failed, Err(QueryError::Failed(CallError::Fault(_)))), "{violation:?}");
     }
 }
 
 #[test]
-fn a_page_has_no_more_rows_than_asked_for_and_says_whether_there_are_more() {
+fn scan_respects_limit_and_reports_more() {
     let replica = filled();
     let mut reader = hostile().reader();
     let mut keys = |limit: u8, reverse: u8| {
         let body = body(reader.query(&replica.view(), &[b's', limit, reverse]));
         let (more, rows) = body.split_last().expect("a byte");
-        // A row: the key's length, `k` and a digit, the value's length, eight bytes.
+        // Each row: key length, `k` and a digit, value length, eight bytes.
         let keys: Vec<_> = rows.chunks(4 + 2 + 4 + 8).map(|row| row[5] - b'0').collect();
         (keys, *more == 1)
     };
@@ -58,10 +58,10 @@ fn a_page_has_no_more_rows_than_asked_for_and_says_whether_there_are_more() {
 }
 
 #[test]
-fn a_reader_survives_every_failure_and_holds_no_view() {
+fn querier_survives_faults_and_releases_the_view() {
     let replica = filled();
     let mut reader = hostile().reader();
-    let offences: [(&[u8], &str); 6] = [
+    let violations: [(&[u8], &str); 6] = [
         (b"l", "it did not end within its limit on computing"),
         (b"a", "it did not end within its limit on computing"),
         (b"w", "it wrote to its tables in a call that only reads"),
@@ -71,21 +71,21 @@ fn a_reader_survives_every_failure_and_holds_no_view() {
     ];
     let view = replica.view();
     let holders = Arc::strong_count(&view);
-    for (offence, reason) in offences {
-        match reader.query(&view, offence) {
+    for (violation, reason) in violations {
+        match reader.query(&view, violation) {
             Err(QueryError::Failed(CallError::Fault(fault))) => {
-                assert_eq!(fault.to_string(), reason, "{offence:?}");
+                assert_eq!(fault.to_string(), reason, "{violation:?}");
             }
-            other => panic!("{offence:?}: {other:?}"),
+            other => panic!("{violation:?}: {other:?}"),
         }
-        assert_eq!(Arc::strong_count(&view), holders, "{offence:?}");
+        assert_eq!(Arc::strong_count(&view), holders, "{violation:?}");
         assert_eq!(body(reader.query(&view, b"gk1")), 1u64.to_le_bytes());
         assert_eq!(Arc::strong_count(&view), holders);
     }
 }
 
 #[test]
-fn what_a_rejected_query_appended_is_in_no_answer() {
+fn rejected_query_discards_partial_response() {
     let replica = filled();
     let mut reader = hostile().reader();
     assert!(matches!(reader.query(&replica.view(), b"x"), Err(QueryError::Rejected(_))));
@@ -93,20 +93,20 @@ fn what_a_rejected_query_appended_is_in_no_answer() {
 }
 
 #[test]
-fn admission_has_no_tables_and_no_codes_of_its_own() {
+fn admit_faults_on_table_access_and_invalid_codes() {
     let mut reader = hostile().reader();
     let admission = reader.admit(b"q", 1).expect("an admission");
     assert_eq!((admission.route, admission.heavy), (Route::Read, true));
     assert!(matches!(reader.admit(b"?", 1), Err(QueryError::Rejected(it)) if it.code == 3));
-    for offence in [b"w", b"!"] {
-        assert!(matches!(reader.admit(offence, 1), Err(QueryError::Failed(_))), "{offence:?}");
+    for violation in [b"w", b"!"] {
+        assert!(matches!(reader.admit(violation, 1), Err(QueryError::Failed(_))), "{violation:?}");
     }
-    // The operator's limit reaches the machine: without operations this one reads no table.
+    // The configured limit reaches the guest: with a limit of 0, this command reads no table.
     assert_eq!(reader.admit(b"w", 0).expect("an admission").route, Route::Write);
 }
 
 #[test]
-fn figures_are_those_that_metrics_can_be() {
+fn exported_metrics_are_validated() {
     let mut replica = filled();
     let mut reader = hostile().reader();
     let figures = reader.figures(&replica.view()).expect("an answer");
@@ -120,7 +120,7 @@ fn figures_are_those_that_metrics_can_be() {
 }
 
 #[test]
-fn a_task_is_whatever_the_machine_says() {
+fn next_task_is_passed_through() {
     let mut replica = filled();
     let mut reader = hostile().reader();
     assert_eq!(reader.next_task(&replica.view()).expect("an answer"), None);

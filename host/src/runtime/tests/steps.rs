@@ -1,4 +1,4 @@
-//! Work in steps: it ends, it writes only what it may, and it cannot go round in circles.
+//! Stepwise operations terminate, write only permitted tables, and cannot loop.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn fault(result: Result<(), StepError>) -> String {
 }
 
 #[test]
-fn derived_rows_are_made_from_durable_ones() {
+fn rebuild_derives_rows_from_durable_ones() {
     let commands: Vec<_> = (b'a'..=b'z').map(|letter| [b'p', letter, b'x']).collect();
     let commands: Vec<&[u8]> = commands.iter().map(|command| &command[..]).collect();
     let mut applied = Replica::new(hostile());
@@ -39,31 +39,31 @@ fn derived_rows_are_made_from_durable_ones() {
 }
 
 #[test]
-fn a_rebuild_writes_no_durable_row_and_ends() {
+fn rebuild_faults_on_durable_write_or_stuck_cursor() {
     let failed = unbuilt(&[b"psabotage"]).rebuild();
     assert_eq!(fault(failed), "it wrote a durable table while it rebuilt derived ones");
     let failed = unbuilt(&[b"pa", b"pb", b"pc", b"pd", b"pstandstill"]).rebuild();
     assert_eq!(fault(failed), "a step of its upkeep led back to where it began");
 }
 
-/// With the derived rows that are there it would have been found equal, whatever it makes.
+/// If it started from the existing derived rows, a rebuild that writes nothing would compare equal.
 #[test]
-fn a_rehearsed_rebuild_begins_without_derived_rows_and_is_compared_with_them() {
-    let rehearsed = |replica: &Replica<'_>| {
+fn rebuild_dry_run_starts_empty_and_compares_rows() {
+    let dry_run_of = |replica: &Replica<'_>| {
         hostile().rehearse_rebuild(&replica.state.overlay(), Duration::from_secs(10))
     };
     let mut replica = Replica::new(hostile());
     replica.apply(&[b"pa", b"pb", b"pc", b"pd", b"da"]);
-    rehearsed(&replica).expect("it makes the same rows");
+    dry_run_of(&replica).expect("it makes the same rows");
     replica.apply(&[b"psabotage"]);
-    let reason = rehearsed(&replica).expect_err("it writes a durable row").to_string();
+    let reason = dry_run_of(&replica).expect_err("it writes a durable row").to_string();
     assert!(reason.ends_with("it wrote a durable table while it rebuilt derived ones"), "{reason}");
-    let reason = rehearsed(&unbuilt(&[b"pa"])).expect_err("none are there").to_string();
+    let reason = dry_run_of(&unbuilt(&[b"pa"])).expect_err("none are there").to_string();
     assert!(reason.ends_with("`rebuild` makes other ones of table backwards"), "{reason}");
 }
 
 #[test]
-fn a_migration_from_an_unknown_schema_is_refused_in_the_machines_words() {
+fn migration_from_unknown_schema_returns_the_guest_error() {
     let mut replica = unbuilt(&[b"pa"]);
     let view = replica.view();
     let mut steps = 0;
@@ -79,7 +79,7 @@ fn a_migration_from_an_unknown_schema_is_refused_in_the_machines_words() {
 }
 
 #[test]
-fn a_step_of_a_migration_leaves_all_or_nothing() {
+fn migration_step_is_atomic() {
     let replica = unbuilt(&[b"pa"]);
     let view = replica.view();
     let step = |from, cursor: &[u8]| hostile().migrate_step(from, cursor, &view).expect("a step");
@@ -93,9 +93,9 @@ fn a_step_of_a_migration_leaves_all_or_nothing() {
     assert_eq!(migrated, Err("schema 7 is unknown".to_owned()));
 }
 
-/// Table 7, which `migrate` writes, and table 1, which entries do.
+/// `migrate` writes table 7, and entries write table 1.
 #[test]
-fn a_locked_table_can_be_read_and_not_written() {
+fn locked_table_is_read_only() {
     let mut replica = unbuilt(&[b"pa"]);
     let locked = hostile().with_locked(vec![7]);
     let (overlay, migrated) = locked.migrate_step(1, b"", &replica.view()).expect("a step");
@@ -113,23 +113,23 @@ fn a_locked_table_can_be_read_and_not_written() {
     assert!(reader.query(&replica.view(), b"gb").is_err());
 }
 
-/// The tables of the next machine are none of the state's yet, and are not afterwards.
+/// A dry run does not add the candidate's tables or rows to the state.
 #[test]
-fn a_rehearsal_leaves_nothing_behind() {
+fn dry_run_leaves_the_state_unchanged() {
     let mut replica = Replica::new(hostile());
     replica.apply(&[b"pa"]);
     let before = replica.rows();
-    let patience = Duration::from_secs(10);
-    let rehearsal = hostile().rehearse(1, replica.view(), patience).expect("a rehearsal");
-    assert_eq!((rehearsal.steps, rehearsal.is_whole), (2, true));
-    let refused = hostile().rehearse(7, replica.view(), patience);
+    let time_limit = Duration::from_secs(10);
+    let report = hostile().rehearse(1, replica.view(), time_limit).expect("a dry run");
+    assert_eq!((report.steps, report.is_whole), (2, true));
+    let refused = hostile().rehearse(7, replica.view(), time_limit);
     assert!(matches!(refused, Err(StepError::Refused(why)) if why == "schema 7 is unknown"));
     assert_eq!(replica.rows(), before);
 
     let replica = Replica::new(kv());
     let next = runtime().load(::machines::KV_1_1).expect("a machine");
-    let rehearsal = next.rehearse(1, replica.view(), patience).expect("a rehearsal");
-    assert_eq!((rehearsal.steps, rehearsal.is_whole), (1, true));
-    let cut_short = next.rehearse(1, replica.view(), Duration::ZERO).expect("a rehearsal");
+    let report = next.rehearse(1, replica.view(), time_limit).expect("a dry run");
+    assert_eq!((report.steps, report.is_whole), (1, true));
+    let cut_short = next.rehearse(1, replica.view(), Duration::ZERO).expect("a dry run");
     assert_eq!((cut_short.steps, cut_short.is_whole), (0, false));
 }

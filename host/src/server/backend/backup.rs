@@ -1,14 +1,14 @@
-//! A backup: the state as a database file of etcd's, so that etcd's own tools check and restore it, and nobody is locked
-//! in.
+//! Writes a backup as an etcd database file, which etcd's own tools can verify and restore.
 //!
-//! The tables that have the name of one of etcd's buckets are that bucket, row by row. Users and roles are rows of `meta` to
-//! the machine, and have buckets of their own in etcd (`auth_buckets`). What etcd's server itself adds (raft's position, the
-//! members, the versions) is added here. All other replicated state goes to buckets that etcd ignores (`extra_buckets`).
+//! A table named after an etcd bucket is copied to that bucket row by row. Users and roles are rows
+//! of `meta` in the state machine, but have their own buckets in etcd. Data that etcd's server adds
+//! (the Raft position, members and versions) is generated here. All other replicated state goes
+//! into buckets that etcd ignores (`extra_buckets`).
 //!
-//! The file is written in one pass from a view, with bounded
-//! memory, on a thread that may block; it has no name any more when the first byte is sent. It is a file, and not sent as
-//! it is made, because a slow client would hold the view: what is overwritten meanwhile could not be reused, and the
-//! state would grow for good. Where the disk has no room for both, the client is told to ask another member.
+//! The file is written in one pass over a view, with bounded memory, on a blocking thread, and is
+//! unlinked before the first byte is sent. It is not streamed directly, because a slow client would
+//! pin the view: overwritten pages could not be reused, and the state file would grow permanently.
+//! If the disk lacks space, the error tells the client to use another member.
 
 mod extra_buckets;
 
@@ -42,17 +42,17 @@ const BUCKETS: [&str; 10] = [
     "authRoles",
 ];
 
-/// Files are named by a number that no other one of this process has.
+/// Makes temporary file names unique within the process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
-/// Why there is no backup.
+/// Why a backup could not be written.
 #[derive(Debug, Error)]
 pub enum SnapshotError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error("cannot write the snapshot: {0}")]
     File(#[from] io::Error),
-    #[error("the state cannot be written as a database of etcd's: {0}")]
+    #[error("cannot write the state in etcd's database format: {0}")]
     Format(bolt::WriteError),
 }
 
@@ -65,10 +65,12 @@ impl From<bolt::WriteError> for SnapshotError {
     }
 }
 
-/// Rows of a bucket that are added to those of a table, or replace them.
+/// Generated rows of a bucket. They are merged with a table's rows, and replace those with the same
+/// key.
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Writes a view to a file in this directory. `first_machine` is the component that the cluster's log begins with, if known.
+/// Writes `view` to a temporary file in `directory`. `first_machine` is the component that the
+/// cluster's log starts with, if known.
 pub fn write_backup(
     view: &View,
     first_machine: Option<&[u8]>,
@@ -77,11 +79,11 @@ pub fn write_backup(
     let number = NEXT_FILE.fetch_add(1, Ordering::Relaxed);
     let path = directory.join(format!("client-{number}.tmp"));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    // It goes with its last user, even if the process dies.
+    // Unlinked, the file disappears when it is closed, even after a crash.
     fs::remove_file(&path)?;
-    check_room(&file, view.size_in_use_bytes())?;
+    check_free_space(&file, view.size_in_use_bytes())?;
     let added = added_rows(view)?;
-    let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, Sparing(file));
+    let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, SpaceCheckedFile(file));
     let mut writer = bolt::Writer::seeking(sink)?;
     for bucket in BUCKETS {
         writer.bucket(bucket.as_bytes())?;
@@ -98,17 +100,18 @@ pub fn write_backup(
     }
     extra_buckets::write(view, first_machine, &mut writer)?;
     let (layout, sink) = writer.finish_seeking()?;
-    let Sparing(mut file) = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let SpaceCheckedFile(mut file) = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
     file.rewind()?;
     Ok(SnapshotFile { file, size_bytes: layout.bytes() })
 }
 
-/// A file that takes no room that the server itself may need, whoever else writes at the same time.
-struct Sparing(File);
+/// A file that checks free space before every write, so that it never takes the space reserved for
+/// the server.
+struct SpaceCheckedFile(File);
 
-impl Write for Sparing {
+impl Write for SpaceCheckedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        check_room(&self.0, bytes.len() as u64)?;
+        check_free_space(&self.0, bytes.len() as u64)?;
         self.0.write(bytes)
     }
 
@@ -117,13 +120,13 @@ impl Write for Sparing {
     }
 }
 
-impl Seek for Sparing {
+impl Seek for SpaceCheckedFile {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
         self.0.seek(position)
     }
 }
 
-fn check_room(file: &File, bytes: u64) -> io::Result<()> {
+fn check_free_space(file: &File, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(file)?;
     let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free_bytes >= bytes.saturating_add(limits::CLIENT_SNAPSHOT_SPARED_BYTES) {
@@ -131,13 +134,13 @@ fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     }
     let free_mib = free_bytes >> 20;
     let reason = format!(
-        "the disk of this member's data directory has {free_mib} MiB left, which the member itself may need; \
-         make room there, or save the snapshot from another member"
+        "only {free_mib} MiB are free on the disk of this member's data directory, and the \
+         member needs a reserve; free some space, or save the snapshot from another member"
     );
     Err(io::Error::new(ErrorKind::StorageFull, reason))
 }
 
-/// The key that a row has in a bucket; none if it is not there.
+/// A row's key within `bucket`, or `None` if the row belongs elsewhere.
 fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
     if bucket != META && !AUTH_BUCKETS.contains(&bucket) {
         return Some(key);
@@ -148,7 +151,7 @@ fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
     }
 }
 
-/// Writes the rows of a table that are in this bucket, and those that are added.
+/// Writes the table's rows that belong in `bucket`, merged with `added`.
 fn write_table<W: Write + Seek>(
     view: &View,
     (table, bucket): (TableId, &str),
@@ -186,7 +189,7 @@ fn write_table<W: Write + Seek>(
     Ok(())
 }
 
-/// What etcd's server keeps beside the tables.
+/// The rows that etcd's server keeps in addition to the tables.
 fn added_rows(view: &View) -> Result<BTreeMap<&'static str, Rows>, SnapshotError> {
     let applied = view.mark().applied;
     let (index, term) = applied.map_or((0, 0), |applied| (applied.index, applied.term));
@@ -205,7 +208,7 @@ fn added_rows(view: &View) -> Result<BTreeMap<&'static str, Rows>, SnapshotError
     let removed = raft::removed_members(view.mark())?;
     let removed = removed.iter().map(|id| row(&format!("{id:x}"), b"removed")).collect();
     let cluster = Rows::from([row("clusterVersion", ETCD_CLUSTER_VERSION.as_bytes())]);
-    // A store that was never under authentication has these rows in etcd, too.
+    // etcd has these rows even if authentication was never enabled.
     let mut auth = Rows::from([row("authEnabled", &[0]), row("authRevision", &1u64.to_be_bytes())]);
     if let Some(table) = view.table_named(META) {
         for key in auth.keys().cloned().collect::<Vec<_>>() {
@@ -263,9 +266,8 @@ mod tests {
     use instar_storage::initial_log;
     use instar_storage::{AppliedState, State, TableKind, TableSpec, files};
 
-    /// The state has always known them, and the bucket was empty.
     #[test]
-    fn those_who_were_removed_are_told_of() {
+    fn backup_lists_removed_members() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
         let begun = initial_log(&cluster, 0);
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn users_and_roles_have_buckets_of_their_own() {
+    fn users_and_roles_go_to_their_own_buckets() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
         let membership = initial_log(&cluster, 0).membership;
@@ -316,7 +318,7 @@ mod tests {
             keys
         };
         let row = |key: &str, bytes| (key.to_owned(), bytes);
-        // Nobody has counted yet: etcd would be at 1.
+        // The auth revision was never written; etcd starts at 1.
         assert_eq!(keys("auth"), [row("authEnabled", 1), row("authRevision", 8)]);
         assert_eq!(keys("authRoles"), [row("r", 1)]);
         assert_eq!(keys("authUsers"), [row("a", 1), row("b", 1)]);
@@ -362,13 +364,13 @@ mod tests {
             .flat_map(|table| values(&table.bucket()).into_iter().map(|packed| (table.id, packed)));
         let expected = kept.map(|(table, key)| (table, pack(key, b"kept")));
         assert_eq!(rows.collect::<Vec<_>>(), expected);
-        assert_eq!(values("members").len(), 1, "etcd's bucket has the one member only");
+        assert_eq!(values("members").len(), 1, "etcd's bucket holds only the member");
     }
 
     #[test]
-    fn the_member_itself_keeps_room() {
+    fn backup_fails_without_enough_free_space() {
         let file = tempfile::tempfile().expect("a file");
-        let refused = check_room(&file, u64::MAX).expect_err("no disk is as large");
+        let refused = check_free_space(&file, u64::MAX).expect_err("no disk is that large");
         assert!(refused.kind() == ErrorKind::StorageFull, "{refused}");
         assert!(refused.to_string().contains("save the snapshot from another member"), "{refused}");
     }

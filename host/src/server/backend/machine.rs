@@ -1,4 +1,4 @@
-//! What operators ask of machines: bringing one into the state, waiting until everyone has it, and switching.
+//! Admin requests for state machines: upload, prepare, activate, roll back and finalise.
 
 pub(crate) mod standby;
 pub(crate) mod upgrade;
@@ -21,12 +21,12 @@ use crate::apply::{self, Handle, MachineDigest};
 use crate::node::kv_requests;
 use crate::runtime::{ComponentRegistry, Fault, Rejection};
 
-/// How often it is looked whether the voters are ready.
+/// The polling interval while waiting for voters to become ready.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// How long they may take: as long as a slow machine compiles.
+/// How long to wait for them: enough for a slow host to compile the component.
 pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// gRPC's codes.
+/// gRPC status codes.
 pub(crate) const INVALID_ARGUMENT: u32 = 3;
 pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
 pub(crate) const NOT_FOUND: u32 = 5;
@@ -41,7 +41,7 @@ pub(crate) fn broken(error: impl std::fmt::Display) -> RequestError {
     RequestError::Unavailable(error.to_string())
 }
 
-/// Serves one request. All are answered with how it stands afterwards.
+/// Serves one request. Every response lists the resulting state.
 pub async fn serve(
     shared: &Shared,
     shard: &Handle,
@@ -72,12 +72,12 @@ pub async fn serve(
         }
     }
     let mut machines = list(shared)?;
-    note_silent(shared, &mut machines).await;
+    mark_unreachable(shared, &mut machines).await;
     Ok(machines)
 }
 
-/// The active machine does not run where nobody answers.
-async fn note_silent(shared: &Shared, machines: &mut pb::Machines) {
+/// Marks the active state machine as not ready on voters that are unreachable.
+async fn mark_unreachable(shared: &Shared, machines: &mut pb::Machines) {
     let active = machines.components.iter_mut().find(|it| it.digest == machines.active);
     let Some(active) = active else { return };
     let answering =
@@ -102,7 +102,9 @@ async fn or_active(
 }
 
 pub(crate) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
-    bytes.try_into().map_err(|_| refuse(INVALID_ARGUMENT, "a machine's digest has 32 bytes"))
+    bytes
+        .try_into()
+        .map_err(|_| refuse(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
 }
 
 pub(crate) async fn propose(shard: &Handle, kind: Kind) -> Result<(), RequestError> {
@@ -110,8 +112,8 @@ pub(crate) async fn propose(shard: &Handle, kind: Kind) -> Result<(), RequestErr
     outcome.response.map(drop).map_err(RequestError::Rejected)
 }
 
-/// Checks and compiles the component here before any of it goes to the log. The active machine's component goes with the
-/// first, so that there is a way back.
+/// Validates and compiles the component locally before uploading it through the log. The active
+/// state machine's component is uploaded first if it is missing, so that rollback is possible.
 async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), RequestError> {
     let machines = shared.machines.clone();
     check(machines, component.clone()).await?;
@@ -132,7 +134,7 @@ async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(),
     }
 }
 
-/// Brings what is missing of a component into the state.
+/// Proposes the chunks of a component that are not in the state yet.
 pub(crate) async fn send(
     shared: &Shared,
     shard: &Handle,
@@ -145,7 +147,8 @@ pub(crate) async fn send(
     let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
     drop(view);
     if for_module && offset == component.len() {
-        // Its end is sent again, which makes it the one that came last: that one is activated.
+        // Resend the last chunk to make this the module's newest component, which is the one that
+        // gets activated.
         offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
     }
     while offset < component.len() {
@@ -163,7 +166,7 @@ pub(crate) async fn send(
     Ok(())
 }
 
-/// Waits until every voter has said that it is ready.
+/// Waits until every voter has reported that it is ready.
 async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestError> {
     let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
     loop {
@@ -173,7 +176,7 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
             let name = instar_storage::host_table::digest_name(&digest);
             return Err(refuse(
                 NOT_FOUND,
-                format!("{name} is not there, or not whole: put it first"),
+                format!("{name} is missing or not fully uploaded: put it first"),
             ));
         };
         check_successor(shared, &digest)?;
@@ -185,7 +188,8 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
         let Some(late) = component.voters.iter().find(|voter| !voter.ready) else { return Ok(()) };
         if tokio::time::Instant::now() >= deadline {
             let message = format!(
-                "member {:x} has not compiled the machine in time: see whether it runs, and prepare again",
+                "member {:x} has not compiled the machine in time: check that it is running, and \
+                 prepare again",
                 late.member_id
             );
             return Err(refuse(DEADLINE_EXCEEDED, message));
@@ -194,7 +198,7 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
     }
 }
 
-/// Refuses early what the activation would refuse.
+/// Rejects early a state machine that activation would reject.
 fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), RequestError> {
     let view = shared.views.latest();
     let slots = apply::slots(&*view).map_err(broken)?;
@@ -214,7 +218,7 @@ fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), Reques
 fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let view = shared.views.latest();
     let slots = apply::slots(&*view).map_err(broken)?;
-    // Before the first activation the slots name none, and its component need not be in the state.
+    // Before the first activation no slot is set, and the active component may not be in the state.
     let active = MachineDigest::try_from(&slots.active[..]);
     let active = active.unwrap_or_else(|_| shared.machines.active().digest());
     let mut blobs = apply::blobs(&*view).map_err(broken)?;
@@ -227,7 +231,7 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let mut components = Vec::new();
     for (digest, blob) in blobs.into_iter().filter(|(_, blob)| !blob.for_module) {
         let readiness = match digest == active {
-            true => running(shared, &view, &voters),
+            true => active_readiness(shared, &view, &voters),
             false => apply::readiness(&*view, &digest).map_err(broken)?,
         };
         let is_current = |ready: &log_pb::Ready| {
@@ -250,7 +254,8 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     })
 }
 
-/// A component as it is listed, with what the voters have said of it, and whether that holds for the rows as they are.
+/// The listing of one component, with each voter's readiness. `is_current` says whether a report is
+/// valid for the current schema.
 fn component(
     digest: &MachineDigest,
     blob: &log_pb::Blob,
@@ -261,10 +266,10 @@ fn component(
     let described = readiness.values().find(|ready| ready.refusal.is_empty()).cloned();
     let described = described.unwrap_or_default();
     let voter = |id: &u64| {
-        let told = readiness.get(id);
-        let refusal = told.map(|ready| ready.refusal.clone()).unwrap_or_default();
-        let ready = told.is_some_and(&is_current) && refusal.is_empty();
-        let rehearsal = told.and_then(|ready| ready.rehearsal).map(|it| pb::Rehearsal {
+        let report = readiness.get(id);
+        let refusal = report.map(|ready| ready.refusal.clone()).unwrap_or_default();
+        let ready = report.is_some_and(&is_current) && refusal.is_empty();
+        let rehearsal = report.and_then(|ready| ready.rehearsal).map(|it| pb::Rehearsal {
             steps: it.steps,
             took_us: it.took_us,
             longest_us: it.longest_us,
@@ -286,19 +291,23 @@ fn component(
     }
 }
 
-/// On which voters the active machine runs, if they run at all: whoever applies entries runs it, and who cannot has raised
-/// an alarm.
-fn running(shared: &Shared, view: &Arc<View>, voters: &[u64]) -> BTreeMap<u64, log_pb::Ready> {
-    // A machine that does not answer is listed all the same: it is the one to be replaced.
+/// The readiness of each voter for the active state machine. A voter that applies entries runs it;
+/// one that cannot has raised an alarm.
+fn active_readiness(
+    shared: &Shared,
+    view: &Arc<View>,
+    voters: &[u64],
+) -> BTreeMap<u64, log_pb::Ready> {
+    // List the state machine even if it fails this query: that is when it needs replacing.
     let answer = shared.machines.reader().query(view, &kv_requests::list_alarms());
     let alarms = answer.map(|answer| kv_requests::alarms(&answer.body)).unwrap_or_default();
     let machine = shared.machines.active();
     let description = machine.description();
     let ready = |member_id: u64| {
-        let is_hindered =
+        let is_out_of_service =
             alarms.iter().any(|it| it.member_id == member_id && it.kind != AlarmKind::NoSpace);
         let refusal =
-            if is_hindered { "it is out of service, and its status says why" } else { "" };
+            if is_out_of_service { "it is out of service, and its status says why" } else { "" };
         log_pb::Ready {
             member_id,
             refusal: refusal.to_owned(),

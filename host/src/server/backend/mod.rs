@@ -1,4 +1,4 @@
-//! What the API asks, answered by raft, the machine and the storage.
+//! Implements the API's [`Backend`] on top of the node, the state machine and storage.
 
 pub mod backup;
 pub(crate) mod machine;
@@ -45,32 +45,32 @@ use crate::watch::{History, HistoryError, Hub};
 use machine::{standby, upgrade};
 use query_pool::QueryPool;
 
-/// Of a store that was never written to, of which the machine has not said anything yet. etcd's.
+/// The revision of a store that has never been written to, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// What all coordinators have in common.
+/// State shared by the backends of all worker threads.
 #[derive(Clone)]
 pub struct Shared {
     pub node: Arc<Node>,
     pub views: Views,
     pub machines: Arc<runtime::ComponentRegistry>,
-    /// The data directory's.
+    /// The directory with the member's data files.
     pub files: PathBuf,
-    /// Where a client's snapshot lies while it is sent.
+    /// Holds a client's snapshot while it is sent.
     pub snapshot_directory: PathBuf,
     pub max_txn_ops: u32,
     pub request_timeout: Duration,
 }
 
-/// One client runtime's way to the rest of the server.
+/// The backend of one client worker thread.
 pub struct NodeBackend {
     pub shared: Shared,
     pub shard: Arc<Handle>,
-    /// A warm instance, used by this runtime's thread alone: the lock is never waited for.
+    /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
     pub reader: Mutex<ActiveQuerier>,
     pub query_pool: QueryPool,
     pub leases: LeaseClient,
-    /// How many snapshots may be written at the same time.
+    /// Limits the number of snapshots written concurrently.
     pub snapshots: Arc<Semaphore>,
     pub watches: Hub,
 }
@@ -80,18 +80,19 @@ impl NodeBackend {
         work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A member whose files cannot be read stops, or is out of service until it has repaired them.
+    /// Converts a query error. After a storage error the member stops, or goes out of service until
+    /// it is repaired.
     fn refused(&self, error: QueryError) -> RequestError {
         match error {
             QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
             QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
-                self.unreadable(&error)
+                self.storage_error(&error)
             }
             other => RequestError::Unavailable(other.to_string()),
         }
     }
 
-    fn unreadable(&self, error: &StorageError) -> RequestError {
+    fn storage_error(&self, error: &StorageError) -> RequestError {
         self.shared.node.progress.storage_failed(error);
         match error.is_damage() {
             true => RequestError::Unavailable(error.to_string()),
@@ -99,12 +100,13 @@ impl NodeBackend {
         }
     }
 
-    /// Refuses everything while this member is out of service.
+    /// Fails while this member is out of service.
     fn check_service(&self) -> Result<(), RequestError> {
         self.shared.node.progress.out_of_service().map_or(Ok(()), |why| Err(why.into()))
     }
 
-    /// The alarms as of this member's state, and its own if it is out of service: it cannot apply that one.
+    /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
+    /// that alarm.
     fn alarms(&self) -> Vec<Alarm> {
         let view = self.shared.views.latest();
         let query = kv_requests::list_alarms();
@@ -112,7 +114,7 @@ impl NodeBackend {
         let mut alarms = match answer.map_err(|error| self.refused(error)) {
             Ok(answer) => kv_requests::alarms(&answer.body),
             Err(error) => {
-                tracing::warn!(error = %error, "the alarms cannot be read");
+                tracing::warn!(error = %error, "cannot read the alarms");
                 Vec::new()
             }
         };
@@ -133,8 +135,9 @@ impl NodeBackend {
         let query = kv_requests::compaction_progress();
         let answer = self.with_reader(|reader| reader.query(&view, &query));
         let body = answer.map_err(|error| self.refused(error))?.body;
-        kv_requests::finished_compaction(&body)
-            .ok_or_else(|| RequestError::Unavailable("the machine knows no compactions".to_owned()))
+        kv_requests::finished_compaction(&body).ok_or_else(|| {
+            RequestError::Unavailable("the state machine does not support compaction".to_owned())
+        })
     }
 }
 
@@ -166,20 +169,20 @@ impl From<OutOfService> for RequestError {
     }
 }
 
-/// Counts a proposal as failed when it is dropped: also when the client has not waited for the answer, as in etcd.
-struct Unanswered;
+/// Counts a proposal as failed when dropped. As in etcd, that includes a client that stops waiting.
+struct FailedProposalGuard;
 
-impl Drop for Unanswered {
+impl Drop for FailedProposalGuard {
     fn drop(&mut self) {
         metrics().proposals_failed.inc();
     }
 }
 
-fn answered(answer: QueryResponse) -> ReadResponse {
+fn read_response(answer: QueryResponse) -> ReadResponse {
     ReadResponse { revision: answer.revision, body: answer.body, next: answer.next }
 }
 
-fn info(member: raft::MemberRecord) -> MemberInfo {
+fn member_info(member: raft::MemberRecord) -> MemberInfo {
     MemberInfo {
         id: member.id,
         name: member.name,
@@ -197,9 +200,9 @@ impl Backend for NodeBackend {
 
     async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
-        let unanswered = Unanswered;
+        let guard = FailedProposalGuard;
         let outcome = self.shard.propose(request).await?;
-        std::mem::forget(unanswered);
+        std::mem::forget(guard);
         match outcome.response {
             Ok(body) => Ok(WriteResponse { revision: outcome.revision, body }),
             Err(rejection) => Err(RequestError::Rejected(rejection)),
@@ -216,7 +219,7 @@ impl Backend for NodeBackend {
         };
         let answer = answer.map_err(|error| self.refused(error))?;
         apply::count_answered(&request, &answer.body);
-        Ok(answered(answer))
+        Ok(read_response(answer))
     }
 
     async fn read_index(&self) -> Result<(), RequestError> {
@@ -235,7 +238,7 @@ impl Backend for NodeBackend {
         Ok(self.leases.remaining(id).await?)
     }
 
-    /// The machine compacts in steps that the log carries: each of them may be the last.
+    /// Compaction proceeds in steps through the log, so check again after each applied entry.
     async fn compacted(&self, revision: i64) -> Result<(), RequestError> {
         loop {
             let applied_index = self.shared.node.progress.applied_index();
@@ -264,13 +267,13 @@ impl Backend for NodeBackend {
 
     async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
         self.check_service()?;
-        let turn = self.snapshots.clone().try_acquire_owned();
-        let turn = turn.map_err(|_| RequestError::TooManyRequests)?;
+        let permit = self.snapshots.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| RequestError::TooManyRequests)?;
         let view = self.shared.views.latest();
         let directory = self.shared.snapshot_directory.clone();
         let first_machine = self.shared.machines.first();
         let written = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             let _timer = metrics().maintenance.snapshot_seconds.start_timer();
             database_snapshot::write_backup(&view, first_machine.as_deref(), &directory)
         });
@@ -326,7 +329,7 @@ impl Backend for NodeBackend {
         let view = self.shared.views.latest();
         let figures = self.with_reader(|reader| reader.figures(&view));
         figures.map_err(|error| self.refused(error)).unwrap_or_else(|error| {
-            tracing::warn!(error = %error, "the machine's figures cannot be read");
+            tracing::warn!(error = %error, "cannot read the state machine's metrics");
             Vec::new()
         })
     }
@@ -335,7 +338,7 @@ impl Backend for NodeBackend {
         &self.watches
     }
 
-    /// The value at the revision before the event's.
+    /// The key's value at the revision before the event.
     fn previous(&self, event: &WatchEvent) -> Option<Bytes> {
         let range = RangeRequest {
             key: Bytes::copy_from_slice(event.key()),
@@ -343,7 +346,7 @@ impl Backend for NodeBackend {
             ..RangeRequest::default()
         };
         let etcd = InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() };
-        // Whoever watches the key was permitted to.
+        // The watcher's permission was checked when the watch was created.
         let request = apply::internal_request(kv::request::Kind::Etcd(etcd));
         let view = self.shared.views.latest();
         match self.with_reader(|reader| reader.query(&view, &request)) {
@@ -351,10 +354,10 @@ impl Backend for NodeBackend {
                 let response = RangeResponse::decode(answer.body).ok()?;
                 Some(response.kvs.into_iter().next()?.encode_to_vec().into())
             }
-            // It is compacted.
+            // The revision has been compacted.
             Err(QueryError::Rejected(_)) => None,
             Err(error) => {
-                tracing::warn!(%error, "an event goes out without the value before it");
+                tracing::warn!(%error, "cannot read the previous value; sending the watch event without it");
                 None
             }
         }
@@ -362,7 +365,7 @@ impl Backend for NodeBackend {
 
     fn is_authentication_on(&self) -> Result<bool, RequestError> {
         let view = self.shared.views.latest();
-        apply::is_authentication_enabled(&view).map_err(|error| self.unreadable(&error))
+        apply::is_authentication_enabled(&view).map_err(|error| self.storage_error(&error))
     }
 
     fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError> {
@@ -373,7 +376,7 @@ impl Backend for NodeBackend {
 
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
         let view = self.shared.views.latest();
-        apply::token_key(&*view).map_err(|error| self.unreadable(&error))
+        apply::token_key(&*view).map_err(|error| self.storage_error(&error))
     }
 
     async fn make_token_key(&self) -> Result<(), RequestError> {
@@ -388,14 +391,15 @@ impl Backend for NodeBackend {
 
     fn check_way_back(&self) -> Result<(), RequestError> {
         let view = self.shared.views.latest();
-        let slots = apply::slots(&*view).map_err(|error| self.unreadable(&error))?;
+        let slots = apply::slots(&*view).map_err(|error| self.storage_error(&error))?;
         let Ok(previous) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(()) };
         let is_known = apply::is_authentication_known(&*view, &previous);
-        if is_known.map_err(|error| self.unreadable(&error))? {
+        if is_known.map_err(|error| self.storage_error(&error))? {
             return Ok(());
         }
-        let message = "authentication cannot be turned on while the cluster can go back to a machine that knows none, and \
-                       would serve everybody: finalise the active one first (`instarctl machine finalise`)";
+        let message = "cannot enable authentication while the cluster can roll back to a machine that does not \
+         support it and would serve every client: finalise the active machine first (`instarctl \
+         machine finalise`)";
         Err(machine_service::refuse(machine_service::FAILED_PRECONDITION, message))
     }
 
@@ -405,7 +409,7 @@ impl Backend for NodeBackend {
     }
 
     fn members(&self) -> Vec<MemberInfo> {
-        self.shared.node.raft.members().into_iter().map(info).collect()
+        self.shared.node.raft.members().into_iter().map(member_info).collect()
     }
 
     async fn change_membership(
@@ -413,7 +417,7 @@ impl Backend for NodeBackend {
         change: MembershipChange,
     ) -> Result<Vec<MemberInfo>, RequestError> {
         match self.shared.node.raft.change_membership(change).await {
-            Ok(members) => Ok(members.into_iter().map(info).collect()),
+            Ok(members) => Ok(members.into_iter().map(member_info).collect()),
             Err(ChangeError::Refused(refused)) => Err(refused.into()),
             Err(ChangeError::Request(error)) => Err(error.into()),
         }
@@ -476,7 +480,7 @@ impl Backend for NodeBackend {
     }
 
     async fn run(self: Arc<Self>) {
-        // A task each: in one, all would be looked at whenever one of them is woken.
+        // Separate tasks, so that waking one does not poll the others.
         let (for_leases, for_watches) = (self.clone(), self.clone());
         tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
         tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));

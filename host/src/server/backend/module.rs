@@ -1,5 +1,4 @@
-//! What is asked of modules: bringing one into the state, activating it where all can run it, disabling, removing, and
-//! calls.
+//! Requests for modules: upload, activate, disable, remove and call.
 
 use bytes::Bytes;
 use instar_storage::component_digest;
@@ -16,7 +15,7 @@ use crate::apply::{self, Handle};
 use crate::raft::MemberRecord;
 use crate::runtime::{Fault, OUT_OF_FUEL, Rejection};
 
-/// Serves one request. All are answered with how it stands afterwards.
+/// Serves one request. Every response lists the resulting state.
 pub async fn serve(
     shared: &Shared,
     shard: &Handle,
@@ -43,7 +42,7 @@ pub async fn serve(
             };
             prepare(shared, &digest).await?;
             let prefixes = match grants.is_empty() {
-                true => on_record(shared, &name, &digest)?,
+                true => default_grants(shared, &name, &digest)?,
                 false => grants,
             };
             let activate =
@@ -54,16 +53,16 @@ pub async fn serve(
             propose(shard, Kind::DisableModule(log_pb::DisableModule { name })).await?;
         }
         ModuleRequest::Remove { name } => {
-            // One that was put just now has to be known by its name.
-            named(shared).await?;
+            // Wait until a component that was just uploaded has a name.
+            wait_named(shared).await?;
             propose(shard, Kind::RemoveModule(log_pb::RemoveModule { name: name.clone() })).await?;
-            removed(shared, &name).await?;
+            wait_removed(shared, &name).await?;
         }
     }
     list(shared)
 }
 
-/// Refuses a failure policy that the cluster's environment would not apply.
+/// Rejects a failure policy that the cluster's environment does not support.
 fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), RequestError> {
     let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
     if is_new && !upgrade::environment(shared)?.has_failure_policies() {
@@ -73,7 +72,7 @@ fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), Reques
     Ok(())
 }
 
-/// Runs a procedure.
+/// Calls a procedure.
 pub async fn call(
     shared: &Shared,
     shard: &Handle,
@@ -82,13 +81,14 @@ pub async fn call(
     let pb::CallModuleRequest { name, procedure, argument } = call;
     let call = log_pb::CallModule { name: name.clone(), procedure, argument };
     let outcome = shard.propose_for_host(Kind::CallModule(call)).await?;
-    let result = outcome.response.map_err(|refusal| advised(shared, &name, refusal))?;
+    let result = outcome.response.map_err(|refusal| with_advice(shared, &name, refusal))?;
     Ok(pb::CallModuleResponse { result, revision: outcome.revision as i64 })
 }
 
-/// Adds to a refusal what there is to do about a module that does not serve, or computes too long. The log's own answer says
-/// nothing of it: that is in the state's digest, so members of all versions have to say the same.
-fn advised(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestError {
+/// Appends advice to the rejection for a module that is inactive or ran out of fuel. The advice is
+/// not part of the applied result, because that is hashed into the state digest and must be
+/// identical across releases.
+fn with_advice(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestError {
     let slots = apply::module_slots(&*shared.views.latest()).unwrap_or_default();
     let is_put = |modules: pb::Modules| modules.components.iter().any(|it| it.name == name);
     if refusal.code == NOT_FOUND
@@ -96,19 +96,20 @@ fn advised(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestError 
         && list(shared).is_ok_and(is_put)
     {
         let advice =
-            format!("; this one was put, and `instarctl module activate {name}` lets it serve");
+            format!("; it is uploaded but not active: run `instarctl module activate {name}`");
         refusal.message.push_str(&advice);
     }
     if refusal.code == INTERNAL && refusal.message.ends_with(OUT_OF_FUEL) {
         refusal.message.push_str(
-            "; to read and write JSON is computing, too: take less at a time, or answer in parts",
+            "; parsing and writing JSON uses fuel too: process less per call, or return the \
+             result in parts",
         );
     }
     let is_refused = |slot: &&log_pb::ModuleSlot| slot.name == name && !slot.enabled;
     match slots.iter().find(is_refused).filter(|_| refusal.code == FAILED_PRECONDITION) {
         Some(slot) if slot.removing => refusal.message.push_str("; it is being removed"),
         Some(_) => {
-            let advice = format!("; `instarctl module activate {name}` lets it serve again");
+            let advice = format!("; run `instarctl module activate {name}` to enable it again");
             refusal.message.push_str(&advice);
         }
         None => {}
@@ -116,8 +117,8 @@ fn advised(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestError 
     RequestError::Rejected(refusal)
 }
 
-/// Waits until a name is free, if it is that of a module that is being removed.
-async fn removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
+/// If the module is being removed, waits until its name is free.
+async fn wait_removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
     let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
     loop {
         let slots = apply::module_slots(&*shared.views.latest()).map_err(broken)?;
@@ -126,8 +127,8 @@ async fn removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
         }
         if tokio::time::Instant::now() >= deadline {
             let message = format!(
-                "the module {name:?} is still being removed: it has many rows, and goes on by itself; \
-                 `instarctl module list` shows it until it is gone"
+                "the module {name:?} is still being removed: it has many rows, and removal \
+                 continues in the background; `instarctl module list` shows it until it is gone"
             );
             return Err(refuse(DEADLINE_EXCEEDED, message));
         }
@@ -135,8 +136,9 @@ async fn removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
     }
 }
 
-/// What a module is to be granted where nothing is said: what its component was put with, or else what it has.
-fn on_record(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Bytes>, RequestError> {
+/// The default grants for an activation: those uploaded with the component, or else the module's
+/// current ones.
+fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Bytes>, RequestError> {
     let view = shared.views.latest();
     let mut blobs = apply::blobs(&*view).map_err(broken)?;
     let put_with = blobs.remove(&digest_of(digest)?).map(|blob| blob.prefixes);
@@ -148,7 +150,8 @@ fn on_record(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Bytes>, 
     Ok(slot.map(|slot| slot.prefixes).unwrap_or_default())
 }
 
-/// Checks and compiles the component here before any of it goes to the log. Gives its digest.
+/// Validates and compiles the component locally, uploads it through the log, and returns its
+/// digest.
 async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
     let machines = shared.machines.clone();
     let compiled = component.clone();
@@ -159,22 +162,23 @@ async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<Bytes,
         Err(_) => return Err(RequestError::Stopped),
     };
     shard.read_index().await?;
-    // It would go with those that are there.
-    removed(shared, &module.description().name).await?;
+    // A removal in progress would delete the new component too.
+    wait_removed(shared, &module.description().name).await?;
     let digest = component_digest(&component);
     send(shared, shard, digest, &component, true).await?;
     Ok(Bytes::copy_from_slice(&digest))
 }
 
-/// The component of a name that came last.
+/// The most recently uploaded component with this name.
 async fn newest(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
-    let found = named(shared).await?.into_iter().rfind(|it| it.name == name);
-    let message = format!("there is no component of a module {name:?}: put one");
+    let found = wait_named(shared).await?.into_iter().rfind(|it| it.name == name);
+    let message = format!("no component has been uploaded for module {name:?}: put one first");
     found.map(|it| it.digest).ok_or_else(|| refuse(NOT_FOUND, message))
 }
 
-/// The components, once somebody has looked at all that are whole: before that they have no names.
-async fn named(shared: &Shared) -> Result<Vec<pb::ModuleComponent>, RequestError> {
+/// Lists the components once all fully uploaded ones have been compiled by a voter. Before that,
+/// they have no names.
+async fn wait_named(shared: &Shared) -> Result<Vec<pb::ModuleComponent>, RequestError> {
     let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
     loop {
         let components = list(shared)?.components;
@@ -188,7 +192,7 @@ async fn named(shared: &Shared) -> Result<Vec<pb::ModuleComponent>, RequestError
     }
 }
 
-/// Waits until every voter has said that it can run it.
+/// Waits until every voter has reported that it can run the module.
 async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
     let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
     loop {
@@ -196,7 +200,8 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
         let component = modules.components.iter().find(|it| it.digest == *digest);
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
             let name = instar_storage::host_table::digest_name(digest);
-            let message = format!("the module {name} is not there, or not whole: put it first");
+            let message =
+                format!("the module {name} is missing or not fully uploaded: put it first");
             return Err(refuse(NOT_FOUND, message));
         };
         if !component.refusal.is_empty() {
@@ -208,7 +213,7 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
         if tokio::time::Instant::now() >= deadline {
             let message = match late_voter(shared, digest)? {
                 Some(id) => format!(
-                    "member {id:x} has not compiled the module in time: see whether it runs"
+                    "member {id:x} has not compiled the module in time: check that it is running"
                 ),
                 None => "not all voters have compiled the module in time".to_owned(),
             };
@@ -218,7 +223,7 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
     }
 }
 
-/// A voter that has not yet said whether it can run a module.
+/// A voter that has not yet reported whether it can run the module.
 fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestError> {
     let readiness =
         apply::readiness(&*shared.views.latest(), &digest_of(digest)?).map_err(broken)?;
@@ -249,9 +254,9 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
         let members = shared.node.raft.members();
         let voters: Vec<u64> =
             members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-        let told = || voters.iter().filter_map(|id| readiness.get(id));
-        let ready: Vec<_> = told().filter(|ready| ready.refusal.is_empty()).collect();
-        let refused = told().find(|ready| !ready.refusal.is_empty());
+        let reports = || voters.iter().filter_map(|id| readiness.get(id));
+        let ready: Vec<_> = reports().filter(|ready| ready.refusal.is_empty()).collect();
+        let refused = reports().find(|ready| !ready.refusal.is_empty());
         components.push(pb::ModuleComponent {
             digest: Bytes::copy_from_slice(&digest),
             name: ready.first().map(|ready| ready.name.clone()).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! Threads for queries that may take long, so that a list of a million keys holds up no other client.
+//! A thread pool for heavy queries, so that listing a million keys blocks no other client.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,14 +20,14 @@ struct Job {
     answer: oneshot::Sender<Result<QueryResponse, QueryError>>,
 }
 
-/// A handle to the threads, which end when the last handle is gone.
+/// A handle to the pool. The threads exit when the last handle is dropped.
 #[derive(Clone)]
 pub struct QueryPool {
     jobs: mpsc::Sender<Job>,
 }
 
 impl QueryPool {
-    /// Starts `threads` threads, each with a warm instance of the machine.
+    /// Starts `threads` threads, each with a warm state machine instance.
     pub fn start(machines: &Arc<ComponentRegistry>, threads: usize) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>(limits::QUERY_POOL_JOBS);
         let queue = Arc::new(Mutex::new(queue));
@@ -41,7 +41,7 @@ impl QueryPool {
         Ok(Self { jobs })
     }
 
-    /// Runs a query on one of the threads. Refused when too many wait already.
+    /// Runs a query on the pool. Fails if the queue is full.
     pub async fn query(
         &self,
         view: Arc<View>,
@@ -63,15 +63,15 @@ impl QueryPool {
 fn work(mut reader: ActiveQuerier, queue: &Mutex<mpsc::Receiver<Job>>) {
     panics::contain();
     loop {
-        // Whoever holds the lock waits for the next job; the others wait for the lock.
+        // The thread that holds the lock waits for the next job; the others wait for the lock.
         let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
         let Some(Job { view, request, answer }) = job else { return };
         metrics().queued_queries.dec();
         if answer.is_closed() {
             continue;
         }
-        // A client that has gone away meanwhile no longer listens. Where the query panics, it learns of it by the channel that
-        // is gone.
+        // Sending fails if the client has disconnected. If the query panics, the caller sees the
+        // channel close.
         let query = || drop(answer.send(reader.query(&view, &request)));
         drop(catch_unwind(AssertUnwindSafe(query)));
     }

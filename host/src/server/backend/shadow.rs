@@ -1,4 +1,5 @@
-//! Rehearses a machine that is ready, on this member, for as long as an operator asked for and listens.
+//! Shadow runs: applies live entries to a prepared state machine on this member, and streams
+//! reports to the operator.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use super::machine::{
 use crate::api::RequestError;
 use crate::apply::{self, Handle, ShadowRun};
 
-/// How often it is told how it stands.
+/// The interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Begins a rehearsal. It ends when its time is over, or its receiver is dropped.
+/// Starts a shadow run. It ends after the requested duration, or when the receiver is dropped.
 pub async fn begin(
     shared: &Shared,
     shard: &Handle,
@@ -26,8 +27,8 @@ pub async fn begin(
     let digest = digest_of(&request.digest)?;
     let duration = Duration::from_millis(request.duration_ms);
     if duration.is_zero() || duration > limits::SHADOW_DURATION {
-        let most_s = limits::SHADOW_DURATION.as_secs();
-        let message = format!("a machine is rehearsed for 1 ms to {most_s} s");
+        let max_s = limits::SHADOW_DURATION.as_secs();
+        let message = format!("the duration of a shadow run must be between 1 ms and {max_s} s");
         return Err(refuse(INVALID_ARGUMENT, message));
     }
     shard.read_index().await?;
@@ -44,20 +45,20 @@ pub async fn begin(
     })?;
     let slots = apply::slots(&*view).map_err(broken)?;
     let machine = apply::as_activated(&slots, shared.machines.active().description(), &machine);
-    let rehearsal = shared.node.shadows.begin(machine, &view);
-    let rehearsal = rehearsal.map_err(|error| refuse(FAILED_PRECONDITION, error))?;
+    let run = shared.node.shadows.begin(machine, &view);
+    let run = run.map_err(|error| refuse(FAILED_PRECONDITION, error))?;
     let (sender, reports) = mpsc::channel(limits::SHADOW_REPORTS);
-    tokio::spawn(rehearse(rehearsal, duration, sender));
+    tokio::spawn(report_until_done(run, duration, sender));
     Ok(reports)
 }
 
-async fn rehearse(
-    rehearsal: ShadowRun,
+async fn report_until_done(
+    run: ShadowRun,
     duration: Duration,
     reports: mpsc::Sender<pb::ShadowReport>,
 ) {
     let deadline = Instant::now() + duration;
-    while !rehearsal.is_done() {
+    while !run.is_done() {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             break;
@@ -66,25 +67,24 @@ async fn rehearse(
             () = reports.closed() => return,
             () = sleep(left.min(REPORT_INTERVAL)) => {}
         }
-        // A client that reads slowly is told less often.
-        drop(reports.try_send(pb::ShadowReport { differences: Vec::new(), ..rehearsal.report() }));
+        // A slow client misses some progress reports.
+        drop(reports.try_send(pb::ShadowReport { differences: Vec::new(), ..run.report() }));
     }
-    rehearsal.close();
+    run.close();
     let drained = Instant::now() + limits::SHADOW_DRAIN;
-    while !rehearsal.is_done() && Instant::now() < drained {
+    while !run.is_done() && Instant::now() < drained {
         tokio::select! {
             () = reports.closed() => return,
             () = sleep(LOOK_INTERVAL) => {}
         }
     }
-    let mut report = rehearsal.report();
+    let mut report = run.report();
     report.finished = true;
-    if !rehearsal.is_done() {
+    if !run.is_done() {
         let seconds = limits::SHADOW_DRAIN.as_secs();
-        report.aborted = format!(
-            "the machine is still at work {seconds} s after the last entry that it was shown"
-        );
+        report.aborted =
+            format!("the machine is still running {seconds} s after it received its last entry");
     }
-    // Nobody waits for it any more if this fails.
+    // Sending fails only if the client has disconnected.
     drop(reports.send(report).await);
 }

@@ -1,8 +1,10 @@
-//! Runs a module for its own tests, outside of any cluster: `instarctl module test` starts this program so.
+//! Runs a module for its own tests, outside any cluster. `instarctl module test` starts the server
+//! binary in this mode.
 //!
-//! A test says in a line of JSON what a call is to see, and reads in another what came of it ([`wire`]). Each call has an
-//! instance and a state of its own, made of that line alone, so whatever the module keeps elsewhere is gone with it. All
-//! else is as in an entry: the engine, the limits, the keys, which the machine reads, and what that costs.
+//! A test sends one line of JSON with a call and the state that it sees, and reads one line with
+//! the result ([`wire`]). Each call gets a fresh instance and a state built from that line alone,
+//! so nothing carries over between calls. Everything else is as in a cluster: the engine, the
+//! limits, and key reads through the state machine with their fuel cost.
 
 mod wire;
 
@@ -26,66 +28,68 @@ use crate::runtime::{
     Telemetry, Written,
 };
 
-/// The machine's table of keys, which is etcd's bucket of that name.
+/// The state machine's key table, named after etcd's bucket.
 const KEYS: &str = "key";
 
-/// Why a module cannot be run for its tests any further.
+/// A fatal error of the module test engine.
 #[derive(Debug, Error)]
 pub enum ModuleTestError {
-    #[error("cannot read {path}: {error}; `instarctl module test` makes it")]
+    #[error("cannot read {path}: {error}; build it with `instarctl module test`")]
     File { path: String, error: io::Error },
     #[error(transparent)]
     Module(#[from] RuntimeError),
     #[error(
-        "the tests ask for what this program does not know: {0}; take the SDK and the programs from one release"
+        "unsupported request from the tests: {0}; use the SDK and the binaries of the same \
+         release"
     )]
     Request(#[from] serde_json::Error),
-    #[error("what the call is to see cannot be put in place: {0}")]
+    #[error("cannot set up the state for the call: {0}")]
     State(#[from] StepError),
     #[error(transparent)]
     Local(#[from] LocalFailure),
-    #[error("the tests cannot be talked to: {0}")]
-    Talk(#[from] io::Error),
+    #[error("cannot communicate with the tests: {0}")]
+    Io(#[from] io::Error),
 }
 
-/// Answers requests until there are no more. The first line that it writes is before any of them: the module's name, or why
-/// it cannot be run.
+/// Serves requests until end of input. The first line of output precedes all requests, and holds
+/// the module's name or the reason why it cannot run.
 ///
 /// # Errors
-/// It goes no further.
+///
+/// The module cannot be loaded, a request is invalid, or I/O fails.
 pub fn test_module(
     component: &Path,
     requests: impl BufRead,
     mut answers: impl Write,
 ) -> Result<(), ModuleTestError> {
-    let trial = Trial::new(component);
-    let name = trial.as_ref().map(Trial::name).map_err(ToString::to_string);
-    tell(&mut answers, &name)?;
-    let trial = trial?;
+    let harness = Harness::new(component);
+    let name = harness.as_ref().map(Harness::name).map_err(ToString::to_string);
+    write_line(&mut answers, &name)?;
+    let harness = harness?;
     for request in requests.lines() {
         let request = serde_json::from_str(&request?)?;
-        tell(&mut answers, &trial.run(request)?)?;
+        write_line(&mut answers, &harness.run(request)?)?;
     }
     Ok(())
 }
 
-fn tell(answers: &mut impl Write, answer: &impl Serialize) -> io::Result<()> {
+fn write_line(answers: &mut impl Write, answer: &impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_vec(answer)?;
     line.push(b'\n');
     answers.write_all(&line)?;
     answers.flush()
 }
 
-/// A module, and the machine that reads keys for it.
-struct Trial {
+/// A module, and the state machine that serves its key reads.
+struct Harness {
     machine: Machine,
     module: Module,
     journal: Arc<Telemetry>,
 }
 
-impl Trial {
-    /// What is compiled is kept beside the component: each program of tests starts a process of this one, and the machine
-    /// takes a second.
+impl Harness {
+    /// Compiled code is cached next to the component, because each test binary starts its own
+    /// process and compiling the state machine takes a second.
     fn new(component: &Path) -> Result<Self, ModuleTestError> {
         let runtime = Runtime::new(Some(component.with_extension("compiled")))?;
         let component = fs::read(component).map_err(|error| {
@@ -140,7 +144,7 @@ impl Trial {
         Ok(Answer { ended, log, fuel: MODULE_FUEL - fuel })
     }
 
-    /// A state with nothing in it but what a call is to see.
+    /// Builds a state that holds only the given keys and rows.
     fn state(
         &self,
         keys: Vec<wire::KeyValue>,
@@ -150,10 +154,11 @@ impl Trial {
         let mut state = State::open(Path::new(""), &in_memory(), &tables)?;
         let mut overlay = state.overlay();
         let table = state.view().table_named(KEYS).unwrap_or_default();
-        for (place, kv) in keys.into_iter().enumerate() {
-            // Keys of one revision have different places in it; which ones, no call can see.
-            let (revision, place) = (kv.mod_revision.to_be_bytes(), (place as u64).to_be_bytes());
-            let row_key = [&revision[..], b"_", &place].concat();
+        for (sub_revision, kv) in keys.into_iter().enumerate() {
+            // Keys of one revision need distinct sub-revisions. A module cannot observe them.
+            let (revision, sub_revision) =
+                (kv.mod_revision.to_be_bytes(), (sub_revision as u64).to_be_bytes());
+            let row_key = [&revision[..], b"_", &sub_revision].concat();
             overlay.put(table, &row_key, &proto::mvccpb::KeyValue::from(kv).encode_to_vec())?;
         }
         let prefix = row_prefix(self.name());
@@ -172,7 +177,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks a module one request after the other, and gives what it answers behind its name.
+    /// Sends the requests in order, and returns the responses without the initial name line.
     fn answers(component: &[u8], requests: &[Value]) -> Vec<Value> {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("module.wasm");
@@ -180,7 +185,7 @@ mod tests {
         let requests: Vec<String> = requests.iter().map(ToString::to_string).collect();
         let mut answers = Vec::new();
         let ended = test_module(&file, requests.join("\n").as_bytes(), &mut answers);
-        ended.expect("it ends with what it is asked");
+        ended.expect("all requests are served");
         let answers = String::from_utf8(answers).expect("text");
         answers.lines().skip(1).map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
@@ -201,10 +206,9 @@ mod tests {
         })
     }
 
-    /// The tests of a module ran in one process: what it kept in a `static` was there in the next call, and no call took too
-    /// long, or too much memory. On a cluster it was another module.
+    /// As in a cluster, a `static` does not survive a call, and fuel and memory are limited.
     #[test]
-    fn a_module_is_tested_by_the_rules_of_a_cluster() {
+    fn cluster_limits_and_isolation_apply() {
         let asked = ["remember", "remember", "half", "write-and-reject"];
         let ended = ["loop", "memory", "huge-answer", "panic"];
         let requests: Vec<Value> = asked.iter().chain(&ended).map(|it| call(it, "")).collect();
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tested_module_reads_the_keys_that_it_is_shown() {
+    fn module_reads_the_given_keys() {
         let take = call("take", r#"{"queue":"jobs","for_ms":1000}"#);
         let answers = answers(::modules::FENCED_QUEUE, &[take]);
         let taken = r#"{"id":"1","item":"a","token":7}"#;
@@ -235,13 +239,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_module_is_named_so() {
+    fn invalid_module_is_reported() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("module.wasm");
         fs::write(&file, "no module").expect("a file");
         let mut answers = Vec::new();
-        let error = test_module(&file, &b""[..], &mut answers).expect_err("it is no module");
-        let told: Result<String, String> = serde_json::from_slice(&answers).expect("JSON");
-        assert_eq!(told, Err(error.to_string()));
+        let error = test_module(&file, &b""[..], &mut answers).expect_err("an invalid module");
+        let reported: Result<String, String> = serde_json::from_slice(&answers).expect("JSON");
+        assert_eq!(reported, Err(error.to_string()));
     }
 }

@@ -1,24 +1,24 @@
-//! What the tests of a module ask, and what they are answered: JSON, a line each. Keys, values and rows are lists of
-//! numbers. `sdk/src/testing/engine.rs` is the other end.
+//! The module test protocol: one line of JSON per request and response. Byte strings are arrays of
+//! numbers. The other end is `sdk/src/testing/engine.rs`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::{self, Rejection, TouchedKey, Written};
 
-/// What to run, and all that it is to see.
+/// The call to run, and all the state that it sees.
 #[derive(Deserialize)]
 pub struct Request {
     pub export: Export,
     pub moment: Moment,
-    /// The prefixes that the module is granted.
+    /// The key prefixes granted to the module.
     pub grants: Vec<Vec<u8>>,
     pub keys: Vec<KeyValue>,
-    /// The module's own.
+    /// The module's own rows.
     pub rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// An export, and what it is called with.
+/// An export and its arguments.
 #[derive(Deserialize)]
 pub enum Export {
     Call(String, Vec<u8>),
@@ -56,20 +56,20 @@ pub struct Event {
     previous: Option<KeyValue>,
 }
 
-/// What came of a call.
+/// The result of a call.
 #[derive(Serialize)]
 pub struct Answer {
-    /// Or why the host ended it.
+    /// The error is the fault that aborted the call.
     pub ended: Result<Done, String>,
     pub log: Vec<String>,
     pub fuel: u64,
 }
 
-/// What a call answered and wrote. A refusal is its code and its message; what was deleted has no value.
+/// A call's response and writes. A rejection is its code and message. A deletion has no value.
 #[derive(Serialize)]
 pub struct Done {
     answer: Result<Vec<u8>, (u32, String)>,
-    /// With their leases.
+    /// Values with their leases.
     keys: Vec<(Vec<u8>, Option<(Vec<u8>, i64)>)>,
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
@@ -104,7 +104,7 @@ impl From<KeyValue> for runtime::KeyValue {
     }
 }
 
-/// As the machine stores it.
+/// The form that the state machine stores.
 impl From<KeyValue> for proto::mvccpb::KeyValue {
     fn from(kv: KeyValue) -> Self {
         Self {

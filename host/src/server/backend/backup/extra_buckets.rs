@@ -14,7 +14,8 @@ use proto::instar::log::Slots;
 use super::SnapshotError;
 use crate::apply;
 
-/// Writes the extra buckets of a view. `first_machine` is the component that the cluster's log begins with.
+/// Writes the extra buckets of a view. `first_machine` is the component that the cluster's log
+/// starts with.
 pub(crate) fn write<W: Write + Seek>(
     view: &View,
     first_machine: Option<&[u8]>,
@@ -36,7 +37,7 @@ pub(crate) fn write<W: Write + Seek>(
     });
     let manifest = Manifest {
         format: FORMAT,
-        // A store that was never written to is at 1.
+        // A store that has never been written to is at revision 1.
         revision: view.mark().revision.max(1),
         index: view.mark().applied_index(),
         time_ms: view.mark().time_ms,

@@ -1,11 +1,11 @@
-//! Finds the machines that are asked about permissions although they are not active (`raft::Standby`).
+//! Finds the inactive state machines that are consulted for permission checks ([`Standby`]).
 
 use super::{FAILED_PRECONDITION, Shared, broken, check_successor, digest_of, refuse};
 use crate::api::RequestError;
 use crate::apply::{self, MachineDigest, Standby};
 use crate::runtime::Machine;
 
-/// The machine that a rollback would make active, as of this member's state.
+/// The state machine that a rollback would activate, according to this member's state.
 pub async fn previous(shared: &Shared) -> Result<Option<Standby>, RequestError> {
     let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
     let Ok(digest) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(None) };
@@ -13,7 +13,8 @@ pub async fn previous(shared: &Shared) -> Result<Option<Standby>, RequestError> 
     Ok(machine.map(|machine| Standby { machine, views: shared.views.clone() }))
 }
 
-/// A machine that is to be activated. None if it is missing or knows no users: the log refuses both, and says why.
+/// The state machine about to be activated. `None` if it is missing or does not support
+/// authentication: applying the command rejects both cases with a reason.
 pub async fn candidate(shared: &Shared, digest: &[u8]) -> Result<Option<Standby>, RequestError> {
     let digest = digest_of(digest)?;
     check_successor(shared, &digest)?;
@@ -22,7 +23,8 @@ pub async fn candidate(shared: &Shared, digest: &[u8]) -> Result<Option<Standby>
     Ok(knows_users.then(|| Standby { machine, views: shared.views.clone() }))
 }
 
-/// A member that has just started may have to compile it first. None if the state lacks the component.
+/// Returns a state machine, compiling it first if this member has just started. `None` if the state
+/// lacks the component.
 async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machine>, RequestError> {
     if let Some(machine) = shared.machines.compiled(&digest) {
         return Ok(Some(machine));

@@ -1,4 +1,5 @@
-//! Requests that depend on what all members run: the status of an upgrade, its finalisation, and the right to upload code.
+//! Requests that depend on all members: upgrade status, finalising an upgrade, and permission to
+//! upload code.
 
 use instar_config::Environment;
 use proto::instar::log::host_command::Kind;
@@ -8,10 +9,10 @@ use super::{FAILED_PRECONDITION, Shared, broken, propose, refuse};
 use crate::api::RequestError;
 use crate::apply::{self, Handle};
 
-/// gRPC's code.
+/// gRPC status code.
 const PERMISSION_DENIED: u32 = 7;
 
-/// The cluster's environment, as of this member's state.
+/// The cluster's environment, according to this member's state.
 pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
     Ok(apply::environment_of(&apply::slots(&*shared.views.latest()).map_err(broken)?))
 }
@@ -29,14 +30,14 @@ pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> 
     })
 }
 
-/// Moves the cluster to the newest environment, unless a member would be left behind.
+/// Moves the cluster to the newest environment, unless a member cannot follow.
 pub async fn finalise(shared: &Shared, shard: &Handle) -> Result<pb::UpgradeStatus, RequestError> {
     let before = status(shared).await?;
     if before.finalised {
         return Ok(before);
     }
-    let hindered = before.members.iter().filter(|member| !member.obstacle.is_empty());
-    let obstacles: Vec<String> = hindered
+    let blocked = before.members.iter().filter(|member| !member.obstacle.is_empty());
+    let obstacles: Vec<String> = blocked
         .map(|member| format!("member {} {}", proto::member_label(member), member.obstacle))
         .collect();
     if !obstacles.is_empty() {
@@ -46,15 +47,15 @@ pub async fn finalise(shared: &Shared, shard: &Handle) -> Result<pb::UpgradeStat
     let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
     let settle = apply::settle_command(&slots, Environment::NEWEST);
     let proposed = propose(shard, Kind::Settle(settle)).await;
-    // Another operator may have been faster, which is as good.
+    // A failed proposal is fine if another operator finalised first.
     if environment(shared)? != Environment::NEWEST {
         proposed?;
     }
     status(shared).await
 }
 
-/// Refuses new code on a member that accepts it only because it listens on loopback, if another member denies it: the code would
-/// run there too.
+/// Rejects an upload if this member allows it only because it listens on loopback, and another
+/// member denies uploads. The code would run on that member too.
 pub async fn check_upload(shared: &Shared) -> Result<(), RequestError> {
     let upgrade = &shared.node.upgrade;
     if upgrade.uploads() != pb::Uploads::Loopback || !environment(shared)?.shares_upload_denial() {
