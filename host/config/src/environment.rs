@@ -1,15 +1,16 @@
 //! Execution environments: the versions of everything that decides the result of applying an entry.
 //!
-//! An environment covers the engine and its settings, fuel costs, limits, the host's own commands, what the digest hashes, and
-//! the formats that members write. The replicated state names the one that the cluster runs in (`raft/environment`).
+//! An environment covers the engine and its settings, fuel costs, limits, the host's own commands,
+//! the inputs of the digest, and the formats that members write. The replicated state names the
+//! cluster's environment (`apply/machine/environment.rs` in the server).
 //!
 //! - A released environment never changes. New behaviour gets a new variant, and a method here that callers test.
 //! - A release supports the environment of the release before it, so that members can be upgraded one at a time.
 
 use std::fmt;
 
-/// The CPU architecture of this binary. The sizes of stack frames depend on it, and so does the depth at which a guest overflows
-/// its stack.
+/// The CPU architecture of this binary. It determines the size of stack frames, and therefore the
+/// depth at which a guest overflows its stack.
 pub const ARCHITECTURE: &str = std::env::consts::ARCH;
 
 /// An execution environment that this binary supports. Later ones compare greater.
@@ -20,9 +21,9 @@ pub enum Environment {
 }
 
 impl Environment {
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     pub const ALL: [Self; 2] = [Self::V3, Self::V4];
-    /// Also that of a state that names none.
+    /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
 
@@ -39,7 +40,7 @@ impl Environment {
         Self::ALL.iter().map(ToString::to_string).collect()
     }
 
-    /// None if this binary does not support it.
+    /// Returns `None` if this binary does not support the environment.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|environment| environment.name() == name)
     }
@@ -87,7 +88,8 @@ pub enum Unsupported {
     Architecture(String),
 }
 
-/// Both are empty as long as the cluster has not settled them.
+/// Checks that this binary can run a cluster's state. An empty string means that the cluster has
+/// not recorded a value yet.
 pub fn check_support(environment: &str, architecture: &str) -> Result<(), Unsupported> {
     if !environment.is_empty() && Environment::parse(environment).is_none() {
         return Err(Unsupported::Environment(environment.to_owned()));

@@ -1,4 +1,4 @@
-//! What every part of the server needs: its settings, limits, execution environments and log.
+//! The server's settings, limits, execution environments and logging.
 //!
 //! The crate performs no network I/O and depends on no other part of the server.
 

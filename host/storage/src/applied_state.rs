@@ -1,30 +1,31 @@
-//! What changes together with the tables.
+//! The applied state (etcd: consistent index), which is committed atomically with the tables.
 
 use bytes::Bytes;
 
-/// The id of an applied log entry.
+/// The ID of an applied log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppliedId {
     pub term: u64,
-    /// The member that led when the entry was made.
+    /// The member that was leader when the entry was proposed.
     pub leader_id: u64,
     pub index: u64,
 }
 
-/// Where the state stands. It is written in the transaction of the rows that it speaks of.
+/// The position of the state in the log. It is written in the same transaction as the rows that it
+/// describes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppliedState {
-    /// The last entry applied; none in a new state.
+    /// The last applied entry; `None` in a new state.
     pub applied: Option<AppliedId>,
-    /// The membership as of that entry; opaque here, raft encodes it.
+    /// The membership as of that entry. Opaque here: the Raft layer encodes it.
     pub membership: Bytes,
     /// Replicated time of that entry, in milliseconds.
     pub time_ms: u64,
-    /// The machine's revision after that entry.
+    /// The state machine's revision after that entry.
     pub revision: u64,
     /// XXH3-128 chained over every entry's writes, response and events.
     pub digest: u128,
-    /// SHA-256 of the machine that applied that entry.
+    /// SHA-256 of the state machine that applied that entry.
     pub machine: [u8; 32],
 }
 
@@ -32,12 +33,12 @@ const VERSION: u8 = 1;
 const FIXED_BYTES: usize = 1 + 1 + 24 + 8 + 8 + 16 + 32;
 
 impl AppliedState {
-    /// The index of the last entry applied; 0 in a new state.
+    /// The index of the last applied entry; 0 in a new state.
     pub fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |applied| applied.index)
     }
 
-    /// The form on disk: `docs/on-disk-format.md`.
+    /// Encodes the on-disk form, which `docs/on-disk-format.md` describes.
     pub fn encode(&self) -> Vec<u8> {
         let applied = self.applied.unwrap_or(AppliedId { term: 0, leader_id: 0, index: 0 });
         let mut out = Vec::with_capacity(FIXED_BYTES + self.membership.len());
@@ -53,7 +54,7 @@ impl AppliedState {
         out
     }
 
-    /// None if the bytes are no mark of a version that this program knows.
+    /// Returns `None` if the bytes are malformed or of an unknown version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (fixed, membership) = bytes.split_at_checked(FIXED_BYTES)?;
         let number = |at: usize| fixed.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn survives_encoding() {
+    fn encoding_round_trips() {
         let mark = AppliedState {
             applied: Some(AppliedId { term: 3, leader_id: u64::MAX, index: 77 }),
             membership: Bytes::from_static(b"members"),

@@ -1,8 +1,8 @@
-//! Which durable tables a state has, as its own file tells: machines that come while it runs bring some that nobody
-//! knew of when it was opened.
+//! The list of durable tables that is recorded in the state file.
 //!
-//! A table is never given up, and its number never gets another name. As long as there are no others than whoever opens
-//! the file asks for, it tells of none.
+//! A state machine that is activated at run time can add tables that the next caller of
+//! `State::open` does not know. A table is never dropped, and its ID is never reused for another
+//! name. The list is not recorded while the file has only the tables that it was opened with.
 
 use instar_config::limits;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
@@ -13,7 +13,7 @@ use crate::tables::{TableId, TableKind, TableSpec};
 
 const TABLES: &str = "tables";
 
-/// Makes the durable tables that are not there yet, and says how many rows they all have.
+/// Creates the missing durable tables. Returns the total row count of all durable tables.
 pub(super) fn create(
     transaction: &WriteTransaction,
     specs: &[TableSpec],
@@ -27,7 +27,7 @@ pub(super) fn create(
     Ok(rows)
 }
 
-/// As `create`, and notes all of them in the file.
+/// Like `create`, and records the table list in the file.
 pub(super) fn record(
     transaction: &WriteTransaction,
     specs: &[TableSpec],
@@ -38,14 +38,14 @@ pub(super) fn record(
     Ok(())
 }
 
-/// The durable tables that are noted in the file.
+/// The durable tables that are recorded in the file.
 pub(super) fn recorded(meta: &Table<'_, &str, &[u8]>) -> Result<Vec<TableSpec>, StorageError> {
     let row = meta.get(TABLES).map_err(failed)?.map(|row| row.value().to_vec());
     let decoded = decode(&row.unwrap_or_default());
-    decoded.ok_or_else(|| StorageError::corrupt(FILE, "its list of tables is none"))
+    decoded.ok_or_else(|| StorageError::corrupt(FILE, "its table list is malformed"))
 }
 
-/// The tables of the one list and of the other.
+/// The union of two table lists. Fails if an ID or a name conflicts.
 pub(super) fn joined(
     specs: &[TableSpec],
     others: impl IntoIterator<Item = TableSpec>,
@@ -56,22 +56,21 @@ pub(super) fn joined(
             Some(same) if *same == other => {}
             Some(spec) => {
                 let (id, name, other_id, other_name) = (spec.id, &spec.name, other.id, &other.name);
-                let reason = format!(
-                    "table {id} ({name}) and table {other_id} ({other_name}) cannot both be there"
-                );
+                let reason =
+                    format!("table {id} ({name}) conflicts with table {other_id} ({other_name})");
                 return Err(StorageError::corrupt(FILE, reason));
             }
             None => all.push(other),
         }
     }
     if all.len() > limits::STATE_TABLES {
-        let reason = format!("{} tables are more than a state may have", all.len());
+        let reason = format!("{} tables exceed the limit for a state", all.len());
         return Err(StorageError::corrupt(FILE, reason));
     }
     Ok(all)
 }
 
-/// A durable table.
+/// Declares a durable table.
 pub(super) fn spec(id: TableId, name: &str) -> TableSpec {
     TableSpec { id, name: name.to_owned(), kind: TableKind::Durable }
 }

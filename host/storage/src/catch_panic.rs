@@ -1,10 +1,11 @@
-//! The wall around redb.
+//! Turns redb's panics into errors.
 //!
-//! Damaged pages never reach redb (`pages`). But a file can contradict itself although all its checksums are right, and what
-//! redb takes for granted it asserts. Behind this wall an assertion is an error, and the operator gets one sentence.
+//! Damaged pages never reach redb (see `pages`). But a file can be inconsistent although all of its
+//! checksums match, and redb asserts its assumptions. Inside `guarded`, a failed assertion becomes
+//! a one-line error.
 //!
-//! One thing cannot be caught: where redb's own clean-up fails as well, the language ends the process. The sentence is
-//! said before that.
+//! If redb panics again while it unwinds, Rust aborts the process. The panic hook prints the error
+//! and exits before that happens.
 
 use std::cell::Cell;
 use std::ops::Deref;
@@ -17,26 +18,26 @@ use crate::StorageError;
 use crate::pages::VerifiedFile;
 use crate::write_behind::OrderedFile;
 
-/// Does something with a file. What redb panics over is a damaged file.
+/// Runs `work`, and reports a panic as a corrupt file.
 pub(super) fn guarded<T>(
     file: &str,
     work: impl FnOnce() -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
     without_report(work)
-        .unwrap_or_else(|_| Err(StorageError::corrupt(file, "its content contradicts itself")))
+        .unwrap_or_else(|_| Err(StorageError::corrupt(file, "its content is inconsistent")))
 }
 
 thread_local! {
-    /// Whether a panic of this thread is expected, and becomes an error.
+    /// Whether a panic on this thread will be caught and turned into an error.
     static EXPECTED: Cell<bool> = const { Cell::new(false) };
-    /// Whether an expected panic is on its way to becoming one.
+    /// Whether such a panic is unwinding.
     static UNWINDING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What a process ends with that a second panic would abort.
+/// The exit code after a double panic.
 const EXIT_CODE: i32 = 1;
 
-/// Runs `work`, and catches its panic without the usual report: the operator gets one sentence instead.
+/// Runs `work`, and catches a panic without printing the usual message and backtrace.
 pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
     static QUIET_WHERE_EXPECTED: Once = Once::new();
     QUIET_WHERE_EXPECTED.call_once(|| {
@@ -46,8 +47,9 @@ pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result
                 report(info);
             } else if UNWINDING.replace(true) {
                 eprintln!(
-                    "error: a database file is damaged: its content contradicts itself; delete member/state.redb and start \
-                     again to fetch the state from another member, or restore a backup"
+                    "error: a database file is damaged: its content is inconsistent; delete \
+                     member/state.redb and start again to fetch the state from another member, \
+                     or restore a backup"
                 );
                 std::process::exit(EXIT_CODE);
             }
@@ -60,7 +62,7 @@ pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result
     result
 }
 
-/// A database that can be closed whatever state it is in.
+/// A database whose `drop` does not panic, even if the file is damaged.
 pub(super) struct Guarded {
     database: Option<Database>,
     file: VerifiedFile,
@@ -71,12 +73,12 @@ impl Guarded {
         Self { database: Some(database), file }
     }
 
-    /// What it is in.
+    /// The underlying file.
     pub(super) fn file(&self) -> &OrderedFile {
         self.file.ordered()
     }
 
-    /// The same, as redb reads it.
+    /// The same file with page verification, as redb reads it.
     pub(super) fn pages(&self) -> &VerifiedFile {
         &self.file
     }
@@ -86,8 +88,8 @@ impl Deref for Guarded {
     type Target = Database;
 
     fn deref(&self) -> &Database {
-        // It is taken out by `drop` alone.
-        self.database.as_ref().unwrap_or_else(|| unreachable!("a database that was closed"))
+        // Only `drop` takes the database out.
+        self.database.as_ref().unwrap_or_else(|| unreachable!("the database is closed"))
     }
 }
 
@@ -95,7 +97,7 @@ impl Drop for Guarded {
     fn drop(&mut self) {
         let database = self.database.take();
         if without_report(|| drop(database)).is_err() {
-            tracing::warn!("a damaged database could not be closed in order");
+            tracing::warn!("failed to close a damaged database cleanly");
         }
     }
 }
@@ -105,11 +107,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_becomes_a_sentence() {
-        let damaged = guarded("state.redb", || -> Result<(), _> { panic!("a page is no page") });
-        let sentence = "state.redb is damaged or not Instar's: its content contradicts itself";
-        assert_eq!(damaged.map_err(|error| error.to_string()), Err(sentence.to_owned()));
-        // A guard within a guard leaves the outer one in force.
+    fn panic_becomes_an_error() {
+        let damaged = guarded("state.redb", || -> Result<(), _> { panic!("invalid page") });
+        let message = "state.redb is damaged or not Instar's: its content is inconsistent";
+        assert_eq!(damaged.map_err(|error| error.to_string()), Err(message.to_owned()));
+        // A nested guard leaves the outer one in effect.
         let nested = guarded("outer", || {
             let inner = guarded("inner", || -> Result<(), _> { panic!("quietly") });
             assert!(inner.is_err() && EXPECTED.get());

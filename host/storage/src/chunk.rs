@@ -1,8 +1,8 @@
-//! Rows on their way to a new file, as many as are read and written at once.
+//! A chunk of rows: the unit in which a new state file is read and written.
 //!
-//! They lie one behind the other as a snapshot has them, and as the digest of a restored state takes them:
-//! `[table: u32][key's length: u32][value's length: u32][key][value]`. So a portion is summed up in one go, and its
-//! memory serves the next one.
+//! Rows are contiguous, in the encoding that snapshots and the digest of a restored state use:
+//! `[table: u32][key length: u32][value length: u32][key][value]`. A chunk can therefore be hashed
+//! in one call, and its buffer can be reused.
 
 use std::ops::Bound;
 
@@ -12,7 +12,7 @@ use crate::StorageError;
 use crate::state_file::{failed, table_name};
 use crate::tables::TableId;
 
-/// What stands before a row's key.
+/// The size of the header before a row's key.
 pub(super) const ROW_HEAD_BYTES: usize = 12;
 
 #[derive(Default)]
@@ -21,14 +21,14 @@ pub struct Portion {
 }
 
 impl Portion {
-    /// Adds a row, whose key and value are each shorter than 4 GiB.
+    /// Appends a row. The key and the value must each be shorter than 4 GiB.
     pub(super) fn push(&mut self, table: TableId, key: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(&row_head(table, key, value));
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
     }
 
-    /// Adds a row of which the head is known; whoever reads it from a file fills in the rest.
+    /// Appends a row header, and returns the space for the key and value for the caller to fill.
     pub(super) fn push_row(
         &mut self,
         head: [u8; ROW_HEAD_BYTES],
@@ -52,7 +52,7 @@ impl Portion {
         &self.bytes
     }
 
-    /// Tables, keys and values.
+    /// Iterates over `(table, key, value)`.
     pub fn rows(&self) -> impl Iterator<Item = (TableId, &[u8], &[u8])> {
         let mut rest = self.bytes.as_slice();
         std::iter::from_fn(move || {
@@ -65,7 +65,7 @@ impl Portion {
         })
     }
 
-    /// Writes the rows behind those that their tables have already; says what keys and values take.
+    /// Appends the rows to the end of their tables. Returns the total size of keys and values.
     pub(super) fn append_to(&self, transaction: &WriteTransaction) -> Result<u64, StorageError> {
         let mut rows = self.rows().peekable();
         let mut bytes = 0;
@@ -73,7 +73,7 @@ impl Portion {
             let name = table_name(table);
             let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
             let mut stored = transaction.open_table(definition).map_err(failed)?;
-            // Pages are filled one after the other, without a search for each row.
+            // A cursor fills pages sequentially, without a search per row.
             let mut end = stored.upper_bound_mut(Bound::<&[u8]>::Unbounded).map_err(failed)?;
             while let Some((_, key, value)) = rows.next_if(|(of, ..)| *of == table) {
                 end.insert_before(key, value).map_err(failed)?;
@@ -85,7 +85,7 @@ impl Portion {
     }
 }
 
-/// What stands before a row.
+/// Encodes a row header.
 pub(super) fn row_head(table: TableId, key: &[u8], value: &[u8]) -> [u8; ROW_HEAD_BYTES] {
     let mut head = [0; ROW_HEAD_BYTES];
     head[..4].copy_from_slice(&table.to_le_bytes());
@@ -94,7 +94,7 @@ pub(super) fn row_head(table: TableId, key: &[u8], value: &[u8]) -> [u8; ROW_HEA
     head
 }
 
-/// Table, length of the key, length of the value.
+/// Decodes a row header into table, key length and value length.
 pub(super) fn fields(head: &[u8; ROW_HEAD_BYTES]) -> [u32; 3] {
     let number =
         |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);

@@ -1,4 +1,4 @@
-//! What a component is known by.
+//! The digest that identifies a Wasm component.
 
 use ring::digest::{SHA256, digest};
 

@@ -1,22 +1,25 @@
-//! The data directory: whose it is, and that nobody else uses it.
+//! The data directory: its identity, its files, and the lock that keeps other processes out.
 //!
 //! ```text
 //! DATA_DIR                     locked (flock) by the running process
 //! DATA_DIR/member/identity     cluster, member, incarnation of the data
 //! DATA_DIR/member/log.wal      the raft log, or a link to it (--wal-dir)
-//! DATA_DIR/member/state.redb   the machine's tables
-//! DATA_DIR/member/state.restored  what a backup held; the state is made of it at the first start
-//! DATA_DIR/member/state.new    a state from a snapshot that is not whole yet; removed at each start
-//! DATA_DIR/member/state.defragmented  a state's new file while it is defragmented; removed at each start
-//! DATA_DIR/member/snapshot/    snapshots on their way; emptied at each start
-//! DATA_DIR/member/machine/     compiled machines, a cache
-//! DATA_DIR/member/first-machine   the machine that the cluster's log begins with
-//! DATA_DIR/member.new/         `member` in the making; made again after a crash
+//! DATA_DIR/member/state.redb   the state machine's tables
+//! DATA_DIR/member/state.restored  rows from a backup; converted to state.redb at the first start
+//! DATA_DIR/member/state.new    a state being built from a snapshot; removed at each start
+//! DATA_DIR/member/state.defragmented  the target of a defragmentation; removed at each start
+//! DATA_DIR/member/snapshot/    snapshots in transit; emptied at each start
+//! DATA_DIR/member/machine/     cache of compiled components
+//! DATA_DIR/member/first-machine   the cluster's initial state machine
+//! DATA_DIR/member.new/         `member` while it is created; recreated after a crash
 //! ```
 //!
-//! `member` gets its name when everything in it is whole and on disk, so whatever is missing there later has been lost:
-//! a member must not go on without its log, because it would have forgotten whom it voted for.
-//! A refusal changes nothing on disk, but for where the log stands (`--wal-dir`): even the lock is none.
+//! `member` is renamed into place only when all of its files are complete and durable, so a file
+//! that is missing later has been lost. A member must not start without its log, because it would
+//! have forgotten its vote.
+//!
+//! Rejecting a directory changes nothing on disk, except for the location of the log (`--wal-dir`).
+//! The lock creates no file.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
@@ -33,16 +36,17 @@ use crate::state_file::{create_database, sync_directory};
 use crate::tables::TableSpec;
 use crate::{AppliedState, LogBatch, RestoreBuilder, State, StorageError, files};
 
-/// Whose data it is.
+/// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Drawn when the directory was made: a member that lost its data is another replica.
+    /// Random, chosen when the directory is created: a member that lost its data is a different
+    /// replica.
     pub incarnation: [u8; 16],
 }
 
-/// Why a data directory cannot be used. Each sentence says what to do.
+/// Why a data directory cannot be used. Each message says what to do.
 #[derive(Debug, Error)]
 pub enum DataDirError {
     #[error(
@@ -50,9 +54,9 @@ pub enum DataDirError {
     )]
     InUse(PathBuf),
     #[error(
-        "the data directory {path} belongs to cluster {found:x}, and the flags describe cluster {expected:x}; \
-         check --initial-cluster and --initial-cluster-token, or choose another --data-dir; where peer URLs were updated \
-         since, give --initial-cluster-state=existing"
+        "the data directory {path} belongs to cluster {found:x}, and the flags describe cluster \
+         {expected:x}; check --initial-cluster and --initial-cluster-token, or choose another \
+         --data-dir; if peer URLs have been updated, set --initial-cluster-state=existing"
     )]
     OtherCluster { path: PathBuf, found: u64, expected: u64 },
     #[error(
@@ -64,20 +68,20 @@ pub enum DataDirError {
     Foreign { path: PathBuf, reason: String },
     #[error("{path} is damaged ({reason}); {}", remedy(path))]
     Damaged { path: PathBuf, reason: String },
-    #[error("the data directory {0} has a member already; choose another --data-dir")]
+    #[error("the data directory {0} already contains a member; choose another --data-dir")]
     Taken(PathBuf),
     #[error("{0}")]
     Source(Box<dyn std::error::Error + Send + Sync>),
     #[error("cannot use the data directory {path}: {error}; check its permissions and the disk")]
     Io { path: PathBuf, error: io::Error },
     #[error(
-        "cannot make the files of a new data directory: {0}; check its permissions and the disk"
+        "cannot create the files of a new data directory: {0}; check its permissions and the disk"
     )]
     Files(#[from] StorageError),
 }
 
-/// What to do about a member that has lost its log or its identity. It must not start afresh under its old id: it would
-/// have forgotten its vote.
+/// Advice for a member that has lost its log or its identity. It must not restart empty under its
+/// old ID, because it would have forgotten its vote.
 pub const REPLACE_MEMBER: &str = "replace this member (`member remove`, move its data directory away, `member add`), \
                                   or restore a backup if the cluster has no healthy majority";
 
@@ -92,14 +96,14 @@ fn remedy(damaged: &Path) -> &'static str {
     }
 }
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
     member: PathBuf,
     identity: Identity,
-    /// Whether the directory was made just now.
+    /// Whether this call created the directory.
     is_new: bool,
-    /// Keeps others out as long as it is open.
+    /// Held until the `DataDir` is dropped.
     _lock: Lock,
 }
 
@@ -114,37 +118,38 @@ const VERSION: u32 = 1;
 const IDENTITY_BYTES: usize = 8 + 4 + 8 + 8 + 16 + 8;
 const MEMBER: &str = "member";
 const UNFINISHED: &str = "member.new";
-/// What a data directory holds that serves no other purpose. Self-signed certificates are in `fixtures`.
+/// The entries of a dedicated data directory. `fixtures` holds self-signed certificates.
 const IN_DATA_DIR: [&str; 4] = [MEMBER, UNFINISHED, "fixtures", "lost+found"];
 const IDENTITY: &str = "identity";
 const LOG: &str = log::FILE;
 const STATE: &str = "state.redb";
 const STATE_UNFINISHED: &str = "state.new";
 const STATE_DEFRAGMENTED: &str = "state.defragmented";
-/// What the file of the state begins with.
+/// The magic number of the state file.
 const REDB: &[u8] = b"redb";
 const SNAPSHOTS: &str = "snapshot";
 const MACHINES: &str = "machine";
 const FIRST_MACHINE: &str = "first-machine";
 
 impl DataDir {
-    /// Takes a data directory, making it if it is new: then `fresh` becomes its identity.
+    /// Locks and opens a data directory. A new one is created with the identity `fresh`.
     pub fn open(path: &Path, fresh: Identity) -> Result<Self, DataDirError> {
-        Self::open_or_make(path, fresh, StateFile::Required, make_empty)
+        Self::open_or_create(path, fresh, StateFile::Required, create_empty)
     }
 
-    /// As `open`, but the state's file may be missing or damaged: unlike the log, it can be fetched from a peer.
+    /// Like `open`, but the state file may be missing or damaged: unlike the log, it can be fetched
+    /// from a peer.
     pub fn open_for_repair(path: &Path, fresh: Identity) -> Result<Self, DataDirError> {
-        Self::open_or_make(path, fresh, StateFile::Optional, make_empty)
+        Self::open_or_create(path, fresh, StateFile::Optional, create_empty)
     }
 
-    /// Finds out whether the state can be opened, and changes nothing.
+    /// Checks that the state can be opened, without modifying it.
     ///
     /// # Errors
     /// `Damaged` if it has to be replaced.
     pub fn check_state(&self) -> Result<(), StorageError> {
         let damaged = |reason| StorageError::Damaged { file: STATE.to_owned(), reason };
-        match look_at_file(&self.member, STATE, REDB) {
+        match check_magic(&self.member, STATE, REDB) {
             Ok(()) => {}
             Err(DataDirError::Damaged { reason, .. }) => return Err(damaged(reason)),
             Err(error) => return Err(StorageError::io(STATE, error)),
@@ -155,36 +160,38 @@ impl DataDir {
         })
     }
 
-    /// Makes a new data directory, for a member of a cluster whose log begins with this machine.
+    /// Creates a data directory for a member of a cluster whose initial state machine is `machine`.
     pub fn begin(path: &Path, identity: Identity, machine: &[u8]) -> Result<Self, DataDirError> {
-        Self::open_or_make(path, identity, StateFile::Required, |member| {
-            make_empty(member)?;
+        Self::open_or_create(path, identity, StateFile::Required, |member| {
+            create_empty(member)?;
             keep_first_machine(member, machine)
         })
     }
 
-    fn open_or_make(
+    fn open_or_create(
         path: &Path,
         fresh: Identity,
         state: StateFile,
         fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
     ) -> Result<Self, DataDirError> {
         let failed = |error| DataDirError::Io { path: path.to_owned(), error };
-        make_directory(path).map_err(failed)?;
+        create_directory(path).map_err(failed)?;
         let lock = lock(path)?;
         let member = path.join(MEMBER);
-        let found = look(&member)?;
+        let found = read_identity(&member)?;
         if found.is_some() {
-            look_at_file(&member, LOG, log::MAGIC)?;
+            check_magic(&member, LOG, log::MAGIC)?;
             first_machine(&member)?;
-            builder::make_state(&member).map_err(|error| not_made(&member, error))?;
-            match look_at_file(&member, STATE, REDB) {
-                Ok(()) => builder::forget(&member).map_err(|error| not_made(&member, error))?,
+            builder::make_state(&member).map_err(|error| restore_error(&member, error))?;
+            match check_magic(&member, STATE, REDB) {
+                Ok(()) => {
+                    builder::forget(&member).map_err(|error| restore_error(&member, error))?
+                }
                 Err(DataDirError::Damaged { .. }) if state == StateFile::Optional => {}
                 Err(error) => return Err(error),
             }
         } else {
-            make_member(path, &fresh, fill)?;
+            create_member(path, &fresh, fill)?;
         }
         let identity = found.unwrap_or(fresh);
         let directory = Self { member, identity, is_new: found.is_none(), _lock: lock };
@@ -192,27 +199,30 @@ impl DataDir {
         Ok(directory)
     }
 
-    /// Makes a new data directory, filled: it is whole and on disk afterwards, or not there. There must be no member in
-    /// it yet. `mark` is where the state will stand, but for its revision and its digest; `tables` are the durable ones.
+    /// Atomically creates a data directory from the rows that `fill` provides. The directory must
+    /// not contain a member. `applied_state` lacks only the revision and the digest; `tables` are
+    /// the durable tables.
     pub fn create(
         path: &Path,
         identity: &Identity,
         (mark, tables): (AppliedState, Vec<TableSpec>),
         fill: impl FnOnce(RestoreBuilder) -> Result<(), DataDirError>,
     ) -> Result<(), DataDirError> {
-        make_whole(path, identity, |member| fill(RestoreBuilder::create(member, mark, tables)?))
+        create_atomically(path, identity, |member| {
+            fill(RestoreBuilder::create(member, mark, tables)?)
+        })
     }
 
-    /// As `create`, with the rows of another directory, which nobody has opened yet.
+    /// Like `create`, with the rows of another restored directory that has never been opened.
     pub fn copy(
         path: &Path,
         identity: &Identity,
         other: &Path,
         log: &LogBatch,
     ) -> Result<(), DataDirError> {
-        make_whole(path, identity, |member| {
+        create_atomically(path, identity, |member| {
             let (from, to) = (other.join(MEMBER).join(RESTORED), member.join(RESTORED));
-            // Nobody ever writes to it again, so it may be the same one.
+            // The file is immutable, so a hard link is enough.
             fs::hard_link(&from, &to)
                 .or_else(|_| copy_file(&from, &to))
                 .map_err(|error| DataDirError::Io { path: from, error })?;
@@ -223,7 +233,7 @@ impl DataDir {
         })
     }
 
-    /// Whether there is a data directory with an identity already.
+    /// Whether `path` is a data directory with an identity file.
     pub fn exists(path: &Path) -> bool {
         path.join(MEMBER).join(IDENTITY).exists()
     }
@@ -232,7 +242,7 @@ impl DataDir {
         &self.identity
     }
 
-    /// Whether this is the data of the cluster and the member that the flags describe.
+    /// Checks that the data belongs to the cluster and member that the flags describe.
     pub fn compare(&self, described: &Identity) -> Result<(), DataDirError> {
         let path = self.member.parent().unwrap_or(&self.member).to_owned();
         let (found, expected) = (self.identity.cluster_id, described.cluster_id);
@@ -250,58 +260,61 @@ impl DataDir {
         self.is_new
     }
 
-    /// Where the log and the state are.
+    /// The directory of the log and the state.
     pub fn files(&self) -> &Path {
         &self.member
     }
 
-    /// Where snapshots are while they are sent or received.
+    /// The directory for snapshots that are being sent or received.
     pub fn snapshots(&self) -> PathBuf {
         self.member.join(SNAPSHOTS)
     }
 
-    /// Where compiled machines are kept.
+    /// The cache directory for compiled components.
     pub fn machines(&self) -> PathBuf {
         self.member.join(MACHINES)
     }
 
-    /// The component with which the cluster's log begins: what ran before any other was activated. None in a directory
-    /// that was made without it.
+    /// The cluster's initial state machine: the component that ran before any activation. `None` if
+    /// the directory was created without it.
     pub fn first_machine(&self) -> Result<Option<Vec<u8>>, DataDirError> {
         first_machine(&self.member)
     }
 
-    /// Adds it to such a directory.
+    /// Stores the initial state machine in a directory that lacks it.
     pub fn keep_first_machine(&self, component: &[u8]) -> Result<(), DataDirError> {
         keep_first_machine(&self.member, component)
     }
 
-    /// Has the log stand in another directory from now on, as on a disk of its own. To be called before the log is opened.
+    /// Moves the log to another directory, such as a dedicated disk. Call it before opening the
+    /// log.
     pub fn place_log(&self, directory: &Path) -> Result<(), DataDirError> {
         let failed = |error| DataDirError::Io { path: directory.to_owned(), error };
-        // No other member's log has this name, wherever they are.
+        // The name is unique, so members can share a WAL directory.
         let name = format!("{:032x}.wal", u128::from_be_bytes(self.identity.incarnation));
-        make_directory(directory).map_err(failed)?;
+        create_directory(directory).map_err(failed)?;
         let place = fs::canonicalize(directory).map_err(failed)?.join(name);
-        move_behind_link(&self.member.join(LOG), &place).map_err(failed)
+        move_and_symlink(&self.member.join(LOG), &place).map_err(failed)
     }
 
-    /// Snapshots of an earlier run are of no use to this one.
+    /// Removes temporary files of earlier runs, creates the subdirectories, and restricts
+    /// permissions.
     fn prepare(&self) -> io::Result<()> {
-        unless_missing(fs::remove_dir_all(self.snapshots()))?;
-        unless_missing(fs::remove_file(self.member.join(STATE_UNFINISHED)))?;
-        unless_missing(fs::remove_file(self.member.join(STATE_DEFRAGMENTED)))?;
+        ignore_not_found(fs::remove_dir_all(self.snapshots()))?;
+        ignore_not_found(fs::remove_file(self.member.join(STATE_UNFINISHED)))?;
+        ignore_not_found(fs::remove_file(self.member.join(STATE_DEFRAGMENTED)))?;
         create_private_directory(&self.snapshots())?;
         create_private_directory(&self.machines())?;
-        self.keep_private()
+        self.restrict_permissions()
     }
 
-    /// Earlier versions made files that everybody could read.
-    fn keep_private(&self) -> io::Result<()> {
+    /// Earlier versions created world-readable files.
+    fn restrict_permissions(&self) -> io::Result<()> {
         tighten_all(&self.member)?;
-        // It may be behind a link.
+        // The log may be a symlink, which `tighten_all` skips.
         tighten(&self.member.join(LOG));
-        // A directory that holds other things too, such as /tmp, is not ours to change; `member` keeps others out there.
+        // Leave a shared directory such as /tmp unchanged. The mode of `member` protects the data
+        // there.
         let Some(root) = self.member.parent() else { return Ok(()) };
         for entry in fs::read_dir(root)? {
             let name = entry?.file_name();
@@ -314,26 +327,26 @@ impl DataDir {
     }
 }
 
-/// How much room there is in a directory, or for the log in it where that stands elsewhere and has less.
+/// The free space in a directory, or on the log's file system if that has less.
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
     let free = |path: &Path| -> io::Result<u64> {
         let disk = rustix::fs::statvfs(path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     };
     let of_directory = free(directory)?;
-    // There need not be one yet.
+    // The log may not exist yet.
     Ok(free(&directory.join(LOG)).map_or(of_directory, |of_log| of_log.min(of_directory)))
 }
 
-fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
 }
 
-/// The data directory itself, as etcd makes it: for its owner alone.
-fn make_directory(path: &Path) -> io::Result<()> {
+/// Creates the data directory with mode 0700, as etcd does.
+fn create_directory(path: &Path) -> io::Result<()> {
     let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.exists();
     let missing = path.ancestors().take_while(is_missing).count();
     if missing > 0 {
@@ -346,8 +359,8 @@ fn make_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whose data is in the directory already: none if it is new.
-fn look(member: &Path) -> Result<Option<Identity>, DataDirError> {
+/// Reads the directory's identity. Returns `None` for a new directory.
+fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
     let failed = |error| DataDirError::Io { path: member.to_owned(), error };
     let path = member.join(IDENTITY);
     match fs::read(&path) {
@@ -357,7 +370,7 @@ fn look(member: &Path) -> Result<Option<Identity>, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::read_dir(member) {
             Ok(mut entries) => entries
                 .next()
-                .map_or(Ok(None), |entry| Err(not_ours(member, &entry.map_err(failed)?))),
+                .map_or(Ok(None), |entry| Err(foreign_directory(member, &entry.map_err(failed)?))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),
         },
@@ -365,36 +378,36 @@ fn look(member: &Path) -> Result<Option<Identity>, DataDirError> {
     }
 }
 
-fn not_ours(member: &Path, entry: &fs::DirEntry) -> DataDirError {
+fn foreign_directory(member: &Path, entry: &fs::DirEntry) -> DataDirError {
     let name = entry.file_name();
     let reason = match name.to_str() {
-        Some("snap" | "wal") => "it is a data directory of etcd".to_owned(),
-        _ => format!("it has no identity file, but {}", name.display()),
+        Some("snap" | "wal") => "it is an etcd data directory".to_owned(),
+        _ => format!("it has no identity file, but contains {}", name.display()),
     };
     DataDirError::Foreign { path: member.to_owned(), reason }
 }
 
-/// Without one of its files a member would be another one, with the same name.
-fn look_at_file(member: &Path, name: &str, magic: &[u8]) -> Result<(), DataDirError> {
+/// Checks that a required file exists and starts with its magic number.
+fn check_magic(member: &Path, name: &str, magic: &[u8]) -> Result<(), DataDirError> {
     let path = member.join(name);
     let mut begin = vec![0; magic.len()];
     let read = File::open(&path).and_then(|mut file| file.read_exact(&mut begin));
     let reason = match read {
         Ok(()) if begin == magic => return Ok(()),
-        Ok(()) => "it does not begin as it should",
-        // A disk that is not mounted has lost nothing.
+        Ok(()) => "it has the wrong magic number",
+        // The link's target may be on an unmounted disk, so this is not data loss.
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.is_symlink() => {
             return Err(DataDirError::Io { path: fs::read_link(&path).unwrap_or(path), error });
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => "it is missing",
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => "it is cut short",
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => "it is truncated",
         Err(error) => return Err(DataDirError::Io { path, error }),
     };
     Err(DataDirError::Damaged { path, reason: reason.to_owned() })
 }
 
-/// Why a restored directory has no state.
-fn not_made(member: &Path, error: StorageError) -> DataDirError {
+/// Converts an error from building the state of a restored directory.
+fn restore_error(member: &Path, error: StorageError) -> DataDirError {
     let path = member.join(RESTORED);
     match error {
         StorageError::Corrupt { reason, .. } => DataDirError::Damaged { path, reason },
@@ -402,49 +415,49 @@ fn not_made(member: &Path, error: StorageError) -> DataDirError {
     }
 }
 
-/// The files of a member that begins with nothing.
-fn make_empty(member: &Path) -> Result<(), DataDirError> {
+/// Creates an empty log and an empty state.
+fn create_empty(member: &Path) -> Result<(), DataDirError> {
     Log::open(member, &files())?;
     Ok(create_database(&member.join(STATE), &files())?)
 }
 
-/// Makes a member in a directory that has none. If it fails, it leaves none.
-fn make_whole(
+/// Atomically creates a member in a directory that has none.
+fn create_atomically(
     path: &Path,
     identity: &Identity,
     fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
 ) -> Result<(), DataDirError> {
     let failed = |error| DataDirError::Io { path: path.to_owned(), error };
-    make_directory(path).map_err(failed)?;
+    create_directory(path).map_err(failed)?;
     let _lock = lock(path)?;
-    if look(&path.join(MEMBER))?.is_some() {
+    if read_identity(&path.join(MEMBER))?.is_some() {
         return Err(DataDirError::Taken(path.to_owned()));
     }
-    make_member(path, identity, fill)
+    create_member(path, identity, fill)
 }
 
-/// Moves a file, and leaves a link in its place. Until the link is there the file counts where it was, and what a crash has
-/// left at the new place is written over.
-fn move_behind_link(file: &Path, to: &Path) -> io::Result<()> {
-    // One directory may have several names.
+/// Moves a file and leaves a symlink in its place. The old location is authoritative until the link
+/// exists, so a partial copy that a crash left at the new location is overwritten.
+fn move_and_symlink(file: &Path, to: &Path) -> io::Result<()> {
+    // Different paths can name the same directory.
     let inode = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
     if inode(file) == inode(to) {
         return Ok(());
     }
     let before = fs::canonicalize(file)?;
-    // Half a copy would take the room that others need.
+    // Remove a partial copy to free its space.
     copy_file(&before, to).inspect_err(|_| drop(fs::remove_file(to)))?;
     sync_directory(to)?;
-    let was_behind_link = file.is_symlink();
+    let was_symlink = file.is_symlink();
     let link = file.with_extension("link");
-    unless_missing(fs::remove_file(&link))?;
+    ignore_not_found(fs::remove_file(&link))?;
     symlink(to, &link)?;
     fs::rename(&link, file)?;
     sync_directory(file)?;
-    if was_behind_link { fs::remove_file(before) } else { Ok(()) }
+    if was_symlink { fs::remove_file(before) } else { Ok(()) }
 }
 
-/// Copies a file, and brings it to disk. The copy is for its owner alone.
+/// Copies a file with mode 0600, and syncs the copy.
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let mut from = File::open(from)?;
     let mut to = create_private(to)?;
@@ -452,7 +465,8 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     to.sync_all()
 }
 
-/// Damage is found here: a member with a machine that does not compile would start, and never serve.
+/// Reads and verifies the initial state machine. With a damaged one, the member would start but
+/// never serve.
 fn first_machine(member: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
     let path = member.join(FIRST_MACHINE);
     let file = match fs::read(&path) {
@@ -464,11 +478,11 @@ fn first_machine(member: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
         Some((component, checksum)) if xxh3_64(component).to_le_bytes() == *checksum => {
             Ok(Some(component.to_vec()))
         }
-        _ => Err(DataDirError::Damaged { path, reason: "its checksum is another".to_owned() }),
+        _ => Err(DataDirError::Damaged { path, reason: "its checksum is wrong".to_owned() }),
     }
 }
 
-/// Puts the file in place as a whole, or not at all.
+/// Writes the initial state machine atomically.
 pub(super) fn keep_first_machine(member: &Path, component: &[u8]) -> Result<(), DataDirError> {
     let path = member.join(FIRST_MACHINE);
     let unfinished = path.with_extension("new");
@@ -483,30 +497,30 @@ pub(super) fn keep_first_machine(member: &Path, component: &[u8]) -> Result<(), 
     write().map_err(|error| DataDirError::Io { path: path.clone(), error })
 }
 
-/// Makes `member`, or leaves nothing of it.
-fn make_member(
+/// Creates `member`, and cleans up on failure.
+fn create_member(
     path: &Path,
     identity: &Identity,
     fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
 ) -> Result<(), DataDirError> {
-    let made = make_and_rename(path, identity, fill);
+    let made = create_and_rename(path, identity, fill);
     if made.is_err() {
-        // What cannot be removed either, the next start removes; the first error is the one to tell of.
+        // Report the first error. The next start removes any leftovers.
         drop(fs::remove_dir_all(path.join(UNFINISHED)));
     }
     made
 }
 
-/// Makes `member` under another name, and renames it when all of it is on disk.
-fn make_and_rename(
+/// Builds `member` under a temporary name, and renames it once it is durable.
+fn create_and_rename(
     path: &Path,
     identity: &Identity,
     fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
 ) -> Result<(), DataDirError> {
     let failed = |error| DataDirError::Io { path: path.to_owned(), error };
     let (unfinished, member) = (path.join(UNFINISHED), path.join(MEMBER));
-    // Nothing else makes a directory of this name; what is in it, a crash has left.
-    unless_missing(fs::remove_dir_all(&unfinished)).map_err(failed)?;
+    // If this directory exists, it is left over from a crash.
+    ignore_not_found(fs::remove_dir_all(&unfinished)).map_err(failed)?;
     create_private_directory(&unfinished).map_err(failed)?;
     fill(&unfinished)?;
     write_identity(&unfinished, identity).map_err(failed)?;
@@ -519,15 +533,16 @@ fn make_and_rename(
 struct Lock(File);
 
 impl Drop for Lock {
-    /// Closing is not enough: a child that another thread has just forked shares the descriptor until its exec.
+    /// Unlocks explicitly: a child that another thread has just forked shares the descriptor until
+    /// it calls exec.
     fn drop(&mut self) {
         if let Err(error) = self.0.unlock() {
-            tracing::warn!(%error, "cannot unlock the data directory; closing it will");
+            tracing::warn!(%error, "failed to unlock the data directory; closing it releases the lock");
         }
     }
 }
 
-/// Locks the directory itself, so that nothing has to be made for it.
+/// Locks the directory itself, so no lock file is needed.
 fn lock(path: &Path) -> Result<Lock, DataDirError> {
     let failed = |error| DataDirError::Io { path: path.to_owned(), error };
     if !path.is_dir() {
@@ -562,7 +577,7 @@ fn encode(identity: &Identity) -> Vec<u8> {
 
 fn decode(bytes: &[u8]) -> Result<Identity, &'static str> {
     if bytes.len() != IDENTITY_BYTES || !bytes.starts_with(MAGIC) {
-        return Err("it is no identity file of Instar's");
+        return Err("it is not an Instar identity file");
     }
     let (content, sum) = bytes.split_at(IDENTITY_BYTES - 8);
     if xxh3_64(content).to_le_bytes() != sum {
@@ -573,7 +588,7 @@ fn decode(bytes: &[u8]) -> Result<Identity, &'static str> {
         bytes.map(u64::from_le_bytes).ok_or("it is too short")
     };
     if content[8..12] != VERSION.to_le_bytes() {
-        return Err("it is of a version that this program does not know");
+        return Err("it has an unsupported version");
     }
     let incarnation = content.get(28..44).and_then(|bytes| bytes.try_into().ok());
     Ok(Identity {

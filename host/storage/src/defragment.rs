@@ -1,10 +1,10 @@
-//! Defragmentation: the rows move to a new file while batches go on being committed.
+//! Online defragmentation: rows are copied to a new file while commits continue.
 //!
-//! 1. `State::begin_defragment`: from now on commits note the keys that they write (`Written`).
-//! 2. `Defragmentation::copy`, on any thread: walks the tables a portion at a time, each from the latest view, so that
-//!    no view is held long; then carries over what was written meanwhile, until little is left.
-//! 3. `State::finish_defragment`: carries over the rest, brings the new file to disk, and puts it in the old one's
-//!    place by a rename. Before the rename a crash leaves the old file, after it the new one, and both are whole.
+//! 1. `State::begin_defragment`: commits start to record the keys that they write (`DirtyKeys`).
+//! 2. `Defragmentation::copy`, on any thread: copies the tables in chunks, each from the latest
+//!    view so that no view is held for long. It then recopies dirty keys until few remain.
+//! 3. `State::finish_defragment`: recopies the remaining keys, syncs the new file, and renames it
+//!    over the old one. A crash leaves either the complete old file or the complete new one.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -22,47 +22,47 @@ use crate::view::{View, Views};
 use crate::{FileOpener, StorageError, catalog};
 
 const FILE: &str = "state.defragmented";
-/// What a noted key takes beside its bytes.
-const NOTE_BYTES: usize = 64;
+/// The memory overhead of one recorded key.
+const KEY_OVERHEAD_BYTES: usize = 64;
 
-/// The keys that commits have written since the defragmentation began, or since they were last taken.
+/// The keys that commits have written since the last `take`.
 #[derive(Default)]
-pub(super) struct Written(Mutex<Keys>);
+pub(super) struct DirtyKeys(Mutex<Keys>);
 
 #[derive(Default)]
 struct Keys {
     keys: Vec<(TableId, Bytes)>,
     bytes: usize,
-    /// There were more than are allowed: the copy cannot become whole any more.
+    /// The limit was exceeded, so the copy can no longer be completed.
     too_many: bool,
 }
 
-impl Written {
-    /// To be called when the view that shows these writes has been published: whoever takes a key and then the latest
-    /// view finds in it what was written.
+impl DirtyKeys {
+    /// Records the keys of a batch. Call it after publishing the batch's view, so that a thread
+    /// that takes a key and then the latest view sees the write.
     pub(super) fn note(&self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
-        let mut noted = self.lock();
+        let mut dirty = self.lock();
         for (table, rows) in writes.0.iter().filter(|(table, _)| is_durable(*table)) {
             for (key, _) in rows {
-                noted.bytes += key.len() + NOTE_BYTES;
-                if noted.bytes > limits::DEFRAGMENT_WRITTEN_BYTES {
-                    *noted = Keys { too_many: true, ..Keys::default() };
+                dirty.bytes += key.len() + KEY_OVERHEAD_BYTES;
+                if dirty.bytes > limits::DEFRAGMENT_WRITTEN_BYTES {
+                    *dirty = Keys { too_many: true, ..Keys::default() };
                     return;
                 }
-                // A copy: the key may be a small part of a large buffer.
-                noted.keys.push((*table, Bytes::copy_from_slice(key)));
+                // Copy the key: it may be a small slice of a large buffer.
+                dirty.keys.push((*table, Bytes::copy_from_slice(key)));
             }
         }
     }
 
     fn take(&self) -> Result<Vec<(TableId, Bytes)>, StorageError> {
-        let mut noted = self.lock();
-        if noted.too_many {
-            let reason = "too much was written meanwhile; defragment again when there is less load";
+        let mut dirty = self.lock();
+        if dirty.too_many {
+            let reason = "too many concurrent writes; defragment again when there is less load";
             return Err(StorageError::io(FILE, reason));
         }
-        noted.bytes = 0;
-        Ok(std::mem::take(&mut noted.keys))
+        dirty.bytes = 0;
+        Ok(std::mem::take(&mut dirty.keys))
     }
 
     fn lock(&self) -> MutexGuard<'_, Keys> {
@@ -70,14 +70,14 @@ impl Written {
     }
 }
 
-/// A new file in the making. Dropped before it is finished, it leaves nothing behind.
+/// A defragmentation in progress. Dropping it before it finishes removes the new file.
 pub struct Defragmentation {
     path: PathBuf,
-    /// None once the file is whole, and closed.
+    /// `None` once the file is complete and closed.
     database: Option<Guarded>,
     views: Views,
     tables: Vec<TableId>,
-    pub(super) written: Arc<Written>,
+    pub(super) written: Arc<DirtyKeys>,
 }
 
 impl Drop for Defragmentation {
@@ -85,7 +85,7 @@ impl Drop for Defragmentation {
         if self.database.take().is_some()
             && let Err(error) = remove_if_there(&self.path)
         {
-            tracing::warn!(error = %error, "cannot remove the file of a defragmentation that was given up");
+            tracing::warn!(error = %error, "failed to remove the file of an abandoned defragmentation");
         }
     }
 }
@@ -105,33 +105,33 @@ impl Defragmentation {
         Ok(Self { path, database: Some(database), views, tables, written: Arc::default() })
     }
 
-    /// Copies everything but the little that is written while it ends. Takes as long as the state is large, on whatever
-    /// thread has the time.
+    /// Copies all rows except the last few concurrent writes. Blocks for a time proportional to the
+    /// size of the state, and may run on any thread.
     pub fn copy(&self) -> Result<(), StorageError> {
         for table in &self.tables {
             let mut start = Some(Vec::new());
             while let Some(from) = start {
-                start = self.copy_portion(*table, &from)?;
-                self.carry_over(&self.written.take()?)?;
+                start = self.copy_chunk(*table, &from)?;
+                self.recopy(&self.written.take()?)?;
             }
         }
-        // What is not on disk yet, the apply thread would have to wait for.
+        // Sync now, so that the apply thread does not have to wait for the bulk of the data.
         self.commit(Durability::Immediate, |_| Ok(()))?;
         loop {
             let keys = self.written.take()?;
-            self.carry_over(&keys)?;
+            self.recopy(&keys)?;
             if keys.len() <= limits::DEFRAGMENT_LAST_ROWS {
                 return Ok(());
             }
         }
     }
 
-    /// Copies a portion from a key on. Says where the next one begins.
-    fn copy_portion(&self, table: TableId, from: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+    /// Copies one chunk that starts at `from`. Returns the start of the next chunk.
+    fn copy_chunk(&self, table: TableId, from: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         let view = self.views.latest();
         let (mut rows, mut bytes) = (Vec::new(), 0);
         view.scan(table, from, &[], false, &mut |key, value| {
-            bytes += key.len() + value.len() + NOTE_BYTES;
+            bytes += key.len() + value.len() + KEY_OVERHEAD_BYTES;
             rows.push((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))));
             match bytes < limits::SNAPSHOT_PORTION_BYTES {
                 true => ControlFlow::Continue(()),
@@ -145,15 +145,15 @@ impl Defragmentation {
         Ok(next)
     }
 
-    /// Writes the rows of these keys as the latest view has them.
-    fn carry_over(&self, keys: &[(TableId, Bytes)]) -> Result<(), StorageError> {
+    /// Recopies these keys from the latest view.
+    fn recopy(&self, keys: &[(TableId, Bytes)]) -> Result<(), StorageError> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.carry_over_from(&self.views.latest(), keys)
+        self.recopy_from(&self.views.latest(), keys)
     }
 
-    fn carry_over_from(&self, view: &View, keys: &[(TableId, Bytes)]) -> Result<(), StorageError> {
+    fn recopy_from(&self, view: &View, keys: &[(TableId, Bytes)]) -> Result<(), StorageError> {
         self.commit(Durability::None, |transaction| {
             for of_table in keys.chunk_by(|a, b| a.0 == b.0) {
                 let table = of_table[0].0;
@@ -171,15 +171,15 @@ impl Defragmentation {
         })
     }
 
-    /// Makes the file whole as of a view, which nothing follows, with all its tables, which it tells of if the old one
-    /// does, and closes it.
+    /// Completes and closes the file. `view` must be the final view of the old file. The table list
+    /// is recorded if the old file records it.
     pub(super) fn seal(
         &mut self,
         view: &View,
         (specs, are_recorded): (&[TableSpec], bool),
         rows_bytes: u64,
     ) -> Result<&Path, StorageError> {
-        self.carry_over_from(view, &self.written.take()?)?;
+        self.recopy_from(view, &self.written.take()?)?;
         self.commit(Durability::Immediate, |transaction| {
             transaction.set_quick_repair(true);
             match are_recorded {

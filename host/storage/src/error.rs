@@ -1,23 +1,25 @@
-//! What can go wrong with the files.
+//! Storage errors.
 
 use std::path::PathBuf;
 
 use thiserror::Error;
 
-/// A failure of the storage. None of them is an answer to a client: the member repairs `Damaged`, and stops over the others.
+/// A storage failure. These are never returned to clients: the member repairs `Damaged`, and stops
+/// on the others.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// Reading or writing failed, or has failed before: check the disk and its free space, then start again.
+    /// A read or write failed, now or earlier. Check the disk and its free space, then restart.
     #[error("{file}: {reason}")]
     Io { file: String, reason: String },
-    /// The file is not what it should be.
+    /// The file's content is invalid.
     #[error("{file} is damaged or not Instar's: {reason}")]
     Corrupt { file: String, reason: String },
-    /// A page of the state is not what was written. The state's listener has been told (`State::on_damage`).
+    /// A page of the state differs from what was written. The damage listener has been called
+    /// (`State::on_damage`).
     #[error("{file} is damaged: {reason}")]
     Damaged { file: String, reason: String },
-    /// Something reached for a table that is not declared.
+    /// The table is not declared.
     #[error("there is no table {0}")]
     NoTable(u32),
 }

@@ -1,4 +1,4 @@
-//! The way to the disk.
+//! File backends for the log and the state.
 
 use std::fmt::Debug;
 use std::fs::{File, OpenOptions};
@@ -13,10 +13,10 @@ use rustix::fs::{Advice, OFlags};
 
 use crate::private::FILE_MODE;
 
-/// Opens a file, new or there already, as what redb reads and writes. Tests put their own in its place.
+/// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
 pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
 
-/// The real files.
+/// Opens real files.
 pub fn files() -> FileOpener {
     Arc::new(|path| {
         let backend = FileBackend::new(open(path)?).map_err(io::Error::other)?;
@@ -24,38 +24,37 @@ pub fn files() -> FileOpener {
     })
 }
 
-/// Opens a file so that reading it does not note when that was. With most mounts the first read after a write would, and
-/// then it waits until the disk is done with a sync.
+/// Opens a file with `O_NOATIME`. On most mounts the first read after a write would otherwise
+/// update the access time, which blocks while an fsync is in progress.
 fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
-    let without_time = OFlags::NOATIME.bits() as i32;
-    match options.clone().custom_flags(without_time).open(path) {
-        // It is for the file's owner only.
+    let no_atime = OFlags::NOATIME.bits() as i32;
+    match options.clone().custom_flags(no_atime).open(path) {
+        // Only the file's owner may use `O_NOATIME`.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => options.open(path),
         opened => opened,
     }
 }
 
-/// Has the kernel forget what it keeps of a file that could not be brought to disk. It may take that for written: whoever
-/// opens the file again would read what is not there, and sync it without an error.
+/// Drops a file from the page cache after a failed fsync. The kernel may have marked the pages
+/// clean, so the next process would read data that is not on disk, and sync it without an error.
 pub(super) fn forget_cached(path: &Path) {
-    let forgotten = File::open(path)
+    let dropped = File::open(path)
         .and_then(|file| Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?));
-    if let Err(error) = forgotten {
-        tracing::warn!(error = %error, path = %path.display(), "the kernel may keep what is not on disk");
+    if let Err(error) = dropped {
+        tracing::warn!(error = %error, path = %path.display(), "failed to drop unsynced data from the page cache");
     }
 }
 
-/// The real files, but nothing is brought to disk: for a file that nobody needs before it is whole, and that whoever fills
-/// it syncs then: redb itself would wait for the disk each time that the file doubles. And for the log, where a test says
-/// `--unsafe-no-fsync`.
+/// Opens real files, but ignores syncs. This is for a file that the caller syncs once it is
+/// complete (redb would sync whenever the file doubles), and for the log under `--unsafe-no-fsync`.
 pub fn unsynced_files() -> FileOpener {
     let files = files();
     Arc::new(move |path| Ok(Box::new(Unsynced(files(path)?)) as Box<dyn StorageBackend>))
 }
 
-/// No files, but memory that is gone with the state: for one that is needed for one call. It is new each time it is opened.
+/// Opens in-memory files, for a temporary state. Each open returns a new, empty file.
 pub fn in_memory() -> FileOpener {
     Arc::new(|_| Ok(Box::new(InMemoryBackend::new()) as Box<dyn StorageBackend>))
 }

@@ -13,14 +13,14 @@ pub const SLOTS_ROW: &[u8] = &[0];
 /// The key of the row that holds the token-signing key.
 pub const TOKEN_KEY_ROW: &[u8] = &[32];
 
-/// The tables of a machine and the host's.
+/// Returns a state machine's tables plus the host's table.
 pub fn with_host_tables(machine: &[TableSpec]) -> Vec<TableSpec> {
     let own =
         TableSpec { id: HOST_TABLE, name: "instar-machines".to_owned(), kind: TableKind::Durable };
     machine.iter().cloned().chain([own]).collect()
 }
 
-/// `sha256:` and its digits, as operators name a machine.
+/// Formats a digest as operators see it: `sha256:` followed by hex digits.
 pub fn digest_name(digest: &[u8]) -> String {
     let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("sha256:{hex}")

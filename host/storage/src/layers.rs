@@ -1,12 +1,12 @@
-//! Rows that were written, over those that were there before.
+//! Merges newer writes over older rows during a scan.
 
 use std::ops::ControlFlow;
 
 use crate::StorageError;
 use crate::tables::Visit;
 
-/// Shows the rows of a range in order: those `written` (without a value where a row was removed), and of those that
-/// `below` shows the ones that none of them hides. Both are of that range, and descend if `reverse`.
+/// Visits the rows of a range in order. A row in `written` (`None` for a deletion) hides the row
+/// with the same key in `below`. `written` ascends; `below` must descend if `reverse` is set.
 pub(super) fn scan<'a>(
     written: impl DoubleEndedIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     reverse: bool,

@@ -1,7 +1,7 @@
-//! A data directory while no server uses it.
+//! Access to the data directory of a stopped member.
 //!
-//! What is there is the state as of the last time that it was brought to disk; entries that only the log has are applied
-//! when the server starts. The directory's lock keeps a server out meanwhile.
+//! The state is that of the last checkpoint: entries that are only in the log are applied when the
+//! server starts. The directory lock prevents a server from starting meanwhile.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use thiserror::Error;
 use crate::host_table::with_host_tables;
 use crate::{DataDir, DataDirError, Identity, State, StorageError, TableSpec, View, files};
 
-/// Why a data directory cannot be used so.
+/// Why a data directory cannot be opened offline.
 #[derive(Debug, Error)]
 pub enum OfflineError {
-    #[error("{0} is no data directory of Instar's")]
+    #[error("{0} is not an Instar data directory")]
     Missing(String),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -22,17 +22,17 @@ pub enum OfflineError {
     Storage(#[from] StorageError),
 }
 
-/// The state of a member that does not run.
+/// The state of a stopped member.
 pub struct OfflineState {
     state: State,
     _data: DataDir,
 }
 
 impl OfflineState {
-    /// Takes the directory. `tables` are the machine's durable ones.
+    /// Locks and opens the directory. `tables` are the state machine's durable tables.
     ///
     /// # Errors
-    /// It is in use, damaged, or not there.
+    /// The directory is in use, damaged or missing.
     pub fn open(path: &Path, tables: &[TableSpec]) -> Result<Self, OfflineError> {
         if !DataDir::exists(path) {
             return Err(OfflineError::Missing(path.display().to_string()));
@@ -44,15 +44,15 @@ impl OfflineState {
         Ok(Self { state, _data: data })
     }
 
-    /// Its rows.
+    /// A view of the stored rows.
     pub fn view(&self) -> Arc<View> {
         self.state.view()
     }
 
-    /// Moves the rows to a new file, without what the old one could give back.
+    /// Copies the rows to a new file, to release free space.
     ///
     /// # Errors
-    /// The old file stays as it was.
+    /// On failure the old file is unchanged.
     pub fn defragment(mut self) -> Result<(), OfflineError> {
         let work = self.state.begin_defragment()?;
         work.copy()?;
@@ -66,22 +66,22 @@ mod tests {
     use super::*;
     use crate::{AppliedState, Tables};
 
-    /// Which machines and modules there are is part of the state, too.
+    /// The records of state machines and modules are part of the state.
     #[test]
-    fn a_defragmentation_keeps_what_is_the_hosts_own() {
-        let directory = tempfile::tempdir().expect("a directory");
+    fn defragmentation_keeps_the_host_table() {
+        let directory = tempfile::tempdir().expect("create a directory");
         let identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
         let data = DataDir::open(directory.path(), identity).expect("a data directory");
         let tables = with_host_tables(&[]);
-        let mut state = State::open(data.files(), &files(), &tables).expect("a state");
+        let mut state = State::open(data.files(), &files(), &tables).expect("open the state");
         let mut overlay = state.overlay();
         overlay.put(tables[0].id, b"slots", b"a machine").expect("a row");
-        state.commit(overlay.into_writes(), AppliedState::default()).expect("a commit");
-        state.persist().expect("a disk");
+        state.commit(overlay.into_writes(), AppliedState::default()).expect("commit");
+        state.persist().expect("write to disk");
         drop((state, data));
-        let offline = OfflineState::open(directory.path(), &[]).expect("a state");
+        let offline = OfflineState::open(directory.path(), &[]).expect("open the state");
         offline.defragment().expect("a new file");
-        let offline = OfflineState::open(directory.path(), &[]).expect("a state");
+        let offline = OfflineState::open(directory.path(), &[]).expect("open the state");
         assert_eq!(offline.view().get(tables[0].id, b"slots", &mut |_| ()), Ok(true));
     }
 }

@@ -1,8 +1,8 @@
-//! What a batch of entries has written so far, over the state before it.
+//! The uncommitted writes of a batch of entries, layered over a view.
 //!
-//! Nothing here is in the state yet: a batch that traps is dropped, and the state has never heard of it. Writes are
-//! kept in one ordered map a table, with the way back of the entry in work beside it, so that reading one's own
-//! writes costs one look-up.
+//! If a batch traps, its overlay is dropped and the state is unaffected. Each table's writes are in
+//! one ordered map, with a separate undo log for the current entry, so reading one's own writes
+//! takes one lookup.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use crate::row_set::bounds;
 use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
 use crate::{StorageError, View, layers};
 
-/// One row of a batch: its value, or none if it was removed, and the entry that wrote it last.
+/// A written row: its value (`None` for a deletion), and the entry that wrote it last.
 #[derive(Debug, Clone)]
 struct Written {
     value: Option<Bytes>,
@@ -25,20 +25,20 @@ struct Written {
 
 type TableWrites = BTreeMap<Bytes, Written>;
 
-/// A batch in the making.
+/// A batch in progress.
 pub struct Overlay {
     base: Arc<View>,
     tables: Vec<(TableId, TableWrites)>,
-    /// Those of them that the base does not have.
+    /// The tables that the base view lacks.
     fresh: Vec<(TableId, TableKind)>,
-    /// Counts the entries, so that a row tells whose it is.
+    /// The sequence number of the current entry within the batch.
     entry: u64,
-    /// What the entry in work has replaced, in order.
+    /// The rows that the current entry replaced, in order.
     undo: Vec<(TableId, Bytes, Option<Written>)>,
     digest: Xxh3,
-    /// Where the next rows are put, one behind the other: an allocation for many instead of several for each.
-    room: BytesMut,
-    next_room_bytes: usize,
+    /// An arena for keys and values, so that many rows share one allocation.
+    arena: BytesMut,
+    next_arena_bytes: usize,
 }
 
 /// The writes of a whole batch.
@@ -46,14 +46,14 @@ pub struct Overlay {
 pub struct Writes(pub(super) Vec<(TableId, Vec<(Bytes, Option<Bytes>)>)>);
 
 impl Writes {
-    /// Every row that was written: its table, its key, and its value, or none if it was removed.
+    /// Iterates over `(table, key, value)`. The value is `None` for a deletion.
     pub fn rows(&self) -> impl Iterator<Item = (TableId, &Bytes, Option<&Bytes>)> {
         self.0.iter().flat_map(|(table, rows)| {
             rows.iter().map(move |(key, value)| (*table, key, value.as_ref()))
         })
     }
 
-    /// What keys and values have.
+    /// The total size of keys and values.
     pub fn bytes(&self) -> usize {
         self.rows().map(|(_, key, value)| key.len() + value.map_or(0, Bytes::len)).sum()
     }
@@ -72,13 +72,13 @@ impl Overlay {
             entry: 0,
             undo: Vec::new(),
             digest: Xxh3::new(),
-            room: BytesMut::new(),
-            next_room_bytes: limits::OVERLAY_FIRST_ROOM_BYTES,
+            arena: BytesMut::new(),
+            next_arena_bytes: limits::OVERLAY_FIRST_ROOM_BYTES,
         }
     }
 
-    /// Adds the tables that the base lacks, empty: for a machine whose tables are not declared, and never will be if
-    /// nothing comes of it. No state takes such writes.
+    /// Adds the tables that the base lacks as empty tables, for a dry run of a state machine whose
+    /// tables are not declared. The resulting writes must not be committed.
     pub fn declare(&mut self, specs: &[TableSpec]) {
         for spec in specs {
             if self.tables.iter().all(|(id, _)| *id != spec.id) {
@@ -88,7 +88,8 @@ impl Overlay {
         }
     }
 
-    /// The same durable rows, and no derived ones: for a machine that is to make these anew. No state takes such writes.
+    /// Returns a copy with empty derived tables, for a state machine to rebuild. The resulting
+    /// writes must not be committed.
     pub fn without_derived(&self) -> Self {
         let is_derived = |id: TableId| self.kind(id) == Some(TableKind::Derived);
         let tables = self.tables.iter().map(|(id, writes)| match is_derived(*id) {
@@ -102,29 +103,29 @@ impl Overlay {
         Self { tables, fresh, ..Self::new(self.base.clone()) }
     }
 
-    /// How many rows the batch has put or removed, each once.
+    /// The number of distinct rows that the batch has put or deleted.
     pub fn rows_written(&self) -> usize {
         self.tables.iter().map(|(_, writes)| writes.len()).sum()
     }
 
-    /// The state that the batch began with.
+    /// The view that the batch started from.
     pub fn base(&self) -> &Arc<View> {
         &self.base
     }
 
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        self.note(PUT, table, key, value);
+        self.hash_write(PUT, table, key, value);
         let (key, value) = self.copy(key, value);
         self.write(table, key, Some(value))
     }
 
     pub fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
-        self.note(DELETE, table, key, &[]);
+        self.hash_write(DELETE, table, key, &[]);
         let (key, _) = self.copy(key, &[]);
         self.write(table, key, None)
     }
 
-    /// Removes the rows of a range, as `Tables::scan` understands it, and says how many there were.
+    /// Deletes a range, with bounds as in `Tables::scan`. Returns the number of deleted rows.
     pub fn delete_range(
         &mut self,
         table: TableId,
@@ -138,31 +139,31 @@ impl Overlay {
         })?;
         let count = keys.len() as u64;
         for key in keys {
-            self.note(DELETE, table, &key, &[]);
+            self.hash_write(DELETE, table, &key, &[]);
             self.write(table, key, None)?;
         }
         Ok(count)
     }
 
-    /// Whether the entry in work has put this row, or removed it.
+    /// Whether the current entry has put or deleted this row.
     pub fn wrote(&self, table: TableId, key: &[u8]) -> bool {
         let written = self.writes(table).ok().and_then(|writes| writes.get(key));
         written.is_some_and(|written| written.entry == self.entry)
     }
 
-    /// Whether the entry in work has written nothing.
+    /// Whether the current entry has written nothing.
     pub fn entry_is_empty(&self) -> bool {
         self.undo.is_empty()
     }
 
-    /// Ends the entry in work: it is part of the batch now. Gives the XXH3-128 of its writes, in the order of the calls.
+    /// Adds the current entry to the batch. Returns the XXH3-128 of its writes, in call order.
     pub fn finish_entry(&mut self) -> u128 {
         let digest = self.digest.digest128();
         self.begin_entry();
         digest
     }
 
-    /// Takes back what the entry in work has written.
+    /// Rolls back the writes of the current entry.
     pub fn discard_entry(&mut self) {
         for (table, key, before) in std::mem::take(&mut self.undo).into_iter().rev() {
             let Some((_, writes)) = self.tables.iter_mut().find(|(id, _)| *id == table) else {
@@ -191,17 +192,17 @@ impl Overlay {
 
     fn copy(&mut self, key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
         let length = key.len() + value.len();
-        if self.room.capacity() < length {
-            self.room = BytesMut::with_capacity(length.max(self.next_room_bytes));
-            self.next_room_bytes = limits::OVERLAY_ROOM_BYTES.min(8 * self.next_room_bytes);
+        if self.arena.capacity() < length {
+            self.arena = BytesMut::with_capacity(length.max(self.next_arena_bytes));
+            self.next_arena_bytes = limits::OVERLAY_ROOM_BYTES.min(8 * self.next_arena_bytes);
         }
-        self.room.extend_from_slice(key);
-        self.room.extend_from_slice(value);
-        let mut row = self.room.split().freeze();
+        self.arena.extend_from_slice(key);
+        self.arena.extend_from_slice(value);
+        let mut row = self.arena.split().freeze();
         (row.split_to(key.len()), row)
     }
 
-    fn note(&mut self, operation: u8, table: TableId, key: &[u8], value: &[u8]) {
+    fn hash_write(&mut self, operation: u8, table: TableId, key: &[u8], value: &[u8]) {
         let mut head = [0; 13];
         head[0] = operation;
         head[1..5].copy_from_slice(&table.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Data files are for their owner alone: files have mode 0600, and directories 0700.
+//! Owner-only permissions: data files have mode 0600, and directories 0700.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -9,29 +9,30 @@ pub(super) const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 const GROUP_AND_OTHERS: u32 = 0o077;
 
-/// As `File::create`, with mode 0600.
+/// Like `File::create`, with mode 0600.
 pub fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)
 }
 
-/// As `fs::create_dir_all`, with mode 0700.
+/// Like `fs::create_dir_all`, with mode 0700.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)
 }
 
-/// Takes all permissions from group and others. A file of another owner, as on some volumes, cannot be changed, and is no
-/// reason not to start.
+/// Removes all permissions of group and others. Failure is only logged: on some volumes the file
+/// has another owner.
 pub(super) fn tighten(path: &Path) {
     let tightened = fs::metadata(path).and_then(|metadata| match metadata.permissions().mode() {
         mode if mode & GROUP_AND_OTHERS == 0 => Ok(()),
         mode => fs::set_permissions(path, Permissions::from_mode(mode & !GROUP_AND_OTHERS)),
     });
     if let Err(error) = tightened {
-        tracing::warn!(%error, path = %path.display(), "other users may be able to read this; change its owner or its mode");
+        tracing::warn!(%error, path = %path.display(), "failed to restrict permissions, so other users may be able to read this path; change \
+         its owner or its mode");
     }
 }
 
-/// The same for a directory and everything in it. Links are left alone: they may lead anywhere.
+/// Applies `tighten` recursively. Symlinks are skipped, because they may point anywhere.
 pub(super) fn tighten_all(directory: &Path) -> io::Result<()> {
     tighten(directory);
     for entry in fs::read_dir(directory)? {

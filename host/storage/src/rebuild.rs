@@ -1,10 +1,11 @@
-//! Derived tables while they are made anew from the durable ones.
+//! Derived tables while they are rebuilt from the durable ones.
 //!
-//! Nobody else sees them, so that a row is put where it belongs, and nothing is copied: a table that has readers keeps
-//! for them each part that is changed. `State::rebuild` begins with empty ones, and shows them when they are whole.
+//! They have no readers yet, so inserts happen in place, without copy-on-write. `State::rebuild`
+//! starts with empty tables, and publishes them when they are complete.
 //!
-//! Rows come in the order of revisions, which is none for a table by keys. So they wait until one of their table is asked
-//! for, or there are many, and are put in order then: a tree takes them several times as fast.
+//! Rows arrive in revision order, which is random for a table that is ordered by key. They are
+//! buffered until their table is read or the buffer is full, and then sorted: sorted inserts are
+//! several times faster.
 
 use std::ops::ControlFlow;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -16,38 +17,38 @@ use crate::row_set::{Row, RowSet, sorted};
 use crate::tables::{TableId, TableKind, Tables, Visit};
 use crate::view::{TableView, View};
 
-/// A view of its own, whose derived tables can be written. One thread has it, and the lock is never waited for: it lets a
-/// reader put rows in their places.
-pub struct Rebuild(RwLock<Growing>);
+/// A private view with writable derived tables. One thread owns it, so the lock is never contended:
+/// it only lets a read through `&self` flush buffered rows.
+pub struct Rebuild(RwLock<Inner>);
 
-struct Growing {
+struct Inner {
     view: View,
-    /// Rows that are not in their tables yet.
-    waiting: Vec<(TableId, Vec<Row>)>,
+    /// Buffered rows, by table.
+    buffered: Vec<(TableId, Vec<Row>)>,
 }
 
 impl Rebuild {
     pub(super) fn new(view: View) -> Self {
-        let waiting = view.derived().into_iter().map(|(id, _)| (id, Vec::new())).collect();
-        Self(RwLock::new(Growing { view, waiting }))
+        let buffered = view.derived().into_iter().map(|(id, _)| (id, Vec::new())).collect();
+        Self(RwLock::new(Inner { view, buffered }))
     }
 
-    /// The view with all rows in their places.
+    /// Flushes all buffered rows, and returns the view.
     pub(super) fn into_view(self) -> View {
-        let mut growing = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-        for at in 0..growing.waiting.len() {
-            growing.settle(at);
+        let mut inner = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        for at in 0..inner.buffered.len() {
+            inner.flush(at);
         }
-        growing.view
+        inner.view
     }
 
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let growing = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let at = growing.position(table).ok_or(StorageError::NoTable(table))?;
-        let (_, rows) = &mut growing.waiting[at];
+        let inner = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let at = inner.position(table).ok_or(StorageError::NoTable(table))?;
+        let (_, rows) = &mut inner.buffered[at];
         rows.push(Row::new(key, value));
         if rows.len() >= limits::DERIVED_ROWS_WAITING {
-            growing.settle(at);
+            inner.flush(at);
         }
         Ok(())
     }
@@ -57,7 +58,7 @@ impl Rebuild {
         Ok(())
     }
 
-    /// Removes the rows of a range, as `Tables::scan` understands it, and says how many there were.
+    /// Deletes a range, with bounds as in `Tables::scan`. Returns the number of deleted rows.
     pub fn delete_range(
         &mut self,
         table: TableId,
@@ -73,34 +74,34 @@ impl Rebuild {
         Ok((before.len() - rows.len()) as u64)
     }
 
-    /// A derived table with all its rows.
+    /// Flushes a derived table, and returns it.
     fn rows(&mut self, table: TableId) -> Result<&mut RowSet, StorageError> {
-        let growing = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let at = growing.position(table).ok_or(StorageError::NoTable(table))?;
-        growing.settle(at);
-        growing.table(table).ok_or(StorageError::NoTable(table))
+        let inner = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let at = inner.position(table).ok_or(StorageError::NoTable(table))?;
+        inner.flush(at);
+        inner.table(table).ok_or(StorageError::NoTable(table))
     }
 
-    /// The view with all rows of one table.
-    fn with(&self, table: TableId) -> RwLockReadGuard<'_, Growing> {
-        let waiting = {
-            let growing = self.read();
-            growing.position(table).filter(|at| !growing.waiting[*at].1.is_empty())
+    /// Flushes one table, and returns the view for reading.
+    fn flushed(&self, table: TableId) -> RwLockReadGuard<'_, Inner> {
+        let buffered = {
+            let inner = self.read();
+            inner.position(table).filter(|at| !inner.buffered[*at].1.is_empty())
         };
-        if let Some(at) = waiting {
-            self.0.write().unwrap_or_else(PoisonError::into_inner).settle(at);
+        if let Some(at) = buffered {
+            self.0.write().unwrap_or_else(PoisonError::into_inner).flush(at);
         }
         self.read()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Growing> {
+    fn read(&self) -> RwLockReadGuard<'_, Inner> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Growing {
+impl Inner {
     fn position(&self, table: TableId) -> Option<usize> {
-        self.waiting.iter().position(|(id, _)| *id == table)
+        self.buffered.iter().position(|(id, _)| *id == table)
     }
 
     fn table(&mut self, table: TableId) -> Option<&mut RowSet> {
@@ -110,9 +111,9 @@ impl Growing {
         })
     }
 
-    /// Puts the rows that wait into their table.
-    fn settle(&mut self, at: usize) {
-        let (table, rows) = &mut self.waiting[at];
+    /// Inserts the buffered rows into their table.
+    fn flush(&mut self, at: usize) {
+        let (table, rows) = &mut self.buffered[at];
         let (table, rows) = (*table, std::mem::take(rows));
         let Some(set) = self.table(table) else { return };
         sorted(rows).for_each(|row| set.insert(row));
@@ -126,7 +127,7 @@ impl Tables for Rebuild {
         key: &[u8],
         visit: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, StorageError> {
-        self.with(table).view.get(table, key, visit)
+        self.flushed(table).view.get(table, key, visit)
     }
 
     fn scan(
@@ -137,11 +138,11 @@ impl Tables for Rebuild {
         reverse: bool,
         visit: Visit<'_>,
     ) -> Result<(), StorageError> {
-        self.with(table).view.scan(table, start, end, reverse, visit)
+        self.flushed(table).view.scan(table, start, end, reverse, visit)
     }
 
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
-        self.with(table).view.count(table, start, end)
+        self.flushed(table).view.count(table, start, end)
     }
 
     fn kind(&self, table: TableId) -> Option<TableKind> {

@@ -1,6 +1,7 @@
-//! A derived table: rows in memory, in order, with snapshots that cost nothing.
+//! A derived table: an ordered in-memory set of rows with O(1) snapshots.
 //!
-//! A row is one allocation (key length, key, value), because a store of a million keys has a million of them.
+//! Each row is a single allocation (key length, key, value), because there is one row per key in
+//! the store.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -19,7 +20,7 @@ const PREFIX: usize = 4;
 
 impl Row {
     pub fn new(key: &[u8], value: &[u8]) -> Self {
-        // Collected at its final length, so that it is allocated once.
+        // Collecting an exact-size iterator allocates once.
         let length = PREFIX + key.len() + value.len();
         let mut row: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
         if let Some(bytes) = Arc::get_mut(&mut row) {
@@ -32,7 +33,7 @@ impl Row {
         Self(row)
     }
 
-    /// Its key and its value.
+    /// Returns the key and the value.
     pub fn split(&self) -> (&[u8], &[u8]) {
         let (length, rest) = self.0.split_first_chunk::<PREFIX>().unwrap_or((&[0; PREFIX], &[]));
         rest.split_at(u32::from_le_bytes(*length) as usize)
@@ -69,14 +70,15 @@ impl Ord for Row {
     }
 }
 
-/// Gives rows in the order of their keys; of those with the same key, the last one comes last.
+/// Sorts rows by key. The sort is stable, so the last write of a key comes last.
 pub fn sorted(rows: Vec<Row>) -> impl Iterator<Item = Row> {
     let first = rows.first().map_or(&[][..], Row::key);
     let shared_bytes = rows.iter().fold(first.len(), |shared_bytes, row| {
         let same = first[..shared_bytes].iter().zip(row.key()).take_while(|(a, b)| a == b);
         same.count()
     });
-    // The bytes behind what all have in common decide nearly always, without a look at the row, which is far away.
+    // The 8 bytes after the common prefix decide almost every comparison, which avoids a cache miss
+    // on the row.
     let head = |row: &Row| {
         let mut head = [0; 8];
         let rest = row.key()[shared_bytes..].iter();
@@ -128,7 +130,7 @@ impl RowSet {
     }
 }
 
-/// The bounds of a range as the contract understands it; none if it is inverted.
+/// The bounds of a range as the WIT interface defines it; `None` if the range is empty or inverted.
 pub fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<(Bound<&'a [u8]>, Bound<&'a [u8]>)> {
     if end.is_empty() {
         return Some((Bound::Included(start), Bound::Unbounded));

@@ -1,7 +1,7 @@
-//! The state as a file: what a member that fell behind is sent, and what a restored one begins with.
+//! Snapshot files: the state as it is sent to a lagging member, and as a restore writes it.
 //!
-//! Written in one pass from a view, with bounded memory. Reading trusts nothing: every length is checked against a
-//! limit and against the file before it is believed, and the checksum at the end against everything before it.
+//! A snapshot is written from a view in one pass, with bounded memory. The reader checks every
+//! length against a limit and the file size before using it, and verifies the checksum at the end.
 //! The format is in `docs/on-disk-format.md`.
 
 use std::fs::File;
@@ -21,11 +21,11 @@ use crate::{AppliedState, StorageError};
 
 const MAGIC: &[u8; 8] = b"INSTARSN";
 const VERSION: u32 = 2;
-/// In the place of a table's number: the rows are over.
+/// The table ID that marks the end of the rows.
 const END: u32 = u32::MAX;
 const END_BYTES: usize = size_of::<TableId>();
 
-/// Writes a view to a new file and brings it to disk: the file, and its name.
+/// Writes a view to a new file, and syncs the file and its directory.
 pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
     let failed = |error| StorageError::path(path, error);
     let file = create_private(path).map_err(failed)?;
@@ -33,23 +33,23 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
     let tables = view.durable_tables();
     let head = head(view.mark(), &tables);
     inner.write_all(&head).map_err(failed)?;
-    let mut writer = Summing { inner, sum: Xxh3::new() };
+    let mut writer = HashingWriter { inner, sum: Xxh3::new() };
 
     let mut count = 0u64;
     for table in &tables {
         count += write_table(view, table.id, &mut writer).map_err(|error| match error {
-            Either::Storage(error) => error,
-            Either::File(error) => failed(error),
+            WriteError::Storage(error) => error,
+            WriteError::File(error) => failed(error),
         })?;
     }
-    let Summing { mut inner, sum } = writer;
+    let HashingWriter { mut inner, sum } = writer;
     inner.write_all(&end(sum, &head, count)).map_err(failed)?;
     inner.flush().map_err(failed)?;
     inner.get_ref().sync_all().map_err(failed)?;
     sync_directory(path).map_err(failed)
 }
 
-/// What stands before the rows. Marks of the same membership take the same room in it.
+/// Encodes the header. Its length depends only on the membership and the tables.
 pub(super) fn head(mark: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
     let mark = mark.encode();
     let mut head = Vec::with_capacity(64 + mark.len());
@@ -66,8 +66,9 @@ pub(super) fn head(mark: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
     head
 }
 
-/// What stands behind the rows: how many there are, and the checksum. That is of the rows, for which `sum` stands, and then
-/// of all else, so that a head may be written that speaks of them.
+/// Encodes the trailer: the row count and the checksum. The checksum covers the rows (`sum`) first
+/// and the header and trailer afterwards, so that the header can be written last and contain the
+/// rows' digest.
 pub(super) fn end(mut sum: Xxh3, head: &[u8], rows: u64) -> Vec<u8> {
     let mut end = [&END.to_le_bytes()[..], &rows.to_le_bytes()].concat();
     sum.update(head);
@@ -76,12 +77,12 @@ pub(super) fn end(mut sum: Xxh3, head: &[u8], rows: u64) -> Vec<u8> {
     end
 }
 
-enum Either {
+enum WriteError {
     Storage(StorageError),
     File(std::io::Error),
 }
 
-fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u64, Either> {
+fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u64, WriteError> {
     let mut count = 0;
     let mut failure = None;
     view.scan(table, &[], &[], false, &mut |key, value| {
@@ -98,17 +99,17 @@ fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u
             }
         }
     })
-    .map_err(Either::Storage)?;
-    failure.map_or(Ok(count), |error| Err(Either::File(error)))
+    .map_err(WriteError::Storage)?;
+    failure.map_or(Ok(count), |error| Err(WriteError::File(error)))
 }
 
-/// Passes bytes on and sums them up.
-struct Summing<T> {
+/// A writer that hashes the bytes that it forwards.
+struct HashingWriter<T> {
     inner: T,
     sum: Xxh3,
 }
 
-impl<T: Write> Write for Summing<T> {
+impl<T: Write> Write for HashingWriter<T> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.sum.update(&bytes[..written]);
@@ -120,7 +121,7 @@ impl<T: Write> Write for Summing<T> {
     }
 }
 
-/// Reads a whole snapshot, checks everything, and gives its mark.
+/// Reads and verifies a whole snapshot. Returns its applied state.
 pub fn verify(path: &Path) -> Result<AppliedState, StorageError> {
     let mut reader = SnapshotReader::open(path)?;
     let mut portion = Portion::default();
@@ -128,25 +129,26 @@ pub fn verify(path: &Path) -> Result<AppliedState, StorageError> {
     Ok(reader.mark)
 }
 
-/// Reads a snapshot from its beginning to its end.
+/// Reads a snapshot sequentially.
 pub struct SnapshotReader {
     path: PathBuf,
     reader: BufReader<File>,
-    /// What is around the rows, and is summed up after them.
-    around: Vec<u8>,
+    /// The header and trailer, which are hashed after the rows.
+    framing: Vec<u8>,
     sum: Xxh3,
     offset: u64,
     size: u64,
     rows: u64,
     mark: AppliedState,
     tables: Vec<(TableId, String)>,
-    /// The table and key of the last row: rows only ascend.
+    /// The table and key of the previous row, to check that rows ascend.
     last: Option<(TableId, Vec<u8>)>,
     ended: bool,
 }
 
 impl SnapshotReader {
-    /// Opens a snapshot and reads its head. Nothing of it is certain before `next_rows` has reached the end.
+    /// Opens a snapshot and reads its header. Nothing is verified until `next_rows` reaches the
+    /// end.
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         let failed = |error| StorageError::path(path, error);
         let file = File::open(path).map_err(failed)?;
@@ -154,7 +156,7 @@ impl SnapshotReader {
         let mut reader = Self {
             path: path.to_owned(),
             reader: BufReader::with_capacity(1 << 20, file),
-            around: Vec::new(),
+            framing: Vec::new(),
             sum: Xxh3::new(),
             offset: 0,
             size,
@@ -170,26 +172,26 @@ impl SnapshotReader {
 
     fn read_head(&mut self) -> Result<(), StorageError> {
         if &self.array::<8>()? != MAGIC {
-            return Err(self.bad("it does not begin as a snapshot does"));
+            return Err(self.bad("it has the wrong magic number"));
         }
         let version = self.number()?;
         if version != VERSION {
-            return Err(self.bad(&format!("its version is {version}, known is {VERSION}")));
+            return Err(self.bad(&format!("its version is {version}, expected {VERSION}")));
         }
         let length = self.number()?;
         let mark = self.bytes(length, limits::SNAPSHOT_MARK_BYTES)?;
         self.mark = AppliedState::decode(&mark)
-            .ok_or_else(|| self.bad("its mark is of no known version"))?;
+            .ok_or_else(|| self.bad("its applied state has an unsupported version"))?;
         let count = self.number()?;
         if count as usize > limits::STATE_TABLES {
-            return Err(self.bad(&format!("{count} tables are more than a machine may have")));
+            return Err(self.bad(&format!("{count} tables exceed the limit for a state")));
         }
         for _ in 0..count {
             let id = self.number()?;
             let length = self.number()?;
             let name = self.bytes(length, limits::MACHINE_NAME_BYTES)?;
             let name =
-                String::from_utf8(name).map_err(|_| self.bad("a table's name is no text"))?;
+                String::from_utf8(name).map_err(|_| self.bad("a table name is not UTF-8"))?;
             if id == END || self.tables.last().is_some_and(|(last, _)| *last >= id) {
                 return Err(self.bad(&format!("table {id} is out of order")));
             }
@@ -202,13 +204,14 @@ impl SnapshotReader {
         &self.mark
     }
 
-    /// The durable tables of the machine whose state it is: ids, ascending, and names.
+    /// The IDs, ascending, and names of the durable tables.
     pub fn tables(&self) -> &[(TableId, String)] {
         &self.tables
     }
 
-    /// Reads the next rows into a portion, until they exceed `max_bytes`. False at the end, when the checksum was right,
-    /// and the portion is empty. It holds at most `max_bytes` and one row.
+    /// Replaces the content of `chunk` with the next rows: at most `max_bytes` plus one row.
+    /// Returns false, with an empty chunk, once all rows have been read and the checksum has
+    /// matched.
     pub fn next_rows(
         &mut self,
         portion: &mut Portion,
@@ -220,7 +223,7 @@ impl SnapshotReader {
             self.read(&mut head[..END_BYTES])?;
             if head[..END_BYTES] == END.to_le_bytes() {
                 self.sum.update(portion.bytes());
-                self.around.extend_from_slice(&head[..END_BYTES]);
+                self.framing.extend_from_slice(&head[..END_BYTES]);
                 self.end()?;
                 return Ok(!portion.is_empty());
             }
@@ -248,7 +251,7 @@ impl SnapshotReader {
 
     fn check_order(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
         if !self.tables.iter().any(|(id, _)| *id == table) {
-            return Err(self.bad(&format!("a row is of table {table}, which is not declared")));
+            return Err(self.bad(&format!("a row belongs to undeclared table {table}")));
         }
         let ascends = self
             .last
@@ -267,16 +270,18 @@ impl SnapshotReader {
     fn end(&mut self) -> Result<(), StorageError> {
         let count = u64::from_le_bytes(self.array()?);
         if count != self.rows {
-            return Err(self.bad(&format!("it has {} rows and says {count}", self.rows)));
+            return Err(
+                self.bad(&format!("it has {} rows, but its trailer says {count}", self.rows))
+            );
         }
-        self.sum.update(&self.around);
+        self.sum.update(&self.framing);
         let expected = self.sum.digest();
         let found = u64::from_le_bytes(self.array()?);
         if found != expected {
             return Err(self.bad("its checksum is wrong"));
         }
         if self.offset != self.size {
-            return Err(self.bad("there is more behind its end"));
+            return Err(self.bad("it has trailing data"));
         }
         self.ended = true;
         Ok(())
@@ -298,25 +303,25 @@ impl SnapshotReader {
         Ok(bytes)
     }
 
-    /// No length is believed that the file cannot have.
+    /// Rejects a length that exceeds `limit` or the rest of the file.
     fn check_length(&self, length: u32, limit: usize) -> Result<usize, StorageError> {
         let length = length as usize;
         if length > limit || self.offset + length as u64 > self.size {
-            return Err(self.bad(&format!("{length} bytes are more than there are, or may be")));
+            return Err(self.bad(&format!("length {length} exceeds the file size or the limit")));
         }
         Ok(length)
     }
 
-    /// Reads a part of what is around the rows.
+    /// Reads a part of the header or trailer.
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
         self.read(bytes)?;
-        self.around.extend_from_slice(bytes);
+        self.framing.extend_from_slice(bytes);
         Ok(())
     }
 
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), StorageError> {
         self.reader.read_exact(bytes).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => self.bad("it ends too early"),
+            ErrorKind::UnexpectedEof => self.bad("it is truncated"),
             _ => StorageError::path(&self.path, error),
         })?;
         self.offset += bytes.len() as u64;

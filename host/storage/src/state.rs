@@ -1,18 +1,21 @@
-//! The machine's tables and the mark: the state of this member, written by the apply thread alone.
+//! The member's state: the state machine's tables and the applied state. Only the apply thread
+//! writes it.
 //!
-//! `commit` makes a batch visible, not durable; `persist` brings everything committed to disk. After a crash the state
-//! is that of the last `persist` or of a later commit, never between two of them, and the raft log is applied again
-//! from there, so the log must not be purged past what `persist` has said.
+//! `commit` makes a batch visible, but not durable; `persist` makes all commits durable. After a
+//! crash, the state is that of the last `persist` or of a later commit, never a partial batch, and
+//! the Raft log is replayed from there. The log must therefore not be purged past the entry that
+//! `persist` returned.
 //!
-//! `persist_behind` takes its caller the time to hand over what has gathered; a thread writes it, and waits for the disk
-//! (`ordered_file`). Nobody else does but who purges the log.
+//! `persist_behind` only queues the buffered writes. A background thread writes and syncs them
+//! (`write_behind`), and only log purging waits for it.
 //!
 //! Invariants:
 //! - Readers (`Views`) never see derived tables that are being rebuilt.
-//! - After the first failure of a write every further one fails with the same error. Views may fail then, too.
-//! - Once damage is found in the file, by a reader too, every write fails with it, until a snapshot is installed.
-//! - Views of the state's file live as long as the `State`, and no longer; those of a file that was replaced as long as
-//!   somebody has them.
+//! - After a write fails, all later writes fail with the same error. Reads may fail too.
+//! - Once a writer or reader finds damage in the file, all writes fail until a snapshot is
+//!   installed.
+//! - Views of the current file are valid only while the `State` exists. Views of a replaced file
+//!   stay valid until they are dropped.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -26,7 +29,7 @@ use instar_config::limits;
 use redb::{Durability, TableDefinition, WriteTransaction};
 
 use crate::catch_panic::{Guarded, guarded};
-use crate::defragment::{Defragmentation, Written};
+use crate::defragment::{Defragmentation, DirtyKeys};
 use crate::overlay::Writes;
 use crate::pages::DamageListener;
 use crate::rebuild::Rebuild;
@@ -48,33 +51,33 @@ pub struct State {
     backends: FileOpener,
     database: Guarded,
     usage: Usage,
-    /// What is written during a defragmentation.
-    written: Option<Arc<Written>>,
+    /// The keys written during a defragmentation.
+    written: Option<Arc<DirtyKeys>>,
     specs: Arc<[TableSpec]>,
-    /// Whether the file tells of its tables, since it has some that whoever opens it may not know.
+    /// Whether the file records its table list (see `catalog`).
     are_recorded: bool,
     derived: Vec<(TableId, RowSet)>,
-    /// What the file has, and how much that is.
+    /// The rows in the file, and their totals.
     stored: Arc<Stored>,
     pub(super) totals: Totals,
-    /// What it is to be given next.
+    /// Committed rows that are not in the file yet.
     recent: Recent,
-    /// Durable rows that were removed since everything was on disk.
+    /// The number of durable rows deleted since the last persist.
     removed_rows: u64,
     gauge: Gauge,
-    /// What the writer sees.
+    /// The writer's view.
     latest: Arc<View>,
-    /// What everybody else sees: the same, but while derived tables are rebuilt.
+    /// The readers' view. It differs from `latest` only until derived tables are rebuilt.
     views: Views,
     failure: Option<StorageError>,
     listener: Option<DamageListener>,
 }
 
-/// Who uses a file.
+/// Tracks the views of a file.
 struct Usage {
     /// Each view of the file has a clone.
     in_use: Sender<Infallible>,
-    /// Ends when there is none left.
+    /// Disconnects when the last clone is dropped.
     unused: Receiver<Infallible>,
 }
 
@@ -86,13 +89,13 @@ impl Usage {
 }
 
 impl State {
-    /// Finds out whether the state in a directory can be opened, and changes nothing. To be asked before the log is
-    /// opened, so that a member with a damaged state leaves its log as it is.
+    /// Checks that the state in a directory can be opened, without modifying it. Call it before
+    /// opening the log, so that a member with a damaged state leaves its log untouched.
     pub fn check(directory: &Path, backends: &FileOpener) -> Result<(), StorageError> {
         check_database(&directory.join(FILE), backends)
     }
 
-    /// Opens the state in a directory, or makes a new one. Derived tables are empty until `rebuild`.
+    /// Opens or creates the state in a directory. Derived tables are empty until `rebuild`.
     pub fn open(
         directory: &Path,
         backends: &FileOpener,
@@ -143,23 +146,24 @@ impl State {
         })
     }
 
-    /// The state as of the last commit, for the writer: derived tables may be half rebuilt.
+    /// The writer's view of the last commit. Derived tables may not be rebuilt yet.
     pub fn view(&self) -> Arc<View> {
         self.latest.clone()
     }
 
-    /// Why nothing is written any more, once that is so.
+    /// The error that stopped all writes, if any.
     pub fn failure(&self) -> Option<&StorageError> {
         self.failure.as_ref().or(self.database.pages().damage())
     }
 
-    /// The same if the reason is damage, which `install_snapshot` repairs.
+    /// Like `failure`, but only for damage, which `install_snapshot` repairs.
     pub fn damage(&self) -> Option<&StorageError> {
         self.failure().filter(|failure| failure.is_damage())
     }
 
-    /// Calls when damage is found in the state's file, or in one that replaces it: once for each file, on the thread that
-    /// finds it, before that thread gets its error. It must be short, and must not use the state.
+    /// Sets the listener for damage in the state file or its replacements. It is called once per
+    /// file, on the thread that finds the damage, before that thread gets its error. It must be
+    /// quick, and must not use the state.
     pub fn on_damage(&mut self, listener: impl Fn(&StorageError) + Send + Sync + 'static) {
         self.listener = Some(Arc::new(listener));
         self.database.pages().set_listener(self.listener.clone());
@@ -169,7 +173,7 @@ impl State {
         self.failure().cloned().map_or(Ok(()), Err)
     }
 
-    /// Where anyone finds the latest view that is whole.
+    /// A handle from which readers get the latest complete view.
     pub fn views(&self) -> Views {
         self.views.clone()
     }
@@ -179,9 +183,9 @@ impl State {
         Overlay::new(self.view())
     }
 
-    /// Makes a batch part of the state, and publishes the view that shows it. Not durable before `persist`.
+    /// Commits a batch, and publishes its view. The batch is not durable until `persist`.
     ///
-    /// The batch's overlay must have been made over the latest view.
+    /// The batch's overlay must be based on the latest view.
     pub fn commit(
         &mut self,
         writes: Writes,
@@ -199,8 +203,8 @@ impl State {
         })
     }
 
-    /// Makes the derived tables anew, and shows them to readers: `fill` is given empty ones, and gives them back whole. If
-    /// it fails, nothing has changed.
+    /// Rebuilds the derived tables, and publishes them. `fill` receives empty tables and returns
+    /// complete ones. If it fails, nothing changes.
     pub fn rebuild<E: From<StorageError>>(
         &mut self,
         fill: impl FnOnce(Rebuild) -> Result<Rebuild, E>,
@@ -216,8 +220,9 @@ impl State {
         Ok(())
     }
 
-    /// Adds tables, empty ones: those of a machine that is to run from now on. Readers see them with the next commit.
-    /// They are no change of the state: whether a member has an empty table or none makes no difference to anyone.
+    /// Adds empty tables for a state machine that is being activated. Readers see them after the
+    /// next commit. This does not change the replicated state: an empty table is equivalent to a
+    /// missing one.
     pub fn declare(&mut self, specs: &[TableSpec]) -> Result<(), StorageError> {
         if specs.iter().all(|spec| self.specs.contains(spec)) {
             return Ok(());
@@ -239,52 +244,53 @@ impl State {
         })
     }
 
-    /// How many durable rows were removed that the disk still has. They lie anywhere, so each may be another page that
-    /// `persist` has to write.
+    /// The number of durable rows deleted since the last persist. Deletions are scattered, so each
+    /// may add a page that `persist` has to write.
     pub fn removed_rows(&self) -> u64 {
         self.removed_rows
     }
 
-    /// Writes to the file what small batches have left, if that is much: to be called when nobody waits for it.
+    /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
     pub fn make_room(&mut self) -> Result<(), StorageError> {
         match self.recent.rows() < limits::RECENT_ROWS / 2 {
             true => Ok(()),
-            false => self.write_recent(Durability::None),
+            false => self.flush_buffer(Durability::None),
         }
     }
 
-    /// Brings everything committed to disk, and says up to which entry the disk has it now.
+    /// Makes all commits durable. Returns the last entry that is now on disk.
     pub fn persist(&mut self) -> Result<Option<AppliedId>, StorageError> {
         self.persist_behind(drop)?;
         self.wait_for_disk()?;
         Ok(self.latest.mark().applied)
     }
 
-    /// Calls when all that `persist_behind` was asked for is on disk, or has failed. It must be short.
+    /// Calls `notice` once all earlier `persist_behind` calls have completed or failed. It must be
+    /// quick.
     pub fn when_on_disk(&self, notice: impl FnOnce(Result<(), StorageError>) + Send + 'static) {
         self.database.file().when_done(|done| notice(done.map_err(failed)));
     }
 
-    /// Waits until all that `persist_behind` was asked for is on disk.
+    /// Blocks until all earlier `persist_behind` calls have completed.
     pub fn wait_for_disk(&mut self) -> Result<(), StorageError> {
         self.unless_failed(|state| {
-            let (tell, told) = mpsc::channel();
-            state.when_on_disk(move |done| tell.send(done).unwrap_or_default());
-            told.recv().map_err(failed)?
+            let (sender, receiver) = mpsc::channel();
+            state.when_on_disk(move |done| sender.send(done).unwrap_or_default());
+            receiver.recv().map_err(failed)?
         })
     }
 
-    /// Whether something is on its way to the disk.
+    /// Whether background writes are pending.
     pub fn is_busy(&self) -> bool {
         self.database.file().is_busy()
     }
 
-    /// Begins to bring everything committed to disk, and tells when it is there, up to which entry, or that it failed.
+    /// Starts to make all commits durable. `on_disk` receives the last durable entry, or the error.
     pub fn persist_behind(
         &mut self,
         on_disk: impl FnOnce(Result<Option<AppliedId>, StorageError>) + Send + 'static,
     ) -> Result<(), StorageError> {
-        self.write_recent(Durability::Immediate)?;
+        self.flush_buffer(Durability::Immediate)?;
         self.unless_failed(|state| {
             state.removed_rows = 0;
             let (applied, gauge) = (state.latest.mark().applied, state.gauge.clone());
@@ -296,62 +302,62 @@ impl State {
         })
     }
 
-    /// Replaces the state by that of a snapshot file. Derived tables are empty afterwards, and readers
-    /// see the state before until `rebuild`, or the next commit, shows them this one.
+    /// Replaces the state with a snapshot file. Derived tables are empty afterwards, and readers
+    /// see the old state until `rebuild` or the next commit.
     ///
-    /// The new state is a file of its own until it is whole and on disk; a crash leaves the old one or the new one. A
-    /// snapshot that is damaged changes nothing, and the state remains usable. Views of the old state remain valid.
-    /// Nothing of the old file is read, so it may be damaged.
+    /// The new state is built in a separate file, so a crash leaves either the old state or the new
+    /// one. A damaged snapshot changes nothing, and the state remains usable. Views of the old
+    /// state remain valid. The old file is not read, so it may be damaged.
     pub fn install_snapshot(&mut self, snapshot: &Path) -> Result<Arc<View>, StorageError> {
         if self.damage().is_none() {
             self.check_writable()?;
         }
         let fresh = self.path.with_extension("new");
-        if let Err(error) = self.fill_beside(&fresh, snapshot) {
-            // What remains of it is removed when the directory is opened next, if it cannot be removed now.
+        if let Err(error) = self.build_from_snapshot(&fresh, snapshot) {
+            // If this fails, the file is removed when the directory is next opened.
             drop(remove_if_there(&fresh));
             return Err(error);
         }
         if let Err(error) = guarded(FILE, || self.put_in_place(&fresh)) {
-            // Not `Damaged`, whatever it was: the old file has lost its name, and the new one is not open.
+            // Never report `Damaged` here: the old file is unlinked, and the new one is not open.
             return Err(self.failure.insert(failed(error)).clone());
         }
         Ok(self.view())
     }
 
-    /// Makes a snapshot the state of a directory whose own state is missing or cannot be opened. A crash or a failure leaves
-    /// what was there, or the new state.
+    /// Atomically replaces a missing or unreadable state with a snapshot.
     pub fn replace(directory: &Path, snapshot: &Path) -> Result<(), StorageError> {
         let path = directory.join(FILE);
         replace_from(snapshot, &path)?;
         sync_directory(&path).map_err(|error| StorageError::path(&path, error))
     }
 
-    /// Begins to move the rows to a new file. One that has begun before cannot be finished any more, and neither can
-    /// this one once the state is replaced by a snapshot's.
+    /// Starts a defragmentation. This invalidates any earlier one, and installing a snapshot
+    /// invalidates this one.
     pub fn begin_defragment(&mut self) -> Result<Defragmentation, StorageError> {
         self.check_writable()?;
-        // The file of an earlier one has the same name.
+        // The earlier one used the same file name.
         if self.written.take().is_some() {
-            tracing::warn!("a defragmentation was never finished");
+            tracing::warn!("the previous defragmentation did not finish");
         }
         let work = Defragmentation::new(&self.path, &self.backends, &self.specs, self.views())?;
         self.written = Some(work.written.clone());
         Ok(work)
     }
 
-    /// Puts the new file, copied, in the place of the old one. Everything committed is on disk afterwards. Views of the
-    /// old file remain valid. Where it fails before the file is in place, the state remains usable.
+    /// Replaces the state file with the defragmented copy. All commits are durable afterwards, and
+    /// views of the old file remain valid. After a failure before the rename, the state remains
+    /// usable.
     pub fn finish_defragment(
         &mut self,
         mut work: Defragmentation,
     ) -> Result<Arc<View>, StorageError> {
         self.check_writable()?;
         if !self.written.take().is_some_and(|written| Arc::ptr_eq(&written, &work.written)) {
-            let reason = "the state was replaced while it was defragmented; defragment again";
+            let reason = "the state was replaced during the defragmentation; defragment again";
             return Err(StorageError::io(FILE, reason));
         }
-        self.write_recent(Durability::None)?;
+        self.flush_buffer(Durability::None)?;
         let tables = (&*self.specs, self.are_recorded);
         let fresh = work.seal(&self.latest, tables, self.totals.bytes)?.to_owned();
         self.unless_failed(|state| {
@@ -367,7 +373,7 @@ impl State {
         })
     }
 
-    fn fill_beside(&self, fresh: &Path, snapshot: &Path) -> Result<(), StorageError> {
+    fn build_from_snapshot(&self, fresh: &Path, snapshot: &Path) -> Result<(), StorageError> {
         let mut reader = SnapshotReader::open(snapshot)?;
         remove_if_there(fresh)?;
         let database = open_database(fresh, &self.backends, limits::STATE_CACHE_BYTES)?;
@@ -383,13 +389,13 @@ impl State {
         retire(old.database, old.usage)
     }
 
-    /// Gives a file that is whole the state's name, and opens it.
+    /// Renames a complete file to the state file's name, and opens it.
     fn rename(&self, fresh: &Path) -> Result<Guarded, StorageError> {
         fs::rename(fresh, &self.path)
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
         let database = open_state(&self.path, &self.backends).map_err(failed)?;
-        // Damage that old views still find in the old file is no longer this state's.
+        // Damage that old views find in the old file no longer affects this state.
         self.database.pages().set_listener(None);
         database.pages().set_listener(self.listener.clone());
         Ok(database)
@@ -415,7 +421,7 @@ impl State {
         self.derived.iter().any(|(id, _)| *id == table)
     }
 
-    /// Has what a batch wrote wait until there is more, or writes all of it to the file.
+    /// Buffers a batch's durable rows, or writes them and the buffer to the file.
     fn write_durable(&mut self, writes: &Writes, mark: &AppliedState) -> Result<(), StorageError> {
         let (mut rows, mut bytes, mut removed) = (0, 0, 0);
         for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
@@ -435,7 +441,7 @@ impl State {
         self.write_file(writes, mark, Durability::None)
     }
 
-    fn write_recent(&mut self, durability: Durability) -> Result<(), StorageError> {
+    fn flush_buffer(&mut self, durability: Durability) -> Result<(), StorageError> {
         self.unless_failed(|state| {
             let mark = state.latest.mark.clone();
             state.write_file(&Writes::default(), &mark, durability)?;
@@ -444,7 +450,7 @@ impl State {
         })
     }
 
-    /// Writes to the file what has gathered, and then these, in one transaction.
+    /// Writes the buffered rows, then `writes`, to the file in one transaction.
     fn write_file(
         &mut self,
         writes: &Writes,
@@ -454,7 +460,7 @@ impl State {
         let mut transaction = self.database.begin_write().map_err(failed)?;
         transaction.set_durability(durability).map_err(failed)?;
         if let Durability::Immediate = durability {
-            // Reopening then takes milliseconds, whatever the size.
+            // Reopening then takes milliseconds, regardless of size.
             transaction.set_quick_repair(true);
         }
         let mut totals = self.totals;
@@ -493,9 +499,9 @@ impl State {
         self.latest = Arc::new(self.view_with(&self.derived, mark));
     }
 
-    /// A view of what is committed, with these derived tables.
+    /// A view of the committed state with these derived tables.
     fn view_with(&self, derived: &[(TableId, RowSet)], mark: AppliedState) -> View {
-        // A row that is written over counts twice until it is in the file.
+        // An overwritten row counts twice until the buffer is flushed.
         let totals = Totals {
             rows: self.totals.rows + self.recent.rows() as u64,
             bytes: self.totals.bytes + self.recent.bytes() as u64,
@@ -505,7 +511,7 @@ impl State {
     }
 }
 
-/// Writes rows of one table, and removes those without a value; gives the totals afterwards.
+/// Writes rows of one table, deleting those without a value. Returns the updated totals.
 fn write_rows<'a>(
     transaction: &WriteTransaction,
     table: TableId,
@@ -530,7 +536,8 @@ fn write_rows<'a>(
     Ok(totals)
 }
 
-/// Closes a file that was replaced, when there are no views of it any more: on a thread, for it waits for the disk.
+/// Closes a replaced file once its last view is dropped. This runs on its own thread, because
+/// closing waits for the disk.
 fn retire(database: Guarded, Usage { in_use, unused }: Usage) -> Result<(), StorageError> {
     drop(in_use);
     let close = move || {

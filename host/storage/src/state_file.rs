@@ -1,6 +1,7 @@
-//! The file under the state: opening it, its tables, and filling a new one from a snapshot.
+//! The redb file of the state: opening it, preparing its tables, and filling a new one from a
+//! snapshot.
 //!
-//! What is in the file is described in `docs/on-disk-format.md`.
+//! `docs/on-disk-format.md` describes its content.
 
 use std::convert::Infallible;
 use std::fs;
@@ -31,20 +32,19 @@ pub(super) fn failed(error: impl std::fmt::Display) -> StorageError {
     StorageError::io(FILE, error)
 }
 
-/// The redb table of a machine's table.
+/// The name of the redb table for a durable table.
 pub(super) fn table_name(id: TableId) -> String {
     format!("durable-{id}")
 }
 
-/// Whether the state in a directory can be opened. Nothing of the file changes, whatever the answer: so that the log is
-/// not touched beside a state that is damaged.
+/// Checks that a state file can be opened. The file is never modified.
 pub(super) fn check_database(path: &Path, backends: &FileOpener) -> Result<(), StorageError> {
     let io = |error| StorageError::path(path, error);
     let backend = OrderedFile::holding_back(backends(path).map_err(io)?).map_err(io)?;
     open_shielded(path, backend, 0).map(drop)
 }
 
-/// Opens a redb file, or makes one. A file that is not redb's, or that is cut short, is refused.
+/// Opens or creates a redb file. Rejects a file that is truncated or in another format.
 pub(super) fn open_database(
     path: &Path,
     backends: &FileOpener,
@@ -57,14 +57,14 @@ pub(super) fn open_database(
     Ok(database)
 }
 
-/// Opens the state's own file. Whoever writes to it does not wait for the disk.
+/// Opens the live state file, with write-behind enabled.
 pub(super) fn open_state(path: &Path, backends: &FileOpener) -> Result<Guarded, StorageError> {
     let database = open_database(path, backends, limits::STATE_CACHE_BYTES)?;
     database.file().write_behind().map_err(|error| StorageError::path(path, error))?;
     Ok(database)
 }
 
-/// Opens a file whose backend still holds back what is written to it.
+/// Opens a file whose backend is still holding back writes.
 fn open_shielded(
     path: &Path,
     backend: OrderedFile,
@@ -87,11 +87,11 @@ fn open_shielded(
             Err(StorageError::path(path, error))
         }
         Ok(Err(error)) => Err(StorageError::corrupt(&file, error)),
-        Err(_) => Err(StorageError::corrupt(&file, "its content contradicts itself")),
+        Err(_) => Err(StorageError::corrupt(&file, "its content is inconsistent")),
     }
 }
 
-/// Makes a whole, empty redb file, so that a crash later cannot leave half of one.
+/// Creates and syncs an empty redb file, so that a later crash cannot leave a partial one.
 pub(super) fn create_database(path: &Path, backends: &FileOpener) -> Result<(), StorageError> {
     let database = open_database(path, backends, 0)?;
     let mut transaction = database.begin_write().map_err(failed)?;
@@ -99,25 +99,25 @@ pub(super) fn create_database(path: &Path, backends: &FileOpener) -> Result<(), 
     transaction.commit().map_err(failed)
 }
 
-/// What the durable tables hold.
+/// The size of the durable tables.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) rows: u64,
-    /// Keys and values.
+    /// The total size of keys and values.
     pub(super) bytes: u64,
 }
 
-/// What a state begins with.
+/// The initial values of an opened state.
 pub(super) struct Prepared {
     pub(super) mark: AppliedState,
     pub(super) totals: Totals,
-    /// The tables that were asked for, and those that the file tells of.
+    /// The requested tables, plus those recorded in the file.
     pub(super) specs: Arc<[TableSpec]>,
-    /// Whether the file tells of any.
+    /// Whether the file records a table list.
     pub(super) are_recorded: bool,
 }
 
-/// Reads the mark and which tables there are, and makes those that are not there yet.
+/// Reads the applied state and the table list, and creates missing tables.
 pub(super) fn prepare(database: &Database, specs: &[TableSpec]) -> Result<Prepared, StorageError> {
     guarded(FILE, || prepare_tables(database, specs))
 }
@@ -139,11 +139,12 @@ fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, 
         let totals = Totals { rows, bytes: 0 };
         return Ok(Prepared { mark: AppliedState::default(), totals, specs, are_recorded });
     };
-    let mark = AppliedState::decode(&mark)
-        .ok_or_else(|| StorageError::corrupt(FILE, "its mark is of no known version"))?;
+    let mark = AppliedState::decode(&mark).ok_or_else(|| {
+        StorageError::corrupt(FILE, "its applied state has an unsupported version")
+    })?;
     let rows_bytes = rows_bytes
         .try_into()
-        .map_err(|_| StorageError::corrupt(FILE, "its row count is not a number"))?;
+        .map_err(|_| StorageError::corrupt(FILE, "its total row size is malformed"))?;
     let totals = Totals { rows, bytes: u64::from_le_bytes(rows_bytes) };
     Ok(Prepared { mark, totals, specs, are_recorded })
 }
@@ -159,7 +160,7 @@ pub(super) fn write_mark(
     Ok(())
 }
 
-/// What the file has now.
+/// Starts a read transaction on the file's current content.
 pub(super) fn read(
     database: &Guarded,
     specs: &[TableSpec],
@@ -172,8 +173,8 @@ pub(super) fn read(
     Ok(Arc::new(Stored { transaction, tables, file, _in_use: in_use.clone() }))
 }
 
-/// What the state takes, as etcd's `dbSize` and `dbSizeInUse` mean it: the file with what it could give back, and
-/// without. What redb needs for itself whatever it holds is counted in neither.
+/// The size of the state, like etcd's `dbSize` (with reclaimable space) and `dbSizeInUse`
+/// (without). Neither includes redb's fixed overhead.
 #[derive(Debug)]
 pub(super) struct Size {
     on_disk_bytes: Arc<AtomicU64>,
@@ -181,10 +182,10 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// What an empty state is said to use, and what it is rounded to: four of etcd's pages.
+    /// The reported size of an empty state: four of etcd's pages. Sizes are rounded up to a page.
     const EMPTY_BYTES: u64 = 16 << 10;
     const PAGE_BYTES: u64 = 4 << 10;
-    /// What a row takes in its page beside its key and its value; measured with rows of 30 to 300 bytes.
+    /// The overhead of a row in its page, measured with rows of 30 to 300 bytes.
     const ROW_BYTES: u64 = 13;
 
     pub(super) fn bytes(&self) -> u64 {
@@ -198,7 +199,7 @@ impl Size {
     }
 }
 
-/// What the file takes on the disk, as of the last time that somebody looked. Clones know the same.
+/// The file's disk usage as of the last `read`. Clones share the value.
 #[derive(Clone)]
 pub(super) struct Gauge {
     path: Arc<Path>,
@@ -212,8 +213,8 @@ impl Gauge {
         gauge
     }
 
-    /// To be called whenever something was written. The file's length says nothing, because redb doubles it in advance: what
-    /// counts is what it takes on the disk. A test's file in memory takes nothing.
+    /// Updates the value; call it after a write. It counts allocated blocks, because redb doubles
+    /// the file's length in advance. An in-memory file counts as 0.
     pub(super) fn read(&self) {
         let bytes = fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks() * 512);
         self.on_disk_bytes.store(bytes, Ordering::Relaxed);
@@ -224,9 +225,9 @@ impl Gauge {
     }
 }
 
-/// Fills a new file from a snapshot, and brings it to disk. It tells of its tables if the file before did, or if they are
-/// more. The snapshot is whole if this succeeds: its checksum has been compared before the last transaction, the only one
-/// that counts.
+/// Fills a new file from a snapshot, and syncs it. The table list is recorded if the old file
+/// recorded it, or if the snapshot adds tables. The snapshot's checksum is verified before the last
+/// transaction, which is the only durable one.
 pub(super) fn fill(
     database: &Database,
     reader: &mut SnapshotReader,

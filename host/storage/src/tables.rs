@@ -1,4 +1,4 @@
-//! Tables of rows, as a machine sees them.
+//! Tables of rows, as a state machine sees them.
 
 use std::ops::ControlFlow;
 
@@ -6,12 +6,12 @@ use crate::StorageError;
 
 pub type TableId = u32;
 
-/// Where a table is kept.
+/// Where a table is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TableKind {
     /// On disk and in snapshots.
     Durable,
-    /// In memory; made from the durable ones when a member starts.
+    /// In memory; rebuilt from the durable tables when a member starts.
     Derived,
 }
 
@@ -23,12 +23,12 @@ pub struct TableSpec {
     pub kind: TableKind,
 }
 
-/// What a visitor of rows answers: whether it wants the next one.
+/// A row visitor. It returns whether to continue.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Reading rows, of one moment.
+/// Read access to a consistent set of tables.
 pub trait Tables {
-    /// Shows the value under a key; false if there is no such row.
+    /// Visits the value of a key. Returns false if the row does not exist.
     fn get(
         &self,
         table: TableId,
@@ -36,8 +36,8 @@ pub trait Tables {
         visit: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, StorageError>;
 
-    /// Shows the rows from `start` (empty: the first) to `end` (excluded; empty: past the last) in ascending order, or
-    /// in descending order if `reverse`. An inverted range has no rows.
+    /// Visits the rows from `start` (empty: the first) to `end` (exclusive; empty: unbounded), in
+    /// descending order if `reverse` is set. An inverted range has no rows.
     fn scan(
         &self,
         table: TableId,
@@ -47,7 +47,7 @@ pub trait Tables {
         visit: Visit<'_>,
     ) -> Result<(), StorageError>;
 
-    /// The number of rows of a range, understood as in `scan`.
+    /// Counts the rows of a range, with bounds as in `scan`.
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
         let mut count = 0;
         self.scan(table, start, end, false, &mut |_, _| {
@@ -57,7 +57,7 @@ pub trait Tables {
         Ok(count)
     }
 
-    /// Shows the values under keys of one length, packed one after the other; false if one of them has no row.
+    /// Visits the values of concatenated fixed-length keys. Returns false at the first missing row.
     fn get_many(
         &self,
         table: TableId,
@@ -73,6 +73,6 @@ pub trait Tables {
         Ok(true)
     }
 
-    /// Where the table is kept; none if there is no such table.
+    /// The table's kind; `None` if the table does not exist.
     fn kind(&self, table: TableId) -> Option<TableKind>;
 }

@@ -1,4 +1,4 @@
-//! The state of one moment.
+//! Immutable point-in-time views of the state.
 
 use std::convert::Infallible;
 use std::ops::{Bound, ControlFlow};
@@ -16,16 +16,17 @@ use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
 use crate::write_buffer::{Recent, RecentRows};
 use crate::{AppliedState, StorageError, layers};
 
-/// Bytes to bytes: every table of a machine.
+/// A durable table in redb: byte keys and byte values.
 pub type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
-/// The state's file as one of its transactions left it. The views of batches that are not in the file yet share it.
+/// A read transaction on the state file. All views until the next flush of the write buffer share
+/// it.
 pub(super) struct Stored {
     pub(super) transaction: ReadTransaction,
-    /// The durable tables, opened when they are first asked for: most batches touch few.
+    /// The durable tables, opened lazily because most batches touch few.
     pub(super) tables: Vec<(TableId, OnceLock<Rows>)>,
     pub(super) file: VerifiedFile,
-    /// Tells the state's writer that its file is still needed.
+    /// Keeps the file open after it is replaced.
     pub(super) _in_use: Sender<Infallible>,
 }
 
@@ -51,19 +52,19 @@ impl Stored {
 
 /// One table of a view.
 pub(super) enum TableView {
-    /// What has been written over the rows of the file.
+    /// The buffered writes, which hide rows in the file.
     Durable(RecentRows),
     Derived(RowSet),
 }
 
-/// A table, open.
+/// An open table.
 enum Open<'a> {
     Durable(&'a Rows, &'a RecentRows),
     Derived(&'a RowSet),
 }
 
-/// All tables and the mark, as of one applied batch. Cheap to share; not to be held longer than a query takes, because
-/// the disk space of what has been overwritten since is not reused meanwhile.
+/// All tables and the applied state, as of one committed batch. Cheap to share. Do not hold it
+/// longer than a query takes: it prevents the reuse of pages that have since been overwritten.
 pub struct View {
     pub(super) mark: AppliedState,
     pub(super) specs: Arc<[TableSpec]>,
@@ -99,28 +100,28 @@ impl View {
         &self.mark
     }
 
-    /// The first damage that was found in this view's file, by anyone.
+    /// The first damage that any thread found in this view's file.
     pub fn damage(&self) -> Option<&StorageError> {
         self.stored.file.damage()
     }
 
-    /// What the state takes on the disk, with what a defragmentation would give back.
+    /// The state's size on disk, including space that a defragmentation would release.
     pub fn size_bytes(&self) -> u64 {
         self.size.bytes()
     }
 
-    /// How much of it is in use.
+    /// The part of `size_bytes` that is in use.
     pub fn size_in_use_bytes(&self) -> u64 {
         self.size.in_use_bytes()
     }
 
-    /// The durable table of a name.
+    /// Looks up a durable table by name.
     pub fn table_named(&self, name: &str) -> Option<TableId> {
         let is_named = |spec: &&TableSpec| spec.name == name && spec.kind == TableKind::Durable;
         self.specs.iter().find(is_named).map(|spec| spec.id)
     }
 
-    /// The durable tables, in the order of their ids.
+    /// The durable tables, ordered by ID.
     pub fn durable_tables(&self) -> Vec<TableSpec> {
         let tables = self.specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let mut tables: Vec<TableSpec> = tables.cloned().collect();
@@ -128,7 +129,7 @@ impl View {
         tables
     }
 
-    /// The derived tables; they cost nothing to have.
+    /// O(1) snapshots of the derived tables.
     pub(super) fn derived(&self) -> Vec<(TableId, RowSet)> {
         let derived = self.tables.iter().filter_map(|(id, table)| match table {
             TableView::Derived(rows) => Some((*id, rows.clone())),
@@ -205,7 +206,7 @@ impl Tables for View {
         }
     }
 
-    /// The whole table is counted without looking at its rows.
+    /// Counts a whole table without scanning the file.
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
         if start.is_empty() && end.is_empty() {
             return match self.table(table)? {
@@ -221,8 +222,8 @@ impl Tables for View {
         Ok(count)
     }
 
-    /// Rows that lie side by side, as those of keys that were written together do, are found by stepping on from one to
-    /// the next, which costs a fraction of a search.
+    /// Finds adjacent rows, such as those of keys that were written together, by advancing a
+    /// cursor, which costs a fraction of a search.
     fn get_many(
         &self,
         table: TableId,
@@ -274,25 +275,25 @@ fn scan_stored(
 fn count_stored(rows: &Rows, recent: &RecentRows) -> Result<u64, StorageError> {
     let mut count = rows.len().map_err(failed)?;
     for (key, written) in recent.rows() {
-        let was_there = rows.get(key).map_err(failed)?.is_some();
-        count = count + u64::from(written.is_some()) - u64::from(was_there);
+        let is_in_file = rows.get(key).map_err(failed)?.is_some();
+        count = count + u64::from(written.is_some()) - u64::from(is_in_file);
     }
     Ok(count)
 }
 
-/// Searches that are made at most before stepping is tried again.
-const MOST_SEARCHES: u32 = 64;
+/// The maximum number of searches before the cursor is tried again.
+const MAX_SEARCHES: u32 = 64;
 
-/// Finds rows by keys: by a step where the next row is the one that is wanted, else by a search. Beginning to step
-/// costs twice a search, so the more often it was in vain, the rarer it is tried.
+/// Looks up keys by advancing a cursor if the next row matches, and by searching otherwise. Opening
+/// a cursor costs two searches, so misses back off exponentially.
 fn get_stepping<'a>(
     rows: &Rows,
     recent: &RecentRows,
     keys: impl Iterator<Item = &'a [u8]>,
     visit: &mut dyn FnMut(&[u8]),
 ) -> Result<bool, redb::StorageError> {
-    let mut walk: Option<redb::Range<'_, &[u8], &[u8]>> = None;
-    let (mut pause, mut searches) = (0, 0);
+    let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
+    let (mut backoff, mut searches) = (0, 0);
     let first_recent = recent.first();
     for key in keys {
         if first_recent.is_some_and(|first| first <= key)
@@ -302,18 +303,18 @@ fn get_stepping<'a>(
             visit(value);
             continue;
         }
-        if let Some(mut range) = walk.take() {
+        if let Some(mut range) = cursor.take() {
             if let Some(next) = range.next()
                 && let (found, value) = next?
                 && found.value() == key
             {
                 visit(value.value());
-                walk = Some(range);
-                pause = 0;
+                cursor = Some(range);
+                backoff = 0;
                 continue;
             }
-            pause = (2 * pause + 1).min(MOST_SEARCHES);
-            searches = pause;
+            backoff = (2 * backoff + 1).min(MAX_SEARCHES);
+            searches = backoff;
         }
         if searches > 0 {
             searches -= 1;
@@ -330,12 +331,12 @@ fn get_stepping<'a>(
             return Ok(false);
         }
         visit(value.value());
-        walk = Some(range);
+        cursor = Some(range);
     }
     Ok(true)
 }
 
-/// Where the latest view is to be had, by anyone, without waiting.
+/// A lock-free handle to the latest view.
 #[derive(Clone)]
 pub struct Views(pub(super) Arc<ArcSwap<View>>);
 

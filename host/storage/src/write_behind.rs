@@ -1,14 +1,15 @@
-//! What redb reads and writes: a file whose operations can be kept back, in their order, while whoever reads it sees them
-//! done.
+//! A redb backend that queues file operations in order. Reads see queued operations as if they were
+//! complete.
 //!
-//! They are kept back
-//! - while redb opens the file: it repairs it where that is needed, and a file that turns out to be beyond repair must
-//!   stay as it was;
-//! - afterwards, if that is asked for, until a thread has done them: who writes never waits for the disk, and redb may
-//!   write while somebody reads. How much waits is bounded by who asks `wait_for_room` before he writes. A power cut leaves
-//!   the file as if it had come a little earlier.
+//! Operations are queued in two cases:
+//! - While redb opens the file. redb may attempt a repair, and a file that is beyond repair must
+//!   stay unchanged.
+//! - In write-behind mode, until a background thread has executed them. Writers never wait for the
+//!   disk, which matters because redb may also write during a read. Callers bound the queue with
+//!   `wait_for_room`. A power loss leaves the file as if the power had failed slightly earlier.
 //!
-//! After the first failure nothing more is done to the file, and every operation fails with the same error.
+//! After the first failure the file is not touched again, and every operation fails with the same
+//! error.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,44 +19,44 @@ use std::{fmt, io};
 use instar_config::limits;
 use redb::StorageBackend;
 
-/// redb takes a backend by its type; this is the one type it gets. Clones are the same file.
+/// A file with an operation queue. Clones refer to the same file.
 #[derive(Clone)]
 pub struct OrderedFile(Arc<Inner>);
 
 struct Inner {
     file: Box<dyn StorageBackend>,
-    /// Whether `held` has anything to say; so that reading costs no lock where it has not.
+    /// False if the queue can be ignored, so that reads then take no lock.
     is_holding: AtomicBool,
-    held: Mutex<Held>,
+    queue_state: Mutex<Queue>,
     changed: Condvar,
 }
 
-/// Who does what is done to the file.
+/// When operations are executed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Nobody yet.
+    /// Not until `let_through`.
     HoldingBack,
-    /// Whoever asks for it.
+    /// Immediately, by the caller.
     Direct,
-    /// A thread, behind them.
+    /// Later, by the background thread.
     Behind,
 }
 
-/// What is to be done to the file, in order.
-struct Held {
+/// The pending operations, in order.
+struct Queue {
     mode: Mode,
     operations: VecDeque<Operation>,
-    /// Of what the operations write.
+    /// The total size of the pending writes.
     bytes: usize,
-    /// The file's, when they are done.
+    /// The file's length after the pending operations.
     length: u64,
-    /// Whom to tell when so many operations more are done.
-    notices: VecDeque<(usize, Notice)>,
+    /// Callbacks, each with the number of operations that it still waits for.
+    callbacks: VecDeque<(usize, Callback)>,
     failure: Option<(io::ErrorKind, String)>,
     is_closed: bool,
 }
 
-type Notice = Box<dyn FnOnce(io::Result<()>) + Send>;
+type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 #[derive(Clone)]
 enum Operation {
@@ -80,7 +81,7 @@ impl Operation {
         }
     }
 
-    fn concerns(&self, offset: u64, end: u64) -> bool {
+    fn overlaps(&self, offset: u64, end: u64) -> bool {
         match self {
             Operation::Write(at, data) => *at < end && at + data.len() as u64 > offset,
             Operation::SetLength(length) => *length < end,
@@ -88,8 +89,8 @@ impl Operation {
         }
     }
 
-    /// Does to bytes of the file, from an offset on, what it does to the file.
-    fn show(&self, offset: u64, out: &mut [u8]) {
+    /// Applies the operation to `out`, a copy of the file's bytes at `offset`.
+    fn apply_to(&self, offset: u64, out: &mut [u8]) {
         let end = offset + out.len() as u64;
         match self {
             Operation::Write(at, data) => {
@@ -110,129 +111,137 @@ impl Operation {
 }
 
 impl OrderedFile {
-    /// Keeps back everything that is done to a file.
+    /// Wraps a file, and holds back all operations on it.
     pub fn holding_back(file: Box<dyn StorageBackend>) -> io::Result<Self> {
-        let held = Held {
+        let queue_state = Queue {
             mode: Mode::HoldingBack,
             operations: VecDeque::new(),
             bytes: 0,
             length: file.len()?,
-            notices: VecDeque::new(),
+            callbacks: VecDeque::new(),
             failure: None,
             is_closed: false,
         };
-        let (is_holding, held) = (AtomicBool::new(true), Mutex::new(held));
-        Ok(Self(Arc::new(Inner { file, is_holding, held, changed: Condvar::new() })))
+        let (is_holding, queue_state) = (AtomicBool::new(true), Mutex::new(queue_state));
+        Ok(Self(Arc::new(Inner { file, is_holding, queue_state, changed: Condvar::new() })))
     }
 
-    /// Does to the file what was kept back, syncs included, and keeps nothing back from now on.
+    /// Executes the queued operations, including syncs, and switches to direct mode.
     pub fn let_through(&self) -> io::Result<()> {
-        let mut held = self.0.lock();
-        for operation in std::mem::take(&mut held.operations) {
+        let mut queue_state = self.0.lock();
+        for operation in std::mem::take(&mut queue_state.operations) {
             operation.run(&*self.0.file)?;
         }
-        (held.mode, held.bytes) = (Mode::Direct, 0);
+        (queue_state.mode, queue_state.bytes) = (Mode::Direct, 0);
         self.0.is_holding.store(false, Ordering::Release);
         Ok(())
     }
 
-    /// Has a thread do everything from now on, until the file is closed.
+    /// Switches to write-behind mode until the file is closed.
     pub fn write_behind(&self) -> io::Result<()> {
         let inner = self.0.clone();
-        std::thread::Builder::new().name("state-disk".into()).spawn(move || inner.work_off())?;
+        std::thread::Builder::new().name("state-disk".into()).spawn(move || inner.run_queue())?;
         self.0.lock().mode = Mode::Behind;
         Ok(())
     }
 
-    /// Calls when all that has been done so far is done to the file, or has failed, in the order in which it was asked.
-    /// Others have to wait meanwhile, and what is called must leave the file alone.
-    pub fn when_done(&self, notice: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let mut held = self.0.lock();
-        match held.operations.len() {
-            0 => notice(held.check()),
-            left => held.notices.push_back((left, Box::new(notice))),
+    /// Calls `callback` once all operations so far have completed or failed. Callbacks run in order
+    /// and under the queue's lock, so they must be quick and must not use the file.
+    pub fn when_done(&self, callback: impl FnOnce(io::Result<()>) + Send + 'static) {
+        let mut queue_state = self.0.lock();
+        match queue_state.operations.len() {
+            0 => callback(queue_state.check()),
+            left => queue_state.callbacks.push_back((left, Box::new(callback))),
         }
     }
 
-    /// Waits while more is left to the thread than may be. Fails if something has failed.
+    /// Blocks while the queue exceeds its limit. Fails if an earlier operation failed.
     pub fn wait_for_room(&self) -> io::Result<()> {
-        let is_full =
-            |held: &mut Held| held.mode == Mode::Behind && held.bytes > limits::STATE_WAITING_BYTES;
-        let held = self.0.changed.wait_while(self.0.lock(), is_full);
-        held.unwrap_or_else(PoisonError::into_inner).check()
+        let is_full = |queue_state: &mut Queue| {
+            queue_state.mode == Mode::Behind && queue_state.bytes > limits::STATE_WAITING_BYTES
+        };
+        let queue_state = self.0.changed.wait_while(self.0.lock(), is_full);
+        queue_state.unwrap_or_else(PoisonError::into_inner).check()
     }
 
-    /// Whether something waits for the disk.
+    /// Whether operations are pending.
     pub fn is_busy(&self) -> bool {
         self.0.is_holding.load(Ordering::Acquire) && !self.0.lock().operations.is_empty()
     }
 }
 
 impl Inner {
-    fn lock(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is kept back, for those who look at the file; none if there is nothing.
-    fn held(&self) -> io::Result<Option<MutexGuard<'_, Held>>> {
+    /// Locks the queue for a read. Returns `None` if the file can be read directly.
+    fn queue_state(&self) -> io::Result<Option<MutexGuard<'_, Queue>>> {
         if !self.is_holding.load(Ordering::Acquire) {
             return Ok(None);
         }
-        let held = self.lock();
-        held.check()?;
-        let is_holding = held.mode == Mode::HoldingBack || !held.operations.is_empty();
-        Ok(is_holding.then_some(held))
+        let queue_state = self.lock();
+        queue_state.check()?;
+        let is_holding =
+            queue_state.mode == Mode::HoldingBack || !queue_state.operations.is_empty();
+        Ok(is_holding.then_some(queue_state))
     }
 
-    /// Where an operation is to be put; none if it is to be done at once.
-    fn queue(&self) -> io::Result<Option<MutexGuard<'_, Held>>> {
-        let mut held = self.lock();
-        match held.mode {
+    /// Locks the queue for a write. Returns `None` if the operation must be executed directly.
+    fn queue(&self) -> io::Result<Option<MutexGuard<'_, Queue>>> {
+        let mut queue_state = self.lock();
+        match queue_state.mode {
             Mode::HoldingBack => {}
             Mode::Direct => return Ok(None),
             Mode::Behind => {
-                held.check()?;
-                if held.operations.is_empty() {
-                    held.length = self.file.len()?;
+                queue_state.check()?;
+                if queue_state.operations.is_empty() {
+                    queue_state.length = self.file.len()?;
                 }
             }
         }
-        Ok(Some(held))
+        Ok(Some(queue_state))
     }
 
-    fn push(&self, mut held: MutexGuard<'_, Held>, operation: Operation) {
+    fn push(&self, mut queue_state: MutexGuard<'_, Queue>, operation: Operation) {
         match &operation {
             Operation::Write(offset, data) => {
-                held.length = held.length.max(offset + data.len() as u64);
+                queue_state.length = queue_state.length.max(offset + data.len() as u64);
             }
-            Operation::SetLength(length) => held.length = *length,
+            Operation::SetLength(length) => queue_state.length = *length,
             Operation::Sync => {}
         }
-        held.bytes += operation.bytes();
-        held.operations.push_back(operation);
+        queue_state.bytes += operation.bytes();
+        queue_state.operations.push_back(operation);
         self.is_holding.store(true, Ordering::Release);
         self.changed.notify_all();
     }
 
-    /// Does what is kept back, one after the other. It is seen as kept back until it is done.
-    fn work_off(&self) {
-        let mut held = self.lock();
+    /// The background thread. An operation stays in the queue, visible to reads, until it
+    /// completes.
+    fn run_queue(&self) {
+        let mut queue_state = self.lock();
         loop {
-            let rests = |held: &mut Held| !held.is_closed && held.operations.is_empty();
-            held = self.changed.wait_while(held, rests).unwrap_or_else(PoisonError::into_inner);
-            let Some(operation) = held.operations.front().cloned() else { return };
-            drop(held);
+            let is_idle = |queue_state: &mut Queue| {
+                !queue_state.is_closed && queue_state.operations.is_empty()
+            };
+            queue_state = self
+                .changed
+                .wait_while(queue_state, is_idle)
+                .unwrap_or_else(PoisonError::into_inner);
+            let Some(operation) = queue_state.operations.front().cloned() else { return };
+            drop(queue_state);
             let done = operation.run(&*self.file);
-            held = self.lock();
-            held.finish(done);
-            let is_holding = held.failure.is_some() || !held.operations.is_empty();
+            queue_state = self.lock();
+            queue_state.finish(done);
+            let is_holding = queue_state.failure.is_some() || !queue_state.operations.is_empty();
             self.is_holding.store(is_holding, Ordering::Release);
             self.changed.notify_all();
         }
     }
 }
 
-impl Held {
+impl Queue {
     fn check(&self) -> io::Result<()> {
         match &self.failure {
             Some((kind, reason)) => Err(io::Error::new(*kind, reason.clone())),
@@ -240,26 +249,27 @@ impl Held {
         }
     }
 
-    /// Notes what became of the first operation, and tells who waits for it.
+    /// Records the result of the first operation, and runs the callbacks that are due.
     fn finish(&mut self, done: io::Result<()>) {
         if let Err(error) = done {
-            tracing::error!(error = %error, "the state cannot be brought to disk");
+            tracing::error!(error = %error, "failed to write the state to disk");
             self.failure = Some((error.kind(), error.to_string()));
             (self.operations, self.bytes) = Default::default();
-            std::mem::take(&mut self.notices)
+            std::mem::take(&mut self.callbacks)
                 .into_iter()
-                .for_each(|(_, notice)| notice(self.check()));
+                .for_each(|(_, callback)| callback(self.check()));
             return;
         }
         let bytes = self.operations.pop_front().map_or(0, |operation| operation.bytes());
         self.bytes -= bytes;
-        self.notices.iter_mut().for_each(|(left, _)| *left -= 1);
-        let due = self.notices.iter().take_while(|(left, _)| *left == 0).count();
-        self.notices.drain(..due).for_each(|(_, notice)| notice(Ok(())));
+        self.callbacks.iter_mut().for_each(|(left, _)| *left -= 1);
+        let due = self.callbacks.iter().take_while(|(left, _)| *left == 0).count();
+        self.callbacks.drain(..due).for_each(|(_, callback)| callback(Ok(())));
     }
 
-    /// What the file holds of a stretch, up to where, and what is still to be done to that.
-    fn stretch(
+    /// Returns the offset up to which a range can be read from the file, and the pending operations
+    /// that overlap the range.
+    fn pending_in(
         &self,
         file: &dyn StorageBackend,
         offset: u64,
@@ -268,35 +278,35 @@ impl Held {
         if end > self.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // It may be cut at any moment, and grow again.
+        // The background thread may truncate and extend the file at any time.
         let cuts = self.operations.iter().filter_map(|operation| match operation {
             Operation::SetLength(length) => Some(*length),
             _ => None,
         });
         let there = cuts.fold(file.len()?, u64::min).clamp(offset, end);
-        let ahead = self.operations.iter().filter(|operation| operation.concerns(offset, end));
+        let ahead = self.operations.iter().filter(|operation| operation.overlaps(offset, end));
         Ok((there, ahead.cloned().collect()))
     }
 }
 
 impl StorageBackend for OrderedFile {
     fn len(&self) -> io::Result<u64> {
-        match self.0.held()? {
-            Some(held) => Ok(held.length),
+        match self.0.queue_state()? {
+            Some(queue_state) => Ok(queue_state.length),
             None => self.0.file.len(),
         }
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        match self.0.held()? {
-            Some(held) => {
+        match self.0.queue_state()? {
+            Some(queue_state) => {
                 let (there, ahead) =
-                    held.stretch(&*self.0.file, offset, offset + out.len() as u64)?;
-                drop(held);
+                    queue_state.pending_in(&*self.0.file, offset, offset + out.len() as u64)?;
+                drop(queue_state);
                 let (on_disk, beyond) = out.split_at_mut((there - offset) as usize);
                 self.0.file.read(offset, on_disk)?;
                 beyond.fill(0);
-                ahead.iter().for_each(|operation| operation.show(offset, out));
+                ahead.iter().for_each(|operation| operation.apply_to(offset, out));
                 Ok(())
             }
             None => self.0.file.read(offset, out),
@@ -305,7 +315,7 @@ impl StorageBackend for OrderedFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         match self.0.queue()? {
-            Some(held) => self.0.push(held, Operation::SetLength(len)),
+            Some(queue_state) => self.0.push(queue_state, Operation::SetLength(len)),
             None => self.0.file.set_len(len)?,
         }
         Ok(())
@@ -313,7 +323,7 @@ impl StorageBackend for OrderedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         match self.0.queue()? {
-            Some(held) => self.0.push(held, Operation::Sync),
+            Some(queue_state) => self.0.push(queue_state, Operation::Sync),
             None => self.0.file.sync_data()?,
         }
         Ok(())
@@ -321,22 +331,26 @@ impl StorageBackend for OrderedFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         match self.0.queue()? {
-            Some(held) => self.0.push(held, Operation::Write(offset, data.into())),
+            Some(queue_state) => self.0.push(queue_state, Operation::Write(offset, data.into())),
             None => self.0.file.write(offset, data)?,
         }
         Ok(())
     }
 
-    /// Waits for the disk, if that is left to a thread, and ends the thread.
+    /// In write-behind mode, drains the queue and stops the background thread.
     fn close(&self) -> io::Result<()> {
-        let mut held = self.0.lock();
-        held.is_closed = true;
+        let mut queue_state = self.0.lock();
+        queue_state.is_closed = true;
         self.0.changed.notify_all();
-        if held.mode == Mode::Behind {
-            let is_busy = |held: &mut Held| !held.operations.is_empty();
-            held = self.0.changed.wait_while(held, is_busy).unwrap_or_else(PoisonError::into_inner);
+        if queue_state.mode == Mode::Behind {
+            let is_busy = |queue_state: &mut Queue| !queue_state.operations.is_empty();
+            queue_state = self
+                .0
+                .changed
+                .wait_while(queue_state, is_busy)
+                .unwrap_or_else(PoisonError::into_inner);
         }
-        drop(held);
+        drop(queue_state);
         self.0.file.close()
     }
 }
@@ -353,11 +367,12 @@ mod tests {
 
     use super::*;
 
-    /// Bytes, whose syncs wait until they are let go on, or fail if nobody can let them.
+    /// An in-memory file whose syncs block until they are released, and fail if the sender is
+    /// dropped.
     #[derive(Debug)]
     struct SlowDisk {
         bytes: Arc<Mutex<Vec<u8>>>,
-        goes_on: Mutex<Receiver<()>>,
+        release: Mutex<Receiver<()>>,
     }
 
     impl StorageBackend for SlowDisk {
@@ -377,8 +392,8 @@ mod tests {
         }
 
         fn sync_data(&self) -> io::Result<()> {
-            let goes_on = self.goes_on.lock().unwrap().recv();
-            goes_on.map_err(|_| io::Error::other("the power is gone"))
+            let release = self.release.lock().unwrap().recv();
+            release.map_err(|_| io::Error::other("power lost"))
         }
 
         fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -389,13 +404,13 @@ mod tests {
     }
 
     fn slow() -> (OrderedFile, Arc<Mutex<Vec<u8>>>, Sender<()>) {
-        let (go_on, goes_on) = channel();
+        let (releaser, release) = channel();
         let bytes = Arc::new(Mutex::new(b"old old".to_vec()));
-        let disk = SlowDisk { bytes: bytes.clone(), goes_on: Mutex::new(goes_on) };
+        let disk = SlowDisk { bytes: bytes.clone(), release: Mutex::new(release) };
         let file = OrderedFile::holding_back(Box::new(disk)).unwrap();
         file.let_through().unwrap();
         file.write_behind().unwrap();
-        (file, bytes, go_on)
+        (file, bytes, releaser)
     }
 
     fn content(file: &OrderedFile) -> Vec<u8> {
@@ -405,43 +420,43 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_behind_a_sync_is_seen_at_once_and_done_after_it() {
-        let (file, bytes, go_on) = slow();
+    fn writes_after_a_sync_are_readable_at_once_and_executed_in_order() {
+        let (file, bytes, releaser) = slow();
         file.write(0, b"new").unwrap();
-        let (told, is_told) = channel();
-        let tell = |number: u8| {
-            let told = told.clone();
-            move |done: io::Result<()>| told.send(done.map(|()| number).unwrap()).unwrap()
+        let (sender, receiver) = channel();
+        let notify = |number: u8| {
+            let sender = sender.clone();
+            move |done: io::Result<()>| sender.send(done.map(|()| number).unwrap()).unwrap()
         };
-        file.when_done(tell(0));
-        assert_eq!(is_told.recv(), Ok(0), "nothing is in its way");
+        file.when_done(notify(0));
+        assert_eq!(receiver.recv(), Ok(0), "no sync blocks the write");
         assert_eq!(*bytes.lock().unwrap(), b"new old");
         file.sync_data().unwrap();
-        file.when_done(tell(1));
+        file.when_done(notify(1));
         file.write(4, b"new").unwrap();
         file.set_len(5).unwrap();
         file.set_len(9).unwrap();
         file.sync_data().unwrap();
-        file.when_done(tell(2));
+        file.when_done(notify(2));
         assert_eq!(content(&file), b"new n\0\0\0\0");
         assert_eq!(*bytes.lock().unwrap(), b"new old");
-        assert!(file.is_busy() && is_told.try_recv().is_err());
-        go_on.send(()).unwrap();
-        assert_eq!(is_told.recv(), Ok(1));
-        go_on.send(()).unwrap();
-        assert_eq!(is_told.recv(), Ok(2));
+        assert!(file.is_busy() && receiver.try_recv().is_err());
+        releaser.send(()).unwrap();
+        assert_eq!(receiver.recv(), Ok(1));
+        releaser.send(()).unwrap();
+        assert_eq!(receiver.recv(), Ok(2));
         assert_eq!(content(&file), b"new n\0\0\0\0");
         assert_eq!(*bytes.lock().unwrap(), b"new n\0\0\0\0");
-        file.when_done(tell(3));
-        assert_eq!(is_told.recv(), Ok(3));
+        file.when_done(notify(3));
+        assert_eq!(receiver.recv(), Ok(3));
         file.close().unwrap();
     }
 
-    /// redb writes pages out also when a reader needs room for others. That waited for the disk once the queue was full, and
-    /// with it all clients of that reader's runtime.
+    /// redb also writes pages when a read evicts them from its cache. Blocking there would stall
+    /// every client on the reader's runtime.
     #[test]
-    fn who_writes_does_not_wait_but_who_asks_for_room() {
-        let (file, _, go_on) = slow();
+    fn only_wait_for_room_blocks_on_a_full_queue() {
+        let (file, _, releaser) = slow();
         file.set_len(1 + limits::STATE_WAITING_BYTES as u64).unwrap();
         file.sync_data().unwrap();
         file.write(0, &vec![1; 1 + limits::STATE_WAITING_BYTES]).unwrap();
@@ -449,30 +464,30 @@ mod tests {
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| file.wait_for_room());
             assert!(file.is_busy() && !waiting.is_finished());
-            go_on.send(()).unwrap();
+            releaser.send(()).unwrap();
             waiting.join().unwrap().unwrap();
         });
         file.close().unwrap();
     }
 
     #[test]
-    fn after_a_failure_nothing_more_is_done() {
-        let (file, bytes, go_on) = slow();
+    fn failure_stops_all_later_operations() {
+        let (file, bytes, releaser) = slow();
         file.sync_data().unwrap();
         file.write(0, b"new").unwrap();
-        let (told, is_told) = channel();
-        let tell = || {
-            let told = told.clone();
-            move |done| told.send(done).unwrap()
+        let (sender, receiver) = channel();
+        let notify = || {
+            let sender = sender.clone();
+            move |done| sender.send(done).unwrap()
         };
-        file.when_done(tell());
-        drop(go_on);
-        let first = is_told.recv().unwrap();
-        file.when_done(tell());
-        let later = is_told.recv().unwrap();
+        file.when_done(notify());
+        drop(releaser);
+        let first = receiver.recv().unwrap();
+        file.when_done(notify());
+        let later = receiver.recv().unwrap();
         let writes = [file.write(0, b"new"), file.sync_data(), file.set_len(1)];
         for failed in [first, later, file.wait_for_room()].into_iter().chain(writes) {
-            assert_eq!(failed.unwrap_err().to_string(), "the power is gone");
+            assert_eq!(failed.unwrap_err().to_string(), "power lost");
         }
         assert_eq!(*bytes.lock().unwrap(), b"old old");
         file.close().unwrap();

@@ -1,8 +1,8 @@
-//! Durable rows that are committed, but not in the state's file yet.
+//! Durable rows that are committed, but not yet in the state file.
 //!
-//! A transaction of the file costs as much as hundreds of rows do. So small batches are kept here, in memory, and written
-//! together: when there are many, when a large batch comes, or when everything is brought to disk. Views show them over
-//! the rows of the file.
+//! A redb transaction costs as much as hundreds of rows. Small batches are therefore buffered in
+//! memory, and flushed together when the buffer is full, when a large batch arrives, or on persist.
+//! Views layer them over the file's rows.
 
 use std::ops::Bound;
 
@@ -13,8 +13,8 @@ use crate::overlay::Writes;
 use crate::row_set::Row;
 use crate::tables::TableId;
 
-/// One table's, and whether each is there or was removed. A clone is a snapshot, so each batch copies some dozens of them: that
-/// is one count a row.
+/// One table's buffered rows; false marks a deletion. A clone is a snapshot, so each batch copies a
+/// few dozen rows on write, at one reference count increment each.
 #[derive(Clone, Default)]
 pub(super) struct RecentRows(OrdMap<Row, bool>);
 
@@ -23,7 +23,7 @@ impl RecentRows {
         self.0.is_empty()
     }
 
-    /// What was written under a key: its value, or that it was removed.
+    /// The buffered write for a key: `Some(None)` for a deletion.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         self.0.get_key_value(key).map(written).map(|(_, value)| value)
     }
@@ -45,18 +45,18 @@ impl RecentRows {
     }
 }
 
-fn written<'a>((row, is_there): (&'a Row, &bool)) -> (&'a [u8], Option<&'a [u8]>) {
+fn written<'a>((row, exists): (&'a Row, &bool)) -> (&'a [u8], Option<&'a [u8]>) {
     let (key, value) = row.split();
-    (key, is_there.then_some(value))
+    (key, exists.then_some(value))
 }
 
-/// The rows of all durable tables that have any.
+/// The buffered rows of all durable tables.
 #[derive(Default)]
 pub(super) struct Recent {
     tables: Vec<(TableId, RecentRows)>,
-    /// Of all batches; a row that two of them wrote counts twice.
+    /// The number of buffered writes. A row that two batches wrote counts twice.
     rows: usize,
-    /// What keys and values took, counted likewise.
+    /// The size of their keys and values.
     bytes: usize,
 }
 
@@ -78,14 +78,15 @@ impl Recent {
         self.bytes
     }
 
-    /// Whether there is room for so many rows more, and bytes. There is none for a batch that is worth a transaction.
+    /// Whether a batch fits in the buffer. A batch that is large enough to justify its own
+    /// transaction never does.
     pub(super) fn has_room(&self, rows: usize, bytes: usize) -> bool {
         rows <= limits::SMALL_BATCH_ROWS
             && self.rows + rows <= limits::RECENT_ROWS
             && self.bytes + bytes <= limits::RECENT_BYTES
     }
 
-    /// Adds what a batch has written to durable tables.
+    /// Adds a batch's writes to durable tables.
     pub(super) fn add(&mut self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
         for (table, rows) in &writes.0 {
             if rows.is_empty() || !is_durable(*table) {

@@ -2,91 +2,93 @@
 
 use std::time::Duration;
 
-// What clients may do to the server (`api`).
-
-/// Client connections at the same time; further ones are closed as soon as they are accepted.
+/// Concurrent client connections. Further ones are closed on accept.
 pub const CLIENT_CONNECTIONS: usize = 50_000;
-/// Connections that are accepted, and wait for their runtime to take them. Beyond it no more are accepted.
+/// Accepted connections that wait for a worker thread. At the limit, accepting pauses.
 pub const ACCEPTED_CONNECTIONS: usize = 1_024;
-/// Connections that the kernel keeps until they are accepted.
+/// The kernel's queue of connections that are not yet accepted.
 pub const LISTEN_BACKLOG: i32 = 4_096;
-/// How long accepting rests after it failed, as it does without a free file descriptor.
+/// The backoff after `accept` fails, for example for lack of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a connection may take to say its first bytes, and HTTP/1.1 the headers of its next request. grpc-go's.
+/// The timeout for a connection's first bytes, and for the headers of an HTTP/1.1 request. Matches
+/// grpc-go.
 pub const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a handshake of TLS may take, with clients and with peers: etcd's tlsHandshakeTimeout.
+/// The timeout for a TLS handshake with a client or peer: etcd's `tlsHandshakeTimeout`.
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
-/// Pings that come too early, and are forgiven before a connection is closed: grpc-go's `maxPingStrikes`.
+/// Early pings that are tolerated before a connection is closed: grpc-go's `maxPingStrikes`.
 pub const PING_STRIKES: u32 = 2;
-/// How far apart pings have to be while no call is open: grpc-go's `defaultPingTimeout`.
+/// The minimum interval between pings while no call is open: grpc-go's `defaultPingTimeout`.
 pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// What lies between the gateway and the gRPC server in this process, a direction, in bytes.
+/// The in-process pipe between the gateway and the gRPC server, per direction.
 pub const GATEWAY_PIPE_BYTES: usize = 64 << 10;
-/// A JSON value that a client sends the gateway, as a multiple of the largest request: base64 and names take room.
+/// The maximum size of a gateway JSON value, as a multiple of the request limit. It allows for
+/// base64 and field names.
 pub const GATEWAY_JSON_FACTOR: usize = 4;
-/// Lines of a stream's answer that wait for an HTTP client to read.
+/// Lines of a streaming response that are queued for an HTTP client.
 pub const GATEWAY_LINES: usize = 4;
-/// Silence after which the kernel asks whether the other end of a connection is still there, and how often: Go's.
+/// The idle time before TCP keepalive probes, and their interval. Matches Go.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
-/// One message of a client's snapshot: etcd's.
+/// The size of one message of the Snapshot RPC. Matches etcd.
 pub const CLIENT_SNAPSHOT_CHUNK_BYTES: usize = 32 << 10;
-/// What is read of a client's snapshot at once.
+/// The read size for the file that the Snapshot RPC sends.
 pub const CLIENT_SNAPSHOT_READ_BYTES: usize = 512 << 10;
-/// Calls at the same time on one connection. A client that wants more has to wait: for good, if those that are open wait
-/// for what it would do next, as for a lock.
+/// Concurrent calls on one connection. Further calls wait, and deadlock if the open calls (such as
+/// Lock) depend on them.
 pub const CONCURRENT_CALLS: u32 = 65_536;
-/// Calls at the same time of one client runtime, of which each connection has its fair share; further ones are refused.
-/// One that waits takes some 10 KiB.
+/// Concurrent calls per worker thread, divided among connections by `fair_share`. Further calls are
+/// rejected. A waiting call takes about 10 KiB.
 pub const OPEN_CALLS: usize = 262_144;
-/// Calls that a connection may have open however many others have.
+/// Concurrent calls that a connection is always allowed.
 pub const LEAST_CALLS: usize = 64;
-/// Versions of clients whose calls the metrics tell apart, for each client runtime; those of further ones are one more.
+/// Distinct client versions in the metrics, per worker thread. Further versions share one label.
 pub const CLIENT_VERSIONS: usize = 16;
-/// Such a version, in bytes.
+/// The length of a client version label.
 pub const CLIENT_VERSION_BYTES: usize = 32;
-/// All headers of one request, in bytes, as HTTP/2 counts them.
+/// The size of a request's headers, as HTTP/2 counts it.
 pub const HEADER_LIST_BYTES: u32 = 16 << 10;
-/// What HTTP/1.1 keeps of one connection, in bytes; a request's head has to fit.
+/// The read buffer of an HTTP/1.1 connection. A request's headers must fit in it.
 pub const HTTP1_BUFFER_BYTES: usize = 16 << 10;
-/// What a client may send for one call before the server has read any of it, in bytes. Once it has sent a larger request: half
-/// of the connection's window.
+/// The initial flow control window of a call. After a large request it grows to half of the
+/// connection's window.
 pub const CALL_WINDOW_BYTES: u32 = 64 << 10;
-/// The same for all calls of one connection.
+/// The initial flow control window of a connection.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// The same once a client has sent a large request: several such requests then take one round trip together.
+/// The connection window after a large request, so that several such requests share one round trip.
 pub const WIDE_CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Connections of the whole server that have that window at the same time: 512 MiB in all. Others keep the first one.
+/// Connections in the whole server that may have the wide window: 512 MiB in total. Others keep the
+/// initial window.
 pub const WIDE_CONNECTIONS: usize = 64;
-/// What the frames of requests that no call has read yet may cost beyond their content, in bytes: HTTP/2's own count,
-/// of 256 for a small frame. Each call needs room for its first one.
+/// The budget for the overhead of unread request frames, which h2 counts as 256 bytes per small
+/// frame. Each call needs room for its first frame.
 pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
-/// Small writes of a connection that are held back for the next one, in bytes: the head of a frame, and more.
+/// Small writes, such as a frame header, that a connection holds back to coalesce with the next
+/// write.
 pub const HELD_WRITE_BYTES: usize = 1 << 10;
-/// Messages that do not fit a call's window, all those together that are being received or worked on, in KiB.
-/// Further ones have to wait.
+/// The total size of messages larger than a call's window that are being received or processed.
+/// Further ones wait.
 pub const LARGE_MESSAGES_KIB: usize = 512 << 10;
-/// How long a client may make no progress with a message that it sends.
+/// How long a client may make no progress while it sends a message.
 pub const RECEIVE_STALL: Duration = Duration::from_secs(60);
-/// How long a client may make no progress with a message that it is sent.
+/// How long a client may make no progress while it receives a message.
 pub const SEND_STALL: Duration = Duration::from_secs(60);
-/// What may wait in HTTP/2's buffers for one call, in bytes.
+/// The HTTP/2 send buffer of one call.
 pub const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// A message of up to this many bytes is not worth waiting for the client's window.
+/// Messages up to this size are queued without waiting for the client's window.
 pub const SMALL_MESSAGE_BYTES: usize = 4 << 10;
-/// Answers of one connection that wait for its client to read, in bytes. Beyond it no further call is begun.
+/// Unread responses on one connection. Above this size no new call starts.
 pub const UNREAD_ANSWERS_BYTES: usize = 4 << 20;
-/// Messages of one stream that wait for its client to read, in bytes. Beyond it the stream is given no more; a single
-/// message may be larger.
+/// Unread messages on one stream. Above this size nothing more is queued; a single message may be
+/// larger.
 pub const STREAM_QUEUE_BYTES: usize = 64 << 10;
-/// Events of one stream that are sent without a look at the client's window, before one is sent with it; in bytes.
+/// Event bytes that a stream sends directly before it checks the client's window again.
 pub const LOAN_BYTES: usize = 8 << 10;
-/// Queries of one connection at the same time that may touch many rows; counted until their answers are sent. And those that
-/// all calls of Lock and Election of one client runtime make.
+/// Concurrent queries that may read many rows, per connection, counted until the response is sent.
+/// The same limit applies to all queries of Lock and Election calls on one worker thread.
 pub const HEAVY_QUERIES: usize = 16;
-/// Tokens of users of which a member knows when they were last used; each takes a hundred bytes. Beyond that some count from
-/// when they were given out.
+/// Tokens whose last use a member tracks, at about 100 bytes each. Above this, some tokens expire
+/// relative to when they were issued.
 pub const TOKENS_IN_USE: usize = 100_000;
-/// What gRPC may add to a request of --max-request-bytes, in bytes: etcd's grpcOverheadBytes.
+/// The allowance for gRPC framing on top of `--max-request-bytes`: etcd's `grpcOverheadBytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
-/// The largest message that gRPC's prefix and its clients can take, in bytes.
+/// The largest message that gRPC's length prefix and its clients support.
 pub const ANSWER_MESSAGE_BYTES: usize = i32::MAX as usize;

@@ -1,4 +1,4 @@
-//! Every limit of the server that is not an operator's choice, with its unit and its reason.
+//! The server's fixed limits, with their reasons. Configurable limits are flags.
 
 mod api;
 mod lease;
@@ -16,8 +16,8 @@ pub use server::*;
 pub use storage::*;
 pub use watch::*;
 
-/// What one client may take of what all share: half of what the others leave, so that whoever comes later finds some;
-/// `least` in any case.
+/// The part of a shared budget (`all`) that one client may use: half of what the other clients
+/// leave free, so that some remains for new clients, but no less than `least`.
 pub fn fair_share(all: usize, others: usize, least: usize) -> usize {
     (all.saturating_sub(others) / 2).max(least)
 }

@@ -2,51 +2,56 @@
 
 use std::time::Duration;
 
-/// Pages of the state that redb keeps in memory; half of it at most are waiting to be written.
+/// redb's page cache for the state. At most half of it holds dirty pages.
 pub const STATE_CACHE_BYTES: usize = 128 << 20;
-/// What of the state waits to be written; who writes more waits, too.
+/// The state's write-behind queue. Above this size, commits block.
 pub const STATE_WAITING_BYTES: usize = 64 << 20;
-/// Rows of a batch that need not be written to the state's file at once, but with others.
+/// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 4;
-/// Rows that wait to be written to it together, and their keys and values.
+/// The capacity of the write buffer, in rows and in bytes of keys and values.
 pub const RECENT_ROWS: usize = 256;
 pub const RECENT_BYTES: usize = 1 << 20;
-/// What a batch takes at once for the rows that it writes; a row that is longer gets as much as it needs.
+/// The size of an overlay's arena blocks. A larger row gets its own allocation.
 pub const OVERLAY_ROOM_BYTES: usize = 64 << 10;
-/// What it takes at first: most batches are one small entry, and the allocator has little pieces at hand.
+/// The size of the first arena block. Most batches are one small entry, and small allocations are
+/// cheap.
 pub const OVERLAY_FIRST_ROOM_BYTES: usize = 1 << 10;
-/// What the file of the log grows by, and is written over in.
+/// The unit in which the log file grows and is reused.
 pub const LOG_SEGMENT_BYTES: u64 = 4 << 20;
-/// Segments that are kept to be written over; beyond that the file is cut where its end is free.
+/// Free segments that are kept for reuse. Further ones are truncated from the end of the file.
 pub const LOG_FREE_SEGMENTS: usize = 16;
-/// The memory of a written frame that is kept for the next one.
+/// The largest frame buffer that is kept for the next write.
 pub const LOG_BUFFER_BYTES: usize = 1 << 20;
-/// Rows of a snapshot that are read and written at once.
+/// The size of a chunk of rows when a snapshot is read or a new state file is written.
 pub const SNAPSHOT_PORTION_BYTES: usize = 4 << 20;
-/// Rows of a derived table that wait to be put in order while it is made.
+/// Rows that are buffered for sorting while a derived table is rebuilt.
 pub const DERIVED_ROWS_WAITING: usize = 1 << 18;
-/// What is read of a file at once to copy it.
+/// The read size for copying a file.
 pub const COPY_BYTES: usize = 256 << 10;
-/// What is written at once to a long file. The kernel looks for memory in pieces as large as a write, and those that a
-/// hypervisor has taken back are the largest ones: 4 MiB at once made a file of 157 MiB take five times as long.
+/// The write size for large files. The kernel allocates page cache in units as large as a write,
+/// and a hypervisor reclaims the largest free units first: with 4 MiB writes, a 157 MiB file took
+/// five times as long.
 pub const FILE_WRITE_BYTES: usize = 64 << 10;
-/// The mark of a snapshot, membership included.
+/// The applied state in a snapshot, including the membership.
 pub const SNAPSHOT_MARK_BYTES: usize = 1 << 20;
-/// What redb needs for itself, whatever it holds: its header, and the copies of a few pages. No size counts it.
+/// redb's fixed overhead: its header, and copies of a few pages. Reported sizes exclude it.
 pub const STATE_OVERHEAD_BYTES: u64 = 128 << 10;
-/// Pages of a state's new file that redb keeps in memory while it is made.
+/// redb's page cache for a new state file while it is built.
 pub const DEFRAGMENT_CACHE_BYTES: usize = 32 << 20;
-/// Keys that are written while a portion of a defragmentation is copied; beyond that it is given up.
+/// The size of the dirty keys that may accumulate while a defragmentation copies one chunk. Above
+/// it, the defragmentation fails.
 pub const DEFRAGMENT_WRITTEN_BYTES: usize = 128 << 20;
-/// Rows that a defragmentation leaves to the apply thread, which applies nothing meanwhile.
+/// Dirty rows that a defragmentation leaves for the apply thread, which blocks while it copies
+/// them.
 pub const DEFRAGMENT_LAST_ROWS: usize = 2_000;
-/// A key or a value of a snapshot.
+/// The size of a key or value in a snapshot.
 pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
-/// Rows that one step of the scrub verifies.
+/// The data that one step of the scrub verifies.
 pub const SCRUB_STEP_BYTES: u64 = 256 << 10;
-/// Between two steps: the scrub reads 2 MiB per second at most.
+/// The pause between steps, which limits the scrub to 2 MiB per second.
 pub const SCRUB_STEP_PAUSE: Duration = Duration::from_millis(125);
-/// After a pass the scrub rests so many times as long as the pass took, and at least `SCRUB_MIN_REST`.
+/// After a pass, the scrub pauses for this multiple of the pass's duration, and at least for the
+/// minimum below.
 pub const SCRUB_REST_FACTOR: u32 = 10;
 pub const SCRUB_MIN_REST: Duration = Duration::from_secs(10);
 /// How long a member that starts with a damaged state looks for a peer that can send one, before it exits.

@@ -1,4 +1,5 @@
-//! One line of the log. No text in it, whoever wrote it, can end the line or control a terminal.
+//! Formats one log line. All text is escaped, so that it cannot break the line or control a
+//! terminal.
 
 use std::error::Error;
 use std::fmt::{Debug, Write};
@@ -9,12 +10,12 @@ use tracing::field::{Field, Visit};
 
 use crate::{LogFormat, LogLevel, limits};
 
-/// What an event says, ready to be written.
+/// A formatted event.
 pub(super) struct Line {
-    /// `directory/file:line` of the code that logs.
+    /// The call site, as `directory/file:line`.
     caller: String,
     message: String,
-    /// The fields as the inside of a JSON object; `Some` separator where it has one.
+    /// The fields as comma-separated JSON members, without the braces.
     fields: String,
     is_fatal: bool,
 }
@@ -33,7 +34,7 @@ impl Line {
         self.is_fatal
     }
 
-    /// The line with its end.
+    /// Renders the line, including its newline.
     pub(super) fn render(&self, level: LogLevel, now: OffsetDateTime, format: LogFormat) -> String {
         let level = match level {
             LogLevel::Debug => "debug",
@@ -60,7 +61,7 @@ impl Line {
         }
     }
 
-    /// Adds a field whose value is JSON already.
+    /// Adds a field whose value is already JSON.
     fn add(&mut self, field: &Field, json: &str) {
         if self.fields.len() + json.len() > limits::LOG_LINE_BYTES {
             return;
@@ -86,7 +87,7 @@ impl Line {
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         let mut text = String::new();
-        // Writing to a String cannot fail; a value that cannot be written is left as far as it came.
+        // Writing to a `String` cannot fail. If the value's `Debug` fails, keep the partial output.
         let _ = write!(text, "{value:?}");
         self.add_text(field, &text);
     }
@@ -120,7 +121,7 @@ impl Visit for Line {
     }
 }
 
-/// Text from a client or a guest, with everything escaped that could end a line or control a terminal.
+/// Escapes the characters in untrusted text that could break a line or control a terminal.
 pub fn one_line(text: &str) -> String {
     escaped(text, |character, line| line.extend(character.escape_default()))
 }
@@ -148,7 +149,7 @@ fn truncated(text: &str) -> &str {
     &text[..text.floor_char_boundary(limits::LOG_LINE_BYTES / 4)]
 }
 
-/// The last directory and the file, as zap shortens them.
+/// Keeps the last directory and the file name, as zap does.
 fn caller(file: &str, line: u32) -> String {
     let start = file.rmatch_indices(['/', '\\']).nth(1).map_or(0, |(at, _)| at + 1);
     format!("{}:{line}", &file[start..])
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_have_zaps_form() {
+    fn lines_match_the_zap_format() {
         let now = OffsetDateTime::from_unix_timestamp_nanos(1_795_413_041_936_305_999).unwrap();
         let mut line = line();
         let json = line.render(LogLevel::Info, now, LogFormat::Json);
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_ends_a_line() {
+    fn line_breaks_are_escaped() {
         let text = "a\nb\rc\u{1b}[2J\u{85}\u{2028}\td\u{e9}";
         let fields = format!("\"key\":{}", quoted(text));
         let line = Line { message: text.to_owned(), fields, ..line() };
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_are_short() {
+    fn caller_paths_are_shortened() {
         assert_eq!(caller("main.rs", 1), "main.rs:1");
         assert_eq!(caller("src/main.rs", 1), "src/main.rs:1");
         assert_eq!(caller("/a/b/c/d.rs", 1), "c/d.rs:1");

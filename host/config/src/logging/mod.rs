@@ -1,12 +1,15 @@
-//! The server's log: lines in the form of zap, as etcd writes them.
+//! The server's log, in the zap format that etcd writes.
 //!
-//! - It is fed by `tracing`'s events. Spans are not kept: what a line has to say, it says itself.
-//! - Writing never holds up who logs. Lines go to a thread of their own, and are dropped, and counted, when the output
-//!   does not take them.
-//! - Lines of other crates are logged from `warn` on, and never above it: what is an error is ours to say.
-//! - openraft's warnings are for debugging: it has one for every failed message, and `raft/peer_state` logs an outage once.
-//! - zap's level `fatal` is an error event with the field `fatal = true`. It ends nothing by itself.
-//! - zap's level `debug` is an info event with a target of its own (`debug!`): `tracing`'s lower levels are not compiled.
+//! - It subscribes to `tracing` events. Spans are ignored, so each event must carry its own
+//!   context.
+//! - Logging never blocks. A dedicated thread writes the lines, and they are dropped and counted if
+//!   the output is too slow.
+//! - Other crates are logged from `warn` up, and their errors are downgraded to warnings.
+//! - openraft's warnings appear only at `debug`: it logs every failed message, while the Raft
+//!   transport logs each outage once.
+//! - zap's `fatal` is an error event with the field `fatal = true`. It does not exit the process.
+//! - zap's `debug` is an info event with a special target (`debug!`), because `tracing`'s lower
+//!   levels are compiled out.
 
 mod line;
 mod rotation;
@@ -25,10 +28,10 @@ pub use line::one_line;
 pub use writer::Flusher;
 use writer::Writer;
 
-/// The target of what is logged for debugging.
+/// The `tracing` target of debug events.
 pub const DEBUG: &str = "host::debug";
 
-/// Logs at the level `debug`; it takes what `tracing`'s macros do.
+/// Logs at level `debug`. Takes the same arguments as `tracing`'s macros.
 #[macro_export]
 macro_rules! debug {
     ($($fields:tt)+) => {
@@ -37,21 +40,21 @@ macro_rules! debug {
 }
 pub use debug;
 
-/// Why there is no log.
+/// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("cannot open the log {path:?}: {source}; change --log-outputs")]
     Open { path: PathBuf, source: std::io::Error },
-    #[error("the thread that writes the log cannot be started: {0}")]
+    #[error("cannot start the log writer thread: {0}")]
     Thread(std::io::Error),
-    #[error("the log is set up already")]
+    #[error("logging is already set up")]
     AlreadySetUp,
 }
 
-/// Sets up the log of the process. The lines that still wait when the process ends are written by `Flusher::flush`.
+/// Installs the global logger. Call `Flusher::flush` before exiting, to write queued lines.
 ///
 /// # Errors
-/// An output that cannot be opened.
+/// An output cannot be opened.
 pub fn set_up(config: &LogConfig) -> Result<Flusher, LogError> {
     let (writer, flusher) = Writer::start(config)?;
     let log = Log { level: config.level, format: config.format, writer };
@@ -59,7 +62,7 @@ pub fn set_up(config: &LogConfig) -> Result<Flusher, LogError> {
     Ok(flusher)
 }
 
-/// Logs what the operator should know of his flags and variables.
+/// Logs the notices and warnings from parsing the configuration.
 pub fn announce(config: &Config) {
     for notice in &config.notices {
         match notice {
@@ -122,8 +125,9 @@ struct Log {
 }
 
 impl Log {
-    /// Whether an event of this kind may be logged; whether it is fatal, only the event itself says.
-    fn wants(&self, metadata: &Metadata<'_>) -> bool {
+    /// Whether such an event could be logged. Errors count as fatal here, because only an event's
+    /// fields distinguish the two.
+    fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         if !metadata.is_event() {
             return false;
         }
@@ -131,8 +135,8 @@ impl Log {
             LogLevel::Error => LogLevel::Fatal,
             level => level,
         };
-        let is_told_once = self.level > LogLevel::Debug && is_of_one_message(metadata);
-        !is_told_once && level >= self.level && (is_ours(metadata) || level >= LogLevel::Warn)
+        let is_suppressed = self.level > LogLevel::Debug && is_per_message_failure(metadata);
+        !is_suppressed && level >= self.level && (is_ours(metadata) || level >= LogLevel::Warn)
     }
 }
 
@@ -145,8 +149,9 @@ fn level_of(metadata: &Metadata<'_>) -> LogLevel {
     }
 }
 
-/// What openraft says of a message that failed, many times a second while a peer is down.
-fn is_of_one_message(metadata: &Metadata<'_>) -> bool {
+/// Whether this is openraft's report of one failed message. There are many per second while a peer
+/// is down.
+fn is_per_message_failure(metadata: &Metadata<'_>) -> bool {
     let target = metadata.target();
     target.starts_with("openraft::replication")
         || target.starts_with("openraft") && *metadata.level() == Level::WARN
@@ -159,10 +164,10 @@ fn is_ours(metadata: &Metadata<'_>) -> bool {
 
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.wants(metadata)
+        self.is_enabled(metadata)
     }
 
-    /// Lets the crates that trace everything see at once that nobody listens.
+    /// Lets verbose crates skip disabled events cheaply.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(match self.level {
             LogLevel::Debug | LogLevel::Info => LevelFilter::INFO,

@@ -1,7 +1,7 @@
-//! A log file that is put aside when it has grown, as etcd's is: `server.log` becomes
-//! `server-2026-01-31T12-00-00.000.log` (in UTC), and a new one begins.
+//! Size-based log rotation, as in etcd: `server.log` is renamed to
+//! `server-2026-01-31T12-00-00.000.log` (in UTC), and a new file is started.
 //!
-//! No line is lost for it: where a file cannot be put aside, it goes on growing.
+//! No line is lost: if rotation fails, the file keeps growing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use time::{Duration, OffsetDateTime};
 
 use crate::LogRotation;
 
-/// What stands in a name for the time at which the file was put aside. Times are in order as texts are.
+/// The format of the timestamp in a rotated file's name. It sorts chronologically as text.
 const TIME_SHAPE: &str = "0000-00-00T00-00-00.000";
 const COMPRESSED: &str = ".gz";
 
@@ -23,8 +23,8 @@ pub(super) struct RotatingFile {
     rotation: LogRotation,
     file: File,
     bytes: u64,
-    /// Compresses and removes what was put aside before.
-    clearing: Option<JoinHandle<()>>,
+    /// The thread that compresses and removes rotated files.
+    cleanup: Option<JoinHandle<()>>,
 }
 
 impl RotatingFile {
@@ -32,26 +32,26 @@ impl RotatingFile {
         let file = append_to(path)?;
         let bytes = file.metadata()?.len();
         let (path, rotation) = (path.to_owned(), rotation.clone());
-        Ok(RotatingFile { path, rotation, file, bytes, clearing: None })
+        Ok(RotatingFile { path, rotation, file, bytes, cleanup: None })
     }
 
     fn rotate(&mut self) -> io::Result<()> {
         let mut now = OffsetDateTime::now_utc();
-        let aside = Aside::of(&self.path);
-        let taken = aside.files()?;
+        let backups = Backups::of(&self.path);
+        let taken = backups.files()?;
         while taken.iter().any(|(time, _)| *time == timestamp(now)) {
             now += Duration::MILLISECOND;
         }
-        fs::rename(&self.path, aside.path_at(now))?;
+        fs::rename(&self.path, backups.path_at(now))?;
         self.file = append_to(&self.path)?;
-        if self.clearing.as_ref().is_none_or(JoinHandle::is_finished) {
+        if self.cleanup.as_ref().is_none_or(JoinHandle::is_finished) {
             let rotation = self.rotation.clone();
             let clear = move || {
-                if let Err(error) = aside.clear(&rotation, now) {
-                    tracing::warn!(%error, "old log files cannot be compressed or removed");
+                if let Err(error) = backups.clear(&rotation, now) {
+                    tracing::warn!(%error, "failed to compress or remove old log files");
                 }
             };
-            self.clearing =
+            self.cleanup =
                 Some(std::thread::Builder::new().name("log-files".to_owned()).spawn(clear)?);
         }
         Ok(())
@@ -62,9 +62,9 @@ impl Write for RotatingFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.bytes > 0 && self.bytes + line.len() as u64 > self.rotation.most_bytes {
             if let Err(error) = self.rotate() {
-                tracing::warn!(%error, "the log file cannot be put aside, and goes on growing");
+                tracing::warn!(%error, "failed to rotate the log file; it keeps growing");
             }
-            // After a failure, too: it is tried again when as much has been written once more.
+            // Reset after a failure too, so that the retry comes after another full file's worth.
             self.bytes = 0;
         }
         let written = self.file.write(line)?;
@@ -81,31 +81,31 @@ fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// Where the files of one log are put aside: beside it, with names that begin and end as its own.
-struct Aside {
+/// The rotated files of one log: in its directory, with its stem and extension.
+struct Backups {
     directory: PathBuf,
-    begin: String,
-    end: String,
+    prefix: String,
+    suffix: String,
 }
 
-impl Aside {
-    fn of(path: &Path) -> Aside {
+impl Backups {
+    fn of(path: &Path) -> Backups {
         let text = |part: Option<&std::ffi::OsStr>| {
             part.map(|part| part.to_string_lossy().into_owned()).unwrap_or_default()
         };
-        let end = text(path.extension());
-        Aside {
+        let suffix = text(path.extension());
+        Backups {
             directory: path.parent().unwrap_or(Path::new("")).to_owned(),
-            begin: text(path.file_stem()) + "-",
-            end: if end.is_empty() { end } else { format!(".{end}") },
+            prefix: text(path.file_stem()) + "-",
+            suffix: if suffix.is_empty() { suffix } else { format!(".{suffix}") },
         }
     }
 
     fn path_at(&self, time: OffsetDateTime) -> PathBuf {
-        self.directory.join(format!("{}{}{}", self.begin, timestamp(time), self.end))
+        self.directory.join(format!("{}{}{}", self.prefix, timestamp(time), self.suffix))
     }
 
-    /// The files that were put aside, the latest first, each with its time.
+    /// The rotated files and their timestamps, newest first.
     fn files(&self) -> io::Result<Vec<(String, PathBuf)>> {
         let directory = match self.directory.as_os_str().is_empty() {
             true => Path::new("."),
@@ -115,7 +115,8 @@ impl Aside {
         for entry in fs::read_dir(directory)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
-            let time = plain.strip_prefix(&self.begin).and_then(|it| it.strip_suffix(&self.end));
+            let time =
+                plain.strip_prefix(&self.prefix).and_then(|it| it.strip_suffix(&self.suffix));
             if let Some(time) = time.filter(|time| is_timestamp(time)) {
                 files.push((time.to_owned(), self.directory.join(&name)));
             }
@@ -125,7 +126,7 @@ impl Aside {
         Ok(files)
     }
 
-    /// Removes the files that are too many or too old, and compresses the others.
+    /// Removes files that exceed the count or age limit, and compresses the others.
     fn clear(&self, rotation: &LogRotation, now: OffsetDateTime) -> io::Result<()> {
         let days = i64::try_from(rotation.most_days).unwrap_or(i64::MAX);
         let oldest = now.checked_sub(Duration::days(days.min(100_000))).map(timestamp);
@@ -175,27 +176,27 @@ fn is_timestamp(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Writes ten lines of ten bytes to a file of 25 at most, and waits until old files are cleared.
+    /// Writes ten 10-byte lines, waiting for the cleanup after each. Returns the rotated files.
     fn rotated(rotation: &LogRotation) -> (tempfile::TempDir, Vec<PathBuf>) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("server.log");
-        // None of ours.
+        // An unrelated file with a similar name.
         fs::write(directory.path().join("server-side.log"), "mine").unwrap();
         let mut file = RotatingFile::open(&path, rotation).unwrap();
         for number in 0..10 {
             file.write_all(format!("line {number:04}\n").as_bytes()).unwrap();
-            if let Some(clearing) = file.clearing.take() {
-                clearing.join().unwrap();
+            if let Some(cleanup) = file.cleanup.take() {
+                cleanup.join().unwrap();
             }
         }
         assert_eq!(fs::read_to_string(&path).unwrap(), "line 0008\nline 0009\n");
         assert!(directory.path().join("server-side.log").exists());
-        let files = Aside::of(&path).files().unwrap();
+        let files = Backups::of(&path).files().unwrap();
         (directory, files.into_iter().map(|(_, path)| path).collect())
     }
 
     #[test]
-    fn a_file_that_has_grown_is_put_aside() {
+    fn full_file_is_rotated() {
         let all = LogRotation { most_bytes: 25, most_days: 0, most_files: 0, compresses: false };
         let (_directory, files) = rotated(&all);
         let texts: Vec<_> = files.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
@@ -214,14 +215,14 @@ mod tests {
     #[test]
     fn old_files_are_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let aside = Aside::of(&directory.path().join("log"));
+        let backups = Backups::of(&directory.path().join("log"));
         let now = OffsetDateTime::now_utc();
         for days in [0, 2, 4] {
-            fs::write(aside.path_at(now - Duration::days(days)), "").unwrap();
+            fs::write(backups.path_at(now - Duration::days(days)), "").unwrap();
         }
         let three_days =
             LogRotation { most_bytes: 1, most_days: 3, most_files: 0, compresses: false };
-        aside.clear(&three_days, now).unwrap();
-        assert_eq!(aside.files().unwrap().len(), 2);
+        backups.clear(&three_days, now).unwrap();
+        assert_eq!(backups.files().unwrap().len(), 2);
     }
 }

@@ -1,9 +1,9 @@
-//! What events become, from end to end.
+//! End-to-end tests from `tracing` events to log lines.
 
 use super::*;
 use crate::LogOutput;
 
-/// The lines that `events` leaves in a file.
+/// Runs `events`, and returns the lines that it logged.
 fn logged(level: LogLevel, events: impl FnOnce()) -> Vec<serde_json::Value> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log");
@@ -43,7 +43,7 @@ fn events_become_lines() {
 }
 
 #[test]
-fn levels_are_kept_to() {
+fn log_level_filters_events() {
     let all = || {
         debug!("debug");
         tracing::info!("info");
@@ -61,7 +61,7 @@ fn levels_are_kept_to() {
 }
 
 #[test]
-fn other_crates_do_not_speak_of_errors() {
+fn errors_of_other_crates_become_warnings() {
     let lines = logged(LogLevel::Debug, || {
         tracing::info!(target: "openraft::core", "info");
         tracing::warn!(target: "openraft::core", "warn");
@@ -74,9 +74,9 @@ fn other_crates_do_not_speak_of_errors() {
     );
 }
 
-/// While a peer was down, openraft's words about each message filled the log with dozens of lines a second.
+/// While a peer is down, openraft would log dozens of lines per second.
 #[test]
-fn messages_that_fail_are_for_debugging() {
+fn failed_raft_messages_are_logged_only_at_debug() {
     let all = || {
         tracing::warn!(target: "openraft::core::heartbeat::worker", "a heartbeat");
         tracing::warn!(target: "openraft::replication", "entries");
@@ -87,7 +87,7 @@ fn messages_that_fail_are_for_debugging() {
 }
 
 #[test]
-fn a_line_has_a_limit() {
+fn line_length_is_limited() {
     let huge = "\u{e4}".repeat(1 << 20);
     let lines = logged(LogLevel::Info, || {
         tracing::info!(a = huge, b = huge, c = huge, d = huge, e = huge, "{huge}");

@@ -14,17 +14,17 @@ use crate::{LogConfig, LogOutput, LogRotation, limits};
 
 enum Message {
     Line(String),
-    /// Answered once everything before it is written.
+    /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Takes lines without waiting.
+/// Queues lines without blocking.
 pub(super) struct Writer {
     queue: SyncSender<Message>,
     dropped: Arc<AtomicU64>,
 }
 
-/// Waits for the last lines when the process ends.
+/// Flushes queued lines before the process exits.
 #[derive(Debug, Clone)]
 pub struct Flusher {
     queue: SyncSender<Message>,
@@ -88,7 +88,8 @@ fn open(
     })
 }
 
-/// Writes until nobody can log any more. A failure to write has nowhere to go: the line is lost.
+/// Writes lines until all senders are dropped. Write errors cannot be reported, so they are
+/// ignored.
 fn write_all(
     messages: &Receiver<Message>,
     mut outputs: Vec<Box<dyn Write + Send>>,
@@ -118,7 +119,7 @@ mod tests {
     use crate::{LogFormat, LogLevel};
 
     #[test]
-    fn lines_reach_their_file() {
+    fn lines_are_appended_to_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         std::fs::write(&path, "before\n").unwrap();

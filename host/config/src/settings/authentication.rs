@@ -1,6 +1,6 @@
-//! How users show who they are: `--auth-token` and what goes with it, in etcd's form (server/auth/store.go, options.go).
+//! `--auth-token` and related flags, in etcd's syntax (server/auth/store.go, options.go).
 //!
-//! Keys are named here, and read by whoever signs with them.
+//! Key files are only named here. The token provider reads them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,37 +10,37 @@ use super::error::ConfigError;
 use super::parse::{Given, Notice};
 use super::{parse_duration, text, unsigned};
 
-/// What etcd takes for the lifetime of a simple token, in seconds, where the flag says 0.
+/// etcd's TTL of a simple token, in seconds, if the flag is 0.
 const DEFAULT_TTL_S: u64 = 300;
 /// The lifetime of a JWT without `ttl=`.
 const DEFAULT_JWT_TTL: Duration = Duration::from_secs(5 * 60);
-/// bcrypt's own limits; beyond them etcd takes the default.
+/// bcrypt's valid costs. Outside this range etcd uses the default.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 const DEFAULT_BCRYPT_COST: u32 = 10;
 
-/// The options of a JWT that are known; etcd ignores others with a warning.
+/// The known JWT options. Like etcd, the server ignores others with a warning.
 const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthConfig {
     pub token: AuthToken,
-    /// How long a simple token is good for after it was last used.
+    /// How long a simple token stays valid after its last use.
     pub token_ttl: Duration,
     pub bcrypt_cost: u32,
 }
 
-/// What users who have shown their password are given.
+/// The kind of token that `Authenticate` issues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthToken {
     Simple,
     Jwt(JwtConfig),
-    /// Nothing: they have to have certificates.
+    /// No tokens: users must authenticate with client certificates.
     None,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtConfig {
-    /// By its name in a JWT's header, as `RS256`.
+    /// The algorithm's name in a JWT header, such as `RS256`.
     pub sign_method: String,
     pub public_key: Option<PathBuf>,
     pub private_key: Option<PathBuf>,
@@ -59,7 +59,7 @@ impl AuthConfig {
             "jwt" => AuthToken::Jwt(jwt(&options, notices)?),
             "" => AuthToken::None,
             other => {
-                return Err(invalid(format!("{other:?} is no kind of token; take simple or jwt")));
+                return Err(invalid(format!("unknown token type {other:?}; use simple or jwt")));
             }
         };
         let token_ttl = match unsigned(given, "auth-token-ttl") {
@@ -82,7 +82,7 @@ fn invalid(reason: String) -> ConfigError {
     ConfigError::AuthToken(reason)
 }
 
-/// The kind of token, and its options: `kind,name=value,…`.
+/// Splits `kind,name=value,…` into the token type and its options.
 fn split(text: &str) -> Result<(&str, BTreeMap<&str, &str>), ConfigError> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
@@ -90,7 +90,7 @@ fn split(text: &str) -> Result<(&str, BTreeMap<&str, &str>), ConfigError> {
     for option in parts {
         let pair = option.split_once('=').filter(|(_, value)| !value.contains('='));
         let (name, value) =
-            pair.ok_or_else(|| invalid(format!("{option:?} is no option; write name=value")))?;
+            pair.ok_or_else(|| invalid(format!("invalid option {option:?}; write name=value")))?;
         if options.insert(name, value).is_some() {
             return Err(invalid(format!("{name} is given twice")));
         }
@@ -108,7 +108,7 @@ fn jwt(
         Some(text) => {
             let nanoseconds =
                 parse_duration(text).map_err(|error| invalid(format!("ttl={text}: {error}")))?;
-            // One that is over before it began is over.
+            // A negative TTL means that tokens expire immediately.
             Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
         }
     };

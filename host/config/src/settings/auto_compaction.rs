@@ -1,4 +1,4 @@
-//! Automatic compaction: a mode, and what to retain, read as etcd reads them (server/embed/etcd.go).
+//! The auto-compaction mode and retention, parsed as in etcd (server/embed/etcd.go).
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use super::ConfigError;
 /// What automatic compaction retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// The history of this time.
+    /// The history of this period.
     Periodic(Duration),
-    /// So many revisions.
+    /// This many revisions.
     Revision(i64),
 }
 
 impl AutoCompaction {
-    /// None if it is off. A number without a unit is hours, or revisions. A time where revisions are wanted is its
-    /// nanoseconds, as in etcd.
+    /// Returns `None` if auto-compaction is off. A number without a unit means hours or revisions.
+    /// As in etcd, a duration in revision mode counts as its number of nanoseconds.
     pub(super) fn parse(mode: &str, retention: &str) -> Result<Option<Self>, ConfigError> {
         if retention.is_empty() {
             return Ok(None);
@@ -47,7 +47,8 @@ impl AutoCompaction {
 
 const NANOS: i64 = 1_000_000_000;
 
-/// A duration as Go writes it, such as 1h30m or 1.5s, in nanoseconds; a negative one is none.
+/// Parses a Go duration, such as 1h30m or 1.5s, into nanoseconds. Returns `None` if it is invalid
+/// or negative.
 fn parse_nanos(text: &str) -> Option<i64> {
     let mut rest = text;
     let mut total: i64 = 0;
@@ -56,9 +57,9 @@ fn parse_nanos(text: &str) -> Option<i64> {
     }
     while !rest.is_empty() {
         let number = rest.find(|it: char| !it.is_ascii_digit() && it != '.')?;
-        let (digits, behind) = rest.split_at(number);
-        let unit = behind.find(|it: char| it.is_ascii_digit() || it == '.').unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(unit);
+        let (digits, after) = rest.split_at(number);
+        let unit = after.find(|it: char| it.is_ascii_digit() || it == '.').unwrap_or(after.len());
+        let (unit, after) = after.split_at(unit);
         let unit_nanos: i64 = match unit {
             "ns" => 1,
             "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
@@ -76,7 +77,7 @@ fn parse_nanos(text: &str) -> Option<i64> {
         let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
         let nanos = whole.checked_mul(unit_nanos)?;
         total = total.checked_add(nanos)?.checked_add((fraction * unit_nanos as f64) as i64)?;
-        rest = behind;
+        rest = after;
     }
     Some(total)
 }
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retentions_are_read_as_etcd_reads_them() {
+    fn retention_parses_as_in_etcd() {
         let periodic = |seconds| Ok(Some(AutoCompaction::Periodic(Duration::from_secs(seconds))));
         let cases = [
             ("periodic", "", Ok(None)),

@@ -1,6 +1,6 @@
-//! The members that `--initial-cluster` names, and the ids that follow from them.
+//! Parses `--initial-cluster`, and derives member and cluster IDs.
 //!
-//! Ids are etcd's (server/etcdserver/api/membership): the same flags give the same ids as there.
+//! The same flags give the same IDs as in etcd (server/etcdserver/api/membership).
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use sha1::{Digest, Sha1};
 
 use super::url::{Url, UrlError};
 
-/// The cluster as it is started for the first time.
+/// The membership that a cluster is bootstrapped with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialCluster {
     pub cluster_id: u64,
-    /// In the order of their ids.
+    /// Ordered by ID.
     pub members: Vec<InitialMember>,
 }
 
@@ -24,7 +24,7 @@ pub struct InitialMember {
     pub peer_urls: Vec<Url>,
 }
 
-/// Why a text names no cluster that can be started.
+/// Why `--initial-cluster` is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
     #[error(
@@ -35,7 +35,7 @@ pub enum ClusterError {
         "--initial-cluster names no members; write them as name=http://host:port, separated by commas"
     )]
     Empty,
-    #[error("--initial-cluster has the URL {0} twice; every member needs peer URLs of its own")]
+    #[error("--initial-cluster has the URL {0} twice; each peer URL must be unique")]
     DuplicateUrl(Url),
     #[error(
         "two members of --initial-cluster have the same id {0:x}; change --initial-cluster-token or the peer URLs"
@@ -44,10 +44,10 @@ pub enum ClusterError {
 }
 
 impl InitialCluster {
-    /// Reads the value of `--initial-cluster`; `token` is that of `--initial-cluster-token`.
+    /// Parses `--initial-cluster`. `token` is the value of `--initial-cluster-token`.
     ///
     /// # Errors
-    /// Says what is wrong with `text`.
+    /// The list is empty, or has an invalid URL or a duplicate URL or ID.
     pub fn parse(text: &str, token: &str) -> Result<InitialCluster, ClusterError> {
         let mut urls: BTreeMap<&str, Vec<Url>> = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -78,7 +78,7 @@ impl InitialCluster {
         Ok(InitialCluster { cluster_id: cluster_id(&members), members })
     }
 
-    /// The member of that name.
+    /// Looks up a member by name.
     pub fn member(&self, name: &str) -> Option<&InitialMember> {
         self.members.iter().find(|member| member.name == name)
     }
@@ -94,8 +94,8 @@ fn member_id(peer_urls: &[Url], token: &str) -> u64 {
     first_eight_bytes(hash)
 }
 
-/// The id of a member that is added to a running cluster: the time stands where the token does, so that whoever
-/// returns with the same URLs is another member. The URLs have to be sorted.
+/// The ID of a member that is added to a running cluster. The time replaces the token, so a member
+/// that is re-added with the same URLs gets a new ID. The URLs must be sorted.
 pub fn added_member_id(peer_urls: &[Url], unix_seconds: u64) -> u64 {
     member_id(peer_urls, &unix_seconds.to_string())
 }
@@ -117,9 +117,9 @@ fn first_eight_bytes(hash: Sha1) -> u64 {
 mod tests {
     use super::*;
 
-    /// The ids are what etcd 3.7.1 logged when it was started with these flags.
+    /// etcd 3.7.1 logged these IDs when it was started with the same flags.
     #[test]
-    fn ids_are_those_of_etcd() {
+    fn ids_match_etcd() {
         let text = "a=http://127.0.0.1:31380,b=http://127.0.0.1:31381,c=http://127.0.0.1:31382,\
                     a=http://localhost:31380";
         let cluster = InitialCluster::parse(text, "tok").unwrap();
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cluster_is_refused() {
+    fn invalid_cluster_is_rejected() {
         for (text, message) in [
             (
                 "",
@@ -149,7 +149,7 @@ mod tests {
             ),
             (
                 "a=http://a:1,b=http://b:1,c=http://a:1",
-                "--initial-cluster has the URL http://a:1 twice; every member needs peer URLs of its own",
+                "--initial-cluster has the URL http://a:1 twice; each peer URL must be unique",
             ),
         ] {
             assert_eq!(InitialCluster::parse(text, "t").unwrap_err().to_string(), message);

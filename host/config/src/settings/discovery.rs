@@ -1,4 +1,4 @@
-//! Who tells a new member of the others, where `--initial-cluster` does not.
+//! The discovery flags, an alternative to `--initial-cluster`.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::error::ConfigError;
 use super::parse::Given;
 use super::{boolean, duration, text};
 
-/// Two ways to find the members of a new cluster. A member that has data needs neither.
+/// How to discover the members of a new cluster. A member that has data skips discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Discovery {
     Dns(DnsDiscovery),
@@ -18,16 +18,16 @@ pub enum Discovery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsDiscovery {
     pub domain: String,
-    /// Tells several clusters of a domain apart; may be empty.
+    /// Distinguishes several clusters in one domain; may be empty.
     pub service_name: String,
     /// `--initial-cluster-token`.
     pub cluster_token: String,
 }
 
-/// A cluster elsewhere, in whose keys the members of a new one enter themselves.
+/// etcd's v3 discovery: the new members register in another, running cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryDiscovery {
-    /// What the new cluster is called there. It stands for `--initial-cluster-token`, too.
+    /// The new cluster's name in the registry. It also replaces `--initial-cluster-token`.
     pub token: String,
     /// Never empty.
     pub endpoints: Vec<String>,
@@ -39,16 +39,16 @@ pub struct RegistryDiscovery {
     pub credentials: Option<Credentials>,
 }
 
-/// What a client's flags say of TLS; the first three are files, and each may be empty.
+/// A client's TLS flags. The first three fields are file paths, and may be empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientTls {
     pub cert: String,
     pub key: String,
     pub cacert: String,
-    /// The name that servers are to have a certificate for; their own if empty.
+    /// The name to verify server certificates against. If empty, the endpoint's host.
     pub server_name: String,
     pub skip_verify: bool,
-    /// Without any of the others, no TLS.
+    /// Use plaintext unless another TLS option is set.
     pub insecure_transport: bool,
 }
 
@@ -58,7 +58,7 @@ pub struct Credentials {
     pub password: String,
 }
 
-/// Without the password: whatever is shown may end in a log.
+/// Omits the password, because debug output may be logged.
 impl fmt::Debug for Credentials {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
@@ -66,7 +66,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Discovery {
-    /// None if the flags name the members, or say nothing of others.
+    /// Returns `None` if no discovery flag is set.
     pub(super) fn read(given: &Given) -> Result<Option<Discovery>, ConfigError> {
         let domain = text(given, "discovery-srv");
         let service_name = text(given, "discovery-srv-name");
@@ -94,7 +94,7 @@ impl Discovery {
         Ok(Some(Discovery::Registry(Box::new(registry))))
     }
 
-    /// What the ids of the members and of the cluster are made with.
+    /// The token from which member and cluster IDs are derived.
     pub fn cluster_token(&self) -> &str {
         match self {
             Discovery::Dns(dns) => &dns.cluster_token,
@@ -130,17 +130,17 @@ impl RegistryDiscovery {
     }
 }
 
-/// `name:password`, or a name and a password.
+/// Reads `name:password`, or a separate name and password.
 fn credentials(given: &Given) -> Result<Option<Credentials>, ConfigError> {
     let (user, password) = (text(given, "discovery-user"), text(given, "discovery-password"));
     let (user, password) = match user.split_once(':') {
         _ if user.is_empty() => return Ok(None),
-        Some((user, password_behind)) if password.is_empty() => {
-            (user.to_owned(), password_behind.to_owned())
+        Some((user, inline_password)) if password.is_empty() => {
+            (user.to_owned(), inline_password.to_owned())
         }
         _ => (user, password),
     };
-    // etcd's help speaks of a prompt, but a server has nobody to ask.
+    // etcd's help mentions a prompt, but a server is not interactive.
     match password.is_empty() {
         true => Err(ConfigError::NoDiscoveryPassword),
         false => Ok(Some(Credentials { user, password })),

@@ -1,10 +1,10 @@
-//! Where clients' requests are traced to.
+//! The distributed tracing flags.
 
 use super::error::ConfigError;
 use super::parse::Given;
 use super::{boolean, signed, text};
 
-/// What `DistributedTracing::samples_per_million` may be at most.
+/// The maximum sampling rate.
 const MILLION: i64 = 1_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,12 +14,12 @@ pub struct DistributedTracing {
     pub service_name: String,
     /// May be empty.
     pub instance_id: String,
-    /// Of the requests that are not part of a client's trace.
+    /// The sampling rate for requests that are not part of a client's trace.
     pub samples_per_million: u32,
 }
 
 impl DistributedTracing {
-    /// None if it is off; then, as in etcd, nobody looks at the other flags.
+    /// Returns `None` if tracing is off. As in etcd, the other flags are then not validated.
     pub(super) fn read(given: &Given) -> Result<Option<DistributedTracing>, ConfigError> {
         if !boolean(given, "enable-distributed-tracing") {
             return Ok(None);

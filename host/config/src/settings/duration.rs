@@ -1,6 +1,6 @@
-//! Durations as Go's `time.ParseDuration` reads them: for the server's flags, and for those of the client.
+//! Parses durations like Go's `time.ParseDuration`, for server and client flags.
 
-/// Why a text is no duration, as Go tells it apart.
+/// Why a duration is invalid, with Go's messages.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     #[error("invalid duration")]
@@ -22,10 +22,10 @@ const UNITS: [(&str, u64); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// The nanoseconds of a duration, which may be negative.
+/// Parses a duration into nanoseconds, which may be negative.
 ///
 /// # Errors
-/// Says what is wrong with the text.
+/// The syntax or a unit is invalid, or the value overflows.
 pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
     let (is_negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -51,7 +51,7 @@ pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
     Ok(if is_negative { -nanoseconds } else { nanoseconds })
 }
 
-/// A number before its unit: whole ones exactly, fractions as near as a float is.
+/// Converts one number and its unit. The integer part is exact; the fraction has `f64` precision.
 fn part(number: &str, name: &str) -> Result<u64, DurationError> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let has_digits = !whole.is_empty() || !fraction.is_empty();
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn durations_parse_as_in_go() {
         for (text, microseconds) in [
             ("0", 0),
             ("-0", 0),
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_refused_in_gos_words() {
+    fn invalid_durations_give_go_errors() {
         for text in ["", "s", "..s", "1..s", "+", "9999999999h", "9223372036854775808ns", "--1s"] {
             assert_eq!(parse_duration(text), Err(DurationError::Invalid), "{text}");
         }

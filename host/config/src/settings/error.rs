@@ -1,14 +1,14 @@
-//! What can be wrong with flags and variables: one sentence each, that says what is wrong and what to do.
+//! Configuration errors. Each is one line that says what is wrong and what to do.
 
 use std::path::PathBuf;
 
 use super::cluster::ClusterError;
 use super::security::CIPHER_SUITES;
 
-/// Why the server cannot be configured. Nothing has been changed anywhere.
+/// Why the configuration is invalid. Parsing has no side effects.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    #[error("flag provided but not defined: -{0}; `instar --help` lists the flags there are")]
+    #[error("flag provided but not defined: -{0}; `instar --help` lists all flags")]
     Unknown(String),
     #[error("flag provided but not defined: -experimental-{0}; it is called -{0} now")]
     NoLongerExperimental(&'static str),
@@ -23,11 +23,11 @@ pub enum ConfigError {
     #[error("{0:?} is not a valid flag; flags begin with a dash, and nothing else is expected")]
     NotAFlag(String),
     #[error(
-        "{0:?} is no command of this program; what spreads gRPC or TCP over servers (Envoy, HAProxy, a service of \
-         Kubernetes') does the same, or the members themselves as endpoints"
+        "{0:?} is not supported; use a gRPC or TCP load balancer (Envoy, HAProxy, a Kubernetes \
+         Service), or give clients the members as endpoints"
     )]
     NoProxy(String),
-    #[error("{0:?} is not valid UTF-8; flags and their values have to be")]
+    #[error("{0:?} is not valid UTF-8; flags and their values must be UTF-8")]
     NotUnicode(String),
     #[error(
         "conflicting environment variable is shadowed by corresponding command-line flag \
@@ -39,7 +39,8 @@ pub enum ConfigError {
     #[error("the configuration file {path} cannot be used: {reason}")]
     File { path: String, reason: String },
     #[error(
-        "--{flag} has the unix socket {url}, but members reach each other by http://host:port or https://host:port only"
+        "--{flag} has the unix socket {url}, but peer URLs must be http://host:port or \
+         https://host:port"
     )]
     PeerSocket { flag: &'static str, url: String },
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
@@ -70,12 +71,12 @@ pub enum ConfigError {
     Cluster(#[from] ClusterError),
     #[error(
         "couldn't find local name {name:?} in the initial cluster configuration; \
-         --initial-cluster has to name this member as --name does"
+         --initial-cluster must contain the value of --name"
     )]
     LocalName { name: String },
     #[error(
-        "--initial-cluster has {in_cluster} for {name:?}, but --initial-advertise-peer-urls is {advertised}; \
-         they have to be the same"
+        "--initial-cluster has {in_cluster} for {name:?}, but --initial-advertise-peer-urls is \
+         {advertised}; they must match"
     )]
     PeerUrls { name: String, in_cluster: String, advertised: String },
     #[error(
@@ -87,18 +88,19 @@ pub enum ConfigError {
     HalfOfRegistry,
     #[error("--discovery-endpoints must not contain empty endpoints")]
     EmptyDiscoveryEndpoint,
-    #[error("--discovery-srv-name is of no use without --discovery-srv, the domain of its records")]
+    #[error("--discovery-srv-name requires --discovery-srv")]
     ServiceWithoutDomain,
     #[error("--discovery-user has no password; write name:password, or add --discovery-password")]
     NoDiscoveryPassword,
     #[error(
-        "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint; add it to \
-         --feature-gates, or leave out both, for what they do is always so here"
+        "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
+         LeaseCheckpoint; add it to --feature-gates, or omit both: Instar always persists lease \
+         checkpoints"
     )]
     LeaseCheckpointPersist,
-    #[error("--log-outputs has `default` beside others; `default` has to stand alone")]
+    #[error("--log-outputs cannot combine `default` with other outputs")]
     LogOutputs,
-    #[error("--enable-log-rotation needs a file, and one only, in --log-outputs")]
+    #[error("--enable-log-rotation requires exactly one file in --log-outputs")]
     LogRotationOutputs,
     #[error("invalid --log-rotation-config-json: {0}")]
     LogRotation(String),
@@ -121,8 +123,9 @@ pub enum ConfigError {
     )]
     HalfOfCertificate { cert: PathBuf, key: PathBuf, flags: String },
     #[error(
-        "--{prefix}auto-tls makes a certificate that no authority has signed, so it cannot stand beside \
-         --{prefix}client-cert-auth and --{prefix}trusted-ca-file; give --{prefix}cert-file and --{prefix}key-file"
+        "--{prefix}auto-tls uses a self-signed certificate, so it cannot be combined with \
+         --{prefix}client-cert-auth or --{prefix}trusted-ca-file; set --{prefix}cert-file and \
+         --{prefix}key-file"
     )]
     SelfSignedAuthority { prefix: &'static str },
     #[error(
@@ -134,7 +137,7 @@ pub enum ConfigError {
     TlsVersion { flag: &'static str, version: String },
     #[error("min version (TLS1.3) is greater than max version (TLS1.2)")]
     TlsVersions,
-    #[error("unexpected TLS cipher suite {0:?}; there are {suites}", suites = CIPHER_SUITES.join(", "))]
+    #[error("unexpected TLS cipher suite {0:?}; supported: {suites}", suites = CIPHER_SUITES.join(", "))]
     CipherSuite(String),
     #[error(
         "cipher suites cannot be configured when only TLS1.3 is enabled; leave out --cipher-suites"
@@ -142,12 +145,12 @@ pub enum ConfigError {
     FixedCipherSuites,
     #[error("auth: invalid auth options in --auth-token: {0}")]
     AuthToken(String),
-    #[error("--distributed-tracing-sampling-rate[{0}] has to be from 0 to 1000000")]
+    #[error("--distributed-tracing-sampling-rate[{0}] must be from 0 to 1000000")]
     SamplingRate(i64),
 }
 
 impl ConfigError {
-    /// What the process ends with: 2 for a command line that cannot be read, as Go has it, and 1 for the rest.
+    /// The exit code: 2 for a command line that cannot be parsed, as in Go, and otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             ConfigError::Unknown(_)

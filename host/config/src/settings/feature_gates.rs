@@ -1,5 +1,5 @@
-//! What `--feature-gates` may carry. Three gates are a choice here: what the others switch is either always so, or part
-//! of a storage that is not this one.
+//! `--feature-gates`. Three gates have an effect. The others control behaviour that is always on in
+//! Instar, or that is specific to etcd's storage.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -23,15 +23,15 @@ const GATES: [&str; 11] = [
     "TxnModeWriteWithSharedBuffer",
 ];
 
-/// Has a member connect to the others from the address that they know it by.
+/// Makes a member connect to its peers from its advertised address.
 const SET_LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
 
 const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
-const CHOICES: [&str; 3] = [SET_LOCAL_ADDRESS, INITIAL_CORRUPT_CHECK, COMPACT_HASH_CHECK];
+const EFFECTIVE_GATES: [&str; 3] = [SET_LOCAL_ADDRESS, INITIAL_CORRUPT_CHECK, COMPACT_HASH_CHECK];
 
-const NO_CHOICE: &str = "what all gates but SetMemberLocalAddr, InitialCorruptCheck and CompactHashCheck switch is always \
-                         so here, or does not apply";
+const NO_EFFECT: &str = "only the gates SetMemberLocalAddr, InitialCorruptCheck and CompactHashCheck have an effect; the \
+ others are always on or do not apply";
 
 /// Which of etcd's corruption checks are on, and at what intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,11 +52,11 @@ pub(super) fn hash_checks(given: &Given) -> HashChecksConfig {
     }
 }
 
-/// Where connections to peers are to come from; none: the system decides. It is the first of the `advertised` addresses
-/// that others could know this member by.
+/// The source address for peer connections: the first `advertised` IP address that is neither
+/// loopback nor unspecified. With `None`, the operating system chooses.
 ///
 /// # Errors
-/// Gates that etcd does not take together.
+/// A combination of gates that etcd rejects.
 pub(super) fn local_address(
     given: &Given,
     advertised: &[Url],
@@ -66,8 +66,8 @@ pub(super) fn local_address(
     if is_on(&text, "LeaseCheckpointPersist") && !is_on(&text, "LeaseCheckpoint") {
         return Err(ConfigError::LeaseCheckpointPersist);
     }
-    if pairs(&text).any(|(name, _)| !CHOICES.contains(&name)) {
-        notices.push(Notice::WithoutEffect { flag: "feature-gates", reason: NO_CHOICE });
+    if pairs(&text).any(|(name, _)| !EFFECTIVE_GATES.contains(&name)) {
+        notices.push(Notice::WithoutEffect { flag: "feature-gates", reason: NO_EFFECT });
     }
     if !is_on(&text, SET_LOCAL_ADDRESS) {
         return Ok(None);
@@ -80,13 +80,13 @@ pub(super) fn local_address(
     Ok(address)
 }
 
-/// Whether a gate is on that is alpha, as etcd calls those that are off until they are asked for.
+/// Whether an alpha gate (one that is off by default) is enabled, by name or by `AllAlpha`.
 fn is_on(text: &str, gate: &str) -> bool {
     let last = |name: &str| pairs(text).filter(|(other, _)| *other == name).last();
     last(gate).or_else(|| last("AllAlpha")).is_some_and(|(_, value)| TRUE.contains(&value))
 }
 
-/// Names and values in a text that is known to be good.
+/// Iterates over the names and values of an already validated flag.
 fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
     pairs.map(|(name, value)| (name.trim(), value.trim()))
@@ -96,7 +96,7 @@ const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
 const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
 
 /// # Errors
-/// What is wrong with `text`, in the words of etcd's featuregate package.
+/// The problem with `text`, worded as in etcd's featuregate package.
 pub(super) fn check(text: &str) -> Result<(), String> {
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let Some((name, value)) = pair.split_once('=') else {
@@ -121,7 +121,7 @@ mod tests {
     use crate::settings::{parse, url};
 
     #[test]
-    fn gates_are_known_or_refused() {
+    fn unknown_or_malformed_gates_are_rejected() {
         assert_eq!(check(""), Ok(()));
         assert_eq!(check("InitialCorruptCheck=true, PriorityRequest=0,"), Ok(()));
         assert_eq!(check("Foo=true"), Err("unrecognized feature gate: Foo".to_owned()));
@@ -129,10 +129,9 @@ mod tests {
         assert!(check("AllBeta=maybe").is_err());
     }
 
-    /// `--feature-gates=SetMemberLocalAddr=true` had no effect. The cases are those of etcd's `TestInferLocalAddr`, and an
-    /// IPv6 address that is an IPv4 one.
+    /// The cases are those of etcd's `TestInferLocalAddr`, plus an IPv4-mapped IPv6 address.
     #[test]
-    fn the_first_address_that_others_can_reach_is_the_members_own() {
+    fn local_address_is_the_first_routable_peer_address() {
         let chosen = |gates: &str, advertised: &str| {
             let flag = format!("--feature-gates={gates}");
             let (given, _) = parse::arguments([flag.into()]).expect("the gates are good");
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_checks_are_off_until_they_are_asked_for() {
+    fn hash_checks_are_off_by_default() {
         let checks = |flags: &[&str]| {
             let (given, _) = parse::arguments(flags.iter().map(Into::into)).expect("good flags");
             let HashChecksConfig { at_start, periodic, after_compaction } = hash_checks(&given);
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_is_on_by_its_own_name_or_with_all_of_its_kind() {
+    fn gate_is_enabled_by_name_or_by_all_alpha() {
         let is_on = |text| is_on(text, SET_LOCAL_ADDRESS);
         assert!(is_on("SetMemberLocalAddr=true"));
         assert!(is_on("AllAlpha=1"));

@@ -1,8 +1,9 @@
-//! The configuration file: YAML (and with it JSON) with the names of flags as keys, as etcd reads it.
+//! The configuration file: YAML or JSON with flag names as keys, parsed as in etcd.
 //!
-//! Each key has the type that etcd's has: durations are integers in nanoseconds, lists of URLs are one string. A key
-//! that is nobody's is told in the log, and otherwise left alone, because files for older servers carry some. What Go
-//! does not mind, counts here as well: keys in capitals, the last of keys that are repeated, whole numbers like 8e9.
+//! Each key has etcd's type: durations are integers in nanoseconds, and a list of URLs is one
+//! string. Unknown keys are logged and ignored, because files for older servers contain some. As in
+//! Go, keys are case-insensitive, the last duplicate wins, and whole numbers such as 8e9 are
+//! integers.
 
 use std::path::Path;
 
@@ -15,19 +16,19 @@ use super::parse::{Given, Notice};
 use super::value::Kind;
 use crate::limits;
 
-/// The keys under which others stand, and what their flags' names begin with.
+/// The keys of nested groups, each with the prefix of its flags.
 const GROUPS: [(&str, &str); 7] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
     ("socket-options", "socket-"),
     ("discovery-config", "discovery-"),
-    // Within the one before, and within each other.
+    // These are nested in `discovery-config` and in each other.
     ("discovery-client", "discovery-"),
     ("discovery-secure", "discovery-"),
     ("discovery-auth", "discovery-auth-"),
 ];
 
-/// Keys in groups whose flags have other names than the rule gives.
+/// Nested keys whose flag name is not the group prefix plus the key.
 const RENAMED: [(&str, &str); 7] = [
     ("allowed-hostname", "client-cert-allowed-hostname"),
     ("allowed-cn", "client-cert-allowed-cn"),
@@ -38,20 +39,20 @@ const RENAMED: [(&str, &str); 7] = [
     ("discovery-auth-password", "discovery-password"),
 ];
 
-/// Flags that are no keys.
+/// Flags that cannot be set in a file.
 const NO_KEYS: [&str; 5] = ["config-file", "discovery-fallback", "test-module", "version", "help"];
 
-/// Reads the file into values, and into what the log is to be told.
+/// Reads the file. Returns the values, and the notices to log.
 ///
 /// # Errors
-/// A file that cannot be read, or the first key whose value is wrong.
+/// The file cannot be read, or a key has an invalid value.
 pub(super) fn read(path: &str) -> Result<(Given, Vec<Notice>), ConfigError> {
     let failed = |reason: String| ConfigError::File { path: path.to_owned(), reason };
     let bytes =
         std::fs::metadata(Path::new(path)).map_err(|error| failed(error.to_string()))?.len();
     if bytes > limits::CONFIG_FILE_BYTES {
         let most = limits::CONFIG_FILE_BYTES;
-        return Err(failed(format!("it has {bytes} bytes; at most {most} are read")));
+        return Err(failed(format!("it has {bytes} bytes, but the limit is {most}")));
     }
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
     let (given, mut notices) = parse(&text).map_err(failed)?;
@@ -65,12 +66,12 @@ fn parse(text: &str) -> Result<(Given, Vec<Notice>), String> {
     match first_document(text)? {
         None | Some(Tree::Null) => {}
         Some(Tree::Object(keys)) => read_keys(&keys, "", &mut given, &mut notices)?,
-        Some(_) => return Err("it is not a list of keys and values".to_owned()),
+        Some(_) => return Err("it is not a mapping of keys to values".to_owned()),
     }
     Ok((given, notices))
 }
 
-/// None if the file has no keys. Further documents are not looked at.
+/// Returns `None` for an empty file. Later YAML documents are ignored.
 fn first_document(text: &str) -> Result<Option<Tree>, String> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
@@ -96,7 +97,7 @@ fn read_keys(
             match value {
                 Tree::Null => {}
                 Tree::Object(keys) => read_keys(keys, prefix, given, notices)?,
-                _ => return Err(format!("invalid {key}: it has keys of its own")),
+                _ => return Err(format!("invalid {key}: expected a mapping")),
             }
             continue;
         }
@@ -147,16 +148,16 @@ fn set(flag: &'static Flag, value: &Tree, given: &mut Given) -> Result<(), Strin
     Ok(())
 }
 
-/// A number without a fraction, however it is written.
+/// Reads a whole number in any notation.
 fn integer(value: &Tree) -> Option<i128> {
-    /// From here on Go writes an exponent, and no longer reads it as an integer.
-    const MOST: f64 = 1e21;
+    /// From this value on Go formats an exponent, and then fails to parse it as an integer.
+    const LIMIT: f64 = 1e21;
     let number = value.as_number()?;
-    let whole = |number: &f64| number.fract() == 0.0 && number.abs() < MOST;
+    let whole = |number: &f64| number.fract() == 0.0 && number.abs() < LIMIT;
     number.as_i128().or_else(|| number.as_f64().filter(whole).map(|number| number as i128))
 }
 
-/// Flags whose keys etcd wants a list for; the others that take several values are strings with commas.
+/// Whether etcd expects a YAML list. Other multi-valued flags are comma-separated strings.
 fn is_list(flag: &Flag) -> bool {
     matches!(
         flag.name,
@@ -172,11 +173,11 @@ fn is_list(flag: &Flag) -> bool {
 
 fn type_of(value: &Tree) -> &'static str {
     match value {
-        Tree::Null => "nothing",
+        Tree::Null => "null",
         Tree::Bool(_) => "a boolean",
         Tree::Number(_) => "a number",
         Tree::String(_) => "a string",
         Tree::Array(_) => "a list",
-        Tree::Object(_) => "keys",
+        Tree::Object(_) => "a mapping",
     }
 }

@@ -1,8 +1,8 @@
-//! The table of flags: one row each. Parsing, the environment, `--help` and docs/flags.md are made from it.
+//! The flag table, which drives parsing, environment variables, `--help` and docs/flags.md.
 //!
-//! Names, defaults and kinds are etcd's (server/etcdmain/help.go, server/embed/config.go). The flags that do something
-//! here stand in this file, by which members find each other in `discovery`, and those for TLS in `security`; those that
-//! cannot do anything yet, or ever, in `unused`.
+//! Names, defaults and types match etcd (server/etcdmain/help.go, server/embed/config.go).
+//! Discovery flags are in `discovery`, TLS flags in `security`, and flags without effect in
+//! `unused`.
 
 mod discovery;
 mod security;
@@ -10,7 +10,7 @@ mod unused;
 
 use super::value::{Kind, Value};
 
-/// The part of the help that a flag stands in, by etcd's names. The order is that of the help.
+/// A section of the help, named as in etcd. Variants are in help order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Section {
     Member,
@@ -55,12 +55,12 @@ impl Section {
     }
 }
 
-/// What giving a flag leads to.
+/// The effect of setting a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// What its help says.
+    /// As its help describes.
     Works,
-    /// Nothing but a warning; why.
+    /// Only a warning, with this reason.
     None(&'static str),
 }
 
@@ -71,11 +71,11 @@ pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) section: Section,
     pub(super) kind: Kind,
-    /// As it would be written on the command line; the empty string where the default depends on other flags.
+    /// In command line syntax. Empty if the default depends on other flags.
     pub(super) default: &'static str,
     /// What the help shows in place of an empty `default`.
     pub(super) shown_default: &'static str,
-    /// One paragraph for the help; empty where the effect says everything.
+    /// One paragraph of help. Empty for a flag without effect.
     pub(super) help: &'static str,
     pub(super) effect: Effect,
 }
@@ -86,11 +86,11 @@ impl Flag {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
-    /// What the help says.
+    /// The help text.
     pub(super) fn documentation(&self) -> String {
         match self.effect {
             Effect::Works => self.help.to_owned(),
-            Effect::None(reason) => format!("No effect, and a warning: {reason}."),
+            Effect::None(reason) => format!("Ignored with a warning: {reason}."),
         }
     }
 
@@ -100,7 +100,7 @@ impl Flag {
     }
 
     /// # Errors
-    /// What is wrong with `text`, in etcd's words.
+    /// The problem with `text`, worded as in etcd.
     pub(super) fn parse(&self, text: &str) -> Result<Value, String> {
         self.kind.parse(text)
     }
@@ -111,12 +111,12 @@ pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().chain(discovery::FLAGS).chain(security::FLAGS).chain(unused::FLAGS)
 }
 
-/// The flag of that name (without dashes).
+/// Looks up a flag by name, without dashes.
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
     all().find(|flag| flag.name == name)
 }
 
-/// Whether etcd knows the name from times long past, and ignores it.
+/// Whether this is an etcd 2 flag that etcd accepts and ignores.
 pub(super) fn is_ignored(name: &str) -> bool {
     unused::IGNORED.contains(&name)
 }
@@ -147,7 +147,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Text,
         DEFAULT_NAME,
-        "Human-readable name of this member; the one that --initial-cluster has for it.",
+        "Human-readable name of this member, as it appears in --initial-cluster.",
     ),
     Flag {
         shown_default: "${name}.etcd",
@@ -156,7 +156,7 @@ pub(super) static FLAGS: &[Flag] = &[
             Member,
             Text,
             "",
-            "Directory that holds the member's data. Two servers cannot use it at once.",
+            "Path to the data directory. Only one server can use it at a time.",
         )
     },
     flag(
@@ -164,77 +164,88 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Text,
         "",
-        "Directory for the raft log, as on a disk of its own: a log that is elsewhere moves there at the start, and is found there later, also without this flag. By default it is a part of the data directory.",
+        "Dedicated directory for the Raft log, such as on a separate disk. An existing log is \
+         moved there at startup, and later starts find it even without this flag. By default the \
+         log is in the data directory.",
     ),
     flag(
         "machine-cache-dir",
         Member,
         Text,
         "",
-        "Directory for compiled state machines, which members on one host can share: a new member that finds its machine there starts in a tenth of the time. Whoever may write to it can run code as this server. By default it is a part of the data directory.",
+        "Cache directory for compiled state machines, which members on one host can share. A new \
+         member that finds its state machine there starts in a tenth of the time. Anyone who can \
+         write to it can run code as this server. By default the cache is in the data directory.",
     ),
     flag(
         "snapshot-count",
         Member,
         Unsigned64,
         "10000",
-        "Committed entries after which a snapshot is made, and the log before it removed; 0 is the default.",
+        "Number of committed entries after which a snapshot is taken and the log before it is \
+         purged. 0 selects the default.",
     ),
     flag(
         "heartbeat-interval",
         Member,
         Unsigned32,
         "100",
-        "Time (in milliseconds) between two heartbeats of the leader.",
+        "Time (in milliseconds) between the leader's heartbeats.",
     ),
     flag(
         "election-timeout",
         Member,
         Unsigned32,
         "1000",
-        "Time (in milliseconds) without a leader after which a member wants to become it: at least 5 times the heartbeat interval, at most 50000.",
+        "Time (in milliseconds) without a leader after which a member starts an election. At \
+         least 5 times the heartbeat interval, and at most 50000.",
     ),
     flag(
         "listen-peer-urls",
         Member,
         Urls,
         "http://localhost:2380",
-        "URLs to listen on for other members, separated by commas: http://, or https:// for TLS. The host is an IP address or localhost.",
+        "Comma-separated URLs to listen on for peer traffic: http://, or https:// for TLS. The \
+         host must be an IP address or localhost.",
     ),
     flag(
         "listen-client-urls",
         Member,
         Urls,
         "http://localhost:2379",
-        "URLs to listen on for clients (gRPC and HTTP on the same port), separated by commas: http:// with an IP address or localhost, or unix:// with the path of a socket; with TLS https:// and unixs://.",
+        "Comma-separated URLs to listen on for client traffic (gRPC and HTTP on the same port): \
+         http:// with an IP address or localhost, or unix:// with a socket path. Use https:// \
+         and unixs:// for TLS.",
     ),
     flag(
         "listen-client-http-urls",
         Member,
         Urls,
         "",
-        "URLs to listen on for HTTP only, separated by commas. With it, --listen-client-urls serves gRPC only.",
+        "Comma-separated URLs to listen on for HTTP only. If set, --listen-client-urls serves \
+         only gRPC.",
     ),
     flag(
         "quota-backend-bytes",
         Member,
         Signed64,
         "0",
-        "Size (in bytes) of the database beyond which only reads and deletions are accepted: 0 is 2 GiB, a negative number is no limit.",
+        "Database size (in bytes) above which only reads and deletes are accepted. 0 means 2 \
+         GiB, and a negative value means no limit.",
     ),
     flag(
         "max-txn-ops",
         Member,
         Unsigned32,
         "128",
-        "The most operations in one list of a transaction.",
+        "Maximum number of operations in one list of a transaction.",
     ),
     flag(
         "max-request-bytes",
         Member,
         Unsigned32,
         "1572864",
-        "The most bytes of a client's request; at most 66060288 (63 MiB).",
+        "Maximum size of a client request in bytes, up to 66060288 (63 MiB).",
     ),
     Flag {
         shown_default: "4294967295",
@@ -243,7 +254,8 @@ pub(super) static FLAGS: &[Flag] = &[
             Member,
             Unsigned32,
             "4294967295",
-            "The most calls that a client may have open on one connection. 0 is the default; more than 65536 are never granted.",
+            "Maximum number of concurrent calls on one client connection. 0 selects the default. \
+             The effective limit is at most 65536.",
         )
     },
     flag(
@@ -251,28 +263,31 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Duration,
         "5s",
-        "The least time between two pings of a client. A connection that pings more often is closed; 0 lets gRPC's default of 5m stand.",
+        "Minimum interval between a client's pings. A connection that pings more often is \
+         closed. 0 selects gRPC's default of 5m.",
     ),
     flag(
         "grpc-keepalive-interval",
         Member,
         Duration,
         "2h",
-        "Time after which a client that is silent is asked whether it is alive; 0 lets gRPC's default of 2h stand.",
+        "Idle time after which the server pings a client. 0 selects gRPC's default of 2h.",
     ),
     flag(
         "grpc-keepalive-timeout",
         Member,
         Duration,
         "20s",
-        "Time that a client has to answer that; 0 lets gRPC's default of 20s stand.",
+        "Time to wait for the response to a ping before closing the connection. 0 selects gRPC's \
+         default of 20s.",
     ),
     flag(
         "socket-reuse-port",
         Member,
         Boolean,
         "false",
-        "Let other servers that say so listen on the same ports; the system spreads connections among them.",
+        "Set SO_REUSEPORT, so that other servers with this option can listen on the same ports. \
+         The kernel distributes connections among them.",
     ),
     flag("enable-grpc-gateway", Member, Boolean, "true", "Serve the JSON gateway, under /v3/."),
     flag(
@@ -280,21 +295,28 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Boolean,
         "false",
-        "Keep what the process has in memory from being swapped. It has to be allowed to lock all of it: `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a unit of systemd's.",
+        "Lock the process's memory so that it is never swapped. Requires an unlimited memlock \
+         limit: `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a systemd unit.",
     ),
     flag(
         "feature-gates",
         Member,
         FeatureGates,
         "",
-        "Three of etcd's gates are a choice here. With InitialCorruptCheck=true the member compares HashKV with its peers before it serves, and exits if one differs. With CompactHashCheck=true the leader compares HashKV after compactions. With SetMemberLocalAddr=true the member connects to the others from the first address in --initial-advertise-peer-urls that is no name, and neither a loopback address nor 0.0.0.0. What the others switch is always so here, or does not apply; they are warned of.",
+        "Comma-separated name=true or name=false pairs. Three of etcd's gates have an effect. \
+         InitialCorruptCheck=true: the member compares HashKV with its peers before serving, and \
+         exits on a mismatch. CompactHashCheck=true: the leader compares HashKV after \
+         compactions. SetMemberLocalAddr=true: the member connects to peers from the first IP \
+         address in --initial-advertise-peer-urls that is neither loopback nor 0.0.0.0. The \
+         other gates are always on or do not apply, and are ignored with a warning.",
     ),
     flag(
         "initial-advertise-peer-urls",
         Clustering,
         Urls,
         "http://localhost:2380",
-        "This member's peer URLs as the other members reach them. They stand in --initial-cluster under this member's name.",
+        "This member's peer URLs to advertise to the cluster. They must match its entry in \
+         --initial-cluster.",
     ),
     Flag {
         shown_default: "${name}=${initial-advertise-peer-urls}",
@@ -303,7 +325,9 @@ pub(super) static FLAGS: &[Flag] = &[
             Clustering,
             Text,
             "",
-            "The members of a new cluster: name=peer-url, separated by commas; a name with several URLs is repeated. The same text on each of them. A member that joins a running cluster names the members that it has.",
+            "The members of a new cluster, as comma-separated name=peer-url pairs; repeat a name \
+             for several URLs. Use the same value on every member. A member that joins a running \
+             cluster lists that cluster's members.",
         )
     },
     flag(
@@ -311,253 +335,272 @@ pub(super) static FLAGS: &[Flag] = &[
         Clustering,
         Choice(&["new", "existing"]),
         "new",
-        "'new' for a cluster that is started for the first time, 'existing' for a member that was added to a running one. A member that has data ignores it.",
+        "'new' to bootstrap a cluster, or 'existing' for a member that was added to a running \
+         one. Ignored if the member has data.",
     ),
     flag(
         "initial-cluster-token",
         Clustering,
         Text,
         "etcd-cluster",
-        "Part of the cluster's and its members' ids. Clusters with different tokens do not mix, even where their URLs are the same.",
+        "Token from which the cluster and member IDs are derived. Clusters with different tokens \
+         reject each other, even with the same URLs.",
     ),
     flag(
         "strict-reconfig-check",
         Clustering,
         Boolean,
         "true",
-        "Refuse changes of the membership that would endanger the quorum.",
+        "Reject membership changes that would risk losing the quorum.",
     ),
     flag(
         "machine-upgrades",
         Clustering,
         Boolean,
         "false",
-        "Let clients replace the state machine (`instarctl machine`) even where this member serves them on addresses other than loopback. Whoever may do that may do anything to the data.",
+        "Allow clients to replace the state machine (`instarctl machine`) even if this member \
+         serves clients on non-loopback addresses. This gives those clients full control over \
+         the data.",
     ),
-    flag(
-        "max-learners",
-        Clustering,
-        Unsigned32,
-        "1",
-        "The most learners that the cluster may have at once.",
-    ),
+    flag("max-learners", Clustering, Unsigned32, "1", "Maximum number of learners in the cluster."),
     flag(
         "force-new-cluster",
         Clustering,
         Boolean,
         "false",
-        "Begin as the only member of the cluster, whatever the data says of others. For when a majority is lost for good; to be given once.",
+        "Start as the only member of the cluster, removing all others. Use it once, after the \
+         quorum is permanently lost.",
     ),
     flag(
         "advertise-client-urls",
         Clustering,
         Urls,
         "http://localhost:2379",
-        "This member's client URLs as clients reach them. Required when --listen-client-urls is set.",
+        "This member's client URLs to advertise. Required when --listen-client-urls is set.",
     ),
     flag(
         "auto-compaction-mode",
         Clustering,
         Choice(&["periodic", "revision"]),
         "periodic",
-        "How to read --auto-compaction-retention: 'periodic' as a time (in hours without a unit), 'revision' as a number of revisions.",
+        "How to interpret --auto-compaction-retention: 'periodic' as a duration (in hours if it \
+         has no unit), 'revision' as a number of revisions.",
     ),
     flag(
         "auto-compaction-retention",
         Clustering,
         Text,
         "0",
-        "How much of the history automatic compaction keeps: a time like 12 (hours), 90m or 1h30m, or a number of revisions. 0 turns it off.",
+        "How much history auto-compaction keeps: a duration such as 12 (hours), 90m or 1h30m, or \
+         a number of revisions. 0 disables it.",
     ),
     flag(
         "cors",
         Security,
         Origins,
         "*",
-        "Origins that browsers may ask from, separated by commas: http://host:port or https://host:port; empty or * is any.",
+        "Comma-separated origins allowed for CORS: http://host:port or https://host:port. Empty \
+         or * allows any.",
     ),
     flag(
         "host-whitelist",
         Security,
         Text,
         "*",
-        "Host names that HTTP requests without TLS may be addressed to, separated by commas; empty or * is any.",
+        "Comma-separated host names accepted in HTTP requests without TLS. Empty or * allows any.",
     ),
     flag(
         "auth-token",
         Auth,
         Text,
         "simple",
-        "What users are given for their password: 'simple', or 'jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m' with keys in PEM. A member with the public key alone takes such tokens, and gives none.",
+        "Type of authentication token: 'simple', or \
+         'jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m' with PEM keys. A member with \
+         only the public key verifies tokens, but cannot issue them.",
     ),
     flag(
         "bcrypt-cost",
         Auth,
         Unsigned64,
         "10",
-        "How much work a password's hash takes, from 4 to 31: each step doubles it.",
+        "Cost of bcrypt password hashes, from 4 to 31. Each step doubles the CPU time.",
     ),
     flag(
         "auth-token-ttl",
         Auth,
         Unsigned64,
         "300",
-        "Time (in seconds) after which a simple token is over that was not used; 0 is the default.",
+        "Seconds after which an unused simple token expires. 0 selects the default.",
     ),
     flag(
         "metrics",
         Monitoring,
         Text,
         "basic",
-        "Detail of the metrics: 'extensive' adds a histogram of the time that each gRPC method takes.",
+        "Level of detail of the metrics. 'extensive' adds a latency histogram per gRPC method.",
     ),
     flag(
         "listen-metrics-urls",
         Monitoring,
         Urls,
         "",
-        "URLs to listen on for /metrics and the health checks only, separated by commas. With https:// they are served as clients are.",
+        "Comma-separated URLs to listen on for /metrics and health checks only. https:// uses \
+         the client TLS settings.",
     ),
-    flag("logger", Logging, Choice(&["zap"]), "zap", "Only 'zap': the shape of the log lines."),
+    flag("logger", Logging, Choice(&["zap"]), "zap", "Only 'zap' is supported."),
     flag(
         "log-outputs",
         Logging,
         Text,
         "default",
-        "Where log lines go, separated by commas: 'stderr', 'stdout', 'default' (stderr), 'systemd/journal' (stderr as well, which systemd hands to its journal), or the path of a file that is appended to.",
+        "Comma-separated log targets: 'stderr', 'stdout', 'default' (stderr), 'systemd/journal' \
+         (also stderr, which systemd forwards to the journal), or the path of a file to append \
+         to.",
     ),
     flag(
         "log-level",
         Logging,
         LogLevel,
         "info",
-        "The least important lines that are logged: debug, info, warn, error, panic or fatal.",
+        "Minimum log level: debug, info, warn, error, panic or fatal.",
     ),
     flag(
         "log-format",
         Logging,
         Choice(&["json", "console", ""]),
         "json",
-        "The form of log lines: json or console.",
+        "Log format: json or console.",
     ),
     flag(
         "enable-log-rotation",
         Logging,
         Boolean,
         "false",
-        "Put the log file aside when it has grown. --log-outputs has to name one file.",
+        "Rotate the log file by size. --log-outputs must name exactly one file.",
     ),
     flag(
         "log-rotation-config-json",
         Logging,
         Text,
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
-        "When, with --enable-log-rotation: from 'maxsize' MiB on. Of the files put aside 'maxbackups' are kept, for 'maxage' days (0: all, for ever), compressed if 'compress'. Their names have the time, always in UTC.",
+        "Settings for --enable-log-rotation. The file is rotated at 'maxsize' MiB. At most \
+         'maxbackups' rotated files are kept, for 'maxage' days (0 means no limit), and \
+         'compress' gzips them. Timestamps in file names are always UTC.",
     ),
     flag(
         "warning-unary-request-duration",
         Logging,
         Duration,
         "300ms",
-        "A unary request that takes longer is logged, with a warning.",
+        "Log a warning for a unary request that takes longer than this.",
     ),
     flag(
         "enable-distributed-tracing",
         Tracing,
         Boolean,
         "false",
-        "Send a collector of OpenTelemetry's a span of each gRPC request that is sampled, by OTLP over gRPC.",
+        "Send a span for each sampled gRPC request to an OpenTelemetry collector, using OTLP \
+         over gRPC.",
     ),
     flag(
         "distributed-tracing-address",
         Tracing,
         Text,
         "localhost:4317",
-        "That collector's host and port; the connection has no TLS.",
+        "Host and port of the OpenTelemetry collector. The connection does not use TLS.",
     ),
     flag(
         "distributed-tracing-service-name",
         Tracing,
         Text,
         "etcd",
-        "What the cluster is called in traces; the same for all members.",
+        "Service name in traces. Use the same on all members.",
     ),
     flag(
         "distributed-tracing-instance-id",
         Tracing,
         Text,
         "",
-        "What this member is called in traces; another name for each.",
+        "Instance ID in traces. It must be unique to each member.",
     ),
     flag(
         "distributed-tracing-sampling-rate",
         Tracing,
         Signed64,
         "0",
-        "How many of a million requests are sampled. One that belongs to a client's trace is if the trace is, whatever this says.",
+        "Number of requests to sample per million. A request that is part of a client's trace \
+         follows that trace's sampling decision instead.",
     ),
     flag(
         "watch-progress-notify-interval",
         Features,
         Duration,
         "10m",
-        "How often watchers that ask for it are told that they have missed nothing.",
+        "Interval between progress notifications for watchers that request them.",
     ),
     flag(
         "corrupt-check-time",
         Features,
         Duration,
         "0s",
-        "How often the leader compares HashKV of all members, and raises the CORRUPT alarm if one differs; 0 is never. Page checksums and state digests are always checked.",
+        "Interval at which the leader compares HashKV of all members, and raises the CORRUPT \
+         alarm on a mismatch. 0 disables it. Page checksums and state digests are always \
+         checked.",
     ),
     flag(
         "compact-hash-check-time",
         Features,
         Duration,
         "1m",
-        "With the gate CompactHashCheck: how often the leader looks for a finished compaction, and then compares HashKV of all members.",
+        "With the CompactHashCheck gate: interval at which the leader checks for a finished \
+         compaction, and then compares HashKV of all members.",
     ),
     flag(
         "warning-apply-duration",
         Features,
         Duration,
         "100ms",
-        "Entries that take longer to apply are logged, with a warning, and counted.",
+        "Log a warning for, and count, entries that take longer than this to apply.",
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
         Features,
         Unsigned64,
         "0",
-        "Defragment at the start if that frees so many MiB; 0 is never. Clients are served meanwhile.",
+        "Defragment at startup if that would free at least this many MiB. 0 disables it. Clients \
+         are served during the defragmentation.",
     ),
     flag(
         "snapshot-catchup-entries",
         Features,
         Unsigned64,
         "5000",
-        "Entries that are kept behind a snapshot, for members that are a little late; 0 is the default.",
+        "Number of entries to keep in the log after a snapshot, for slightly lagging followers. \
+         0 selects the default.",
     ),
     flag(
         "unsafe-no-fsync",
         Unsafe,
         Boolean,
         "false",
-        "Do not wait until the disk has the log. For tests only: a power cut may lose what was acknowledged, and leave members that disagree.",
+        "Do not fsync the Raft log. For tests only: a power loss can lose acknowledged writes \
+         and leave members inconsistent.",
     ),
     flag(
         "config-file",
         Program,
         Text,
         "",
-        "A YAML or JSON file with the flags' names as keys. With it, all other flags and variables are ignored. Durations are integers, in nanoseconds.",
+        "Path to a YAML or JSON file with flag names as keys. If set, all other flags and \
+         environment variables are ignored. Durations are integers in nanoseconds.",
     ),
     flag(
         "test-module",
         Program,
         Text,
         "",
-        "Start no server, but run the module in this file for its tests, which ask on standard input. `instarctl module test` does that.",
+        "Instead of starting a server, run the module in this file for test requests from \
+         standard input. Used by `instarctl module test`.",
     ),
     flag("version", Program, Boolean, "false", "Print the version and exit."),
     flag("help", Program, Boolean, "false", "Print this help and exit; -h is the same."),

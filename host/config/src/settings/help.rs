@@ -1,4 +1,4 @@
-//! Texts for the operator: the help, the version, and docs/flags.md, all from the table of flags.
+//! Generates the help, the version text and docs/flags.md from the flag table.
 
 use std::fmt::Write;
 
@@ -18,9 +18,9 @@ const USAGE: &str = "Usage:
     Show this help.
 
   instar --config-file
-    Path to a configuration file. With it, all other flags and variables are ignored.
+    Path to a configuration file. If set, all other flags and variables are ignored.
 
-To begin with:
+Getting started:
 
   instar --data-dir=instar.data
     Serve 127.0.0.1:2379, with the data in that directory.
@@ -29,10 +29,10 @@ To begin with:
     Write a first key, in another terminal.
 
 Every flag but --test-module, --version and --help can also be set by an environment variable: ETCD_, and the flag's
-name in capitals with underscores for dashes. Setting one both ways is refused.
+name in capitals with underscores for dashes. Setting both the flag and its variable is an error.
 ";
 
-/// What `--help` prints.
+/// The output of `--help`.
 pub(super) fn help() -> String {
     let mut text = USAGE.to_owned();
     for section in Section::ALL {
@@ -53,7 +53,7 @@ fn flags_of(section: Section) -> impl Iterator<Item = &'static Flag> {
     flags::all().filter(move |flag| flag.section == section)
 }
 
-/// What `--version` prints: etcd's four lines, then ours. Tools read the first one.
+/// The output of `--version`: etcd's four lines, then Instar's version. Tools parse the first line.
 pub(super) fn version() -> String {
     let system = match std::env::consts::OS {
         "macos" => "darwin",
@@ -78,12 +78,13 @@ pub(super) fn version() -> String {
 #[cfg(test)]
 pub(super) fn document() -> String {
     let mut text = String::from(
-        "# Flags\n\n\
-         Made from the table in `host/src/config/flags.rs`; a test compares this page with it.\n\n\
-         Names, defaults and syntax are etcd's: `--flag value`, `--flag=value`, with one dash or two; the last of \
-         repeated flags wins.\nThe variable in the second column does the same as the flag. Setting both is refused, \
-         and an unknown `ETCD_` variable is\nonly warned of. In a file for `--config-file` the names are keys; durations are \
-         integers there, in nanoseconds, and unknown keys\nare only warned of, which etcd does not even do.\n",
+        "# Flags\n\nGenerated from the table in `host/config/src/settings/flags.rs`; a test \
+         keeps this page up to date.\n\n- Names, defaults and syntax match etcd: `--flag value` \
+         or `--flag=value`, with one dash or two. If a flag is repeated, the last value wins.\n- \
+         The environment variable in the second column is equivalent to the flag. Setting both \
+         is an error. An unknown `ETCD_` variable causes a warning.\n- In a `--config-file`, the \
+         flag names are keys, and durations are integers in nanoseconds. An unknown key causes a \
+         warning (etcd ignores it silently).\n",
     );
     for section in Section::ALL {
         let _ = write!(

@@ -1,8 +1,7 @@
-//! What the operator decides: flags and environment variables, read into a `Config`, or one sentence about what is
-//! wrong with them.
+//! Parses flags, environment variables and the configuration file into a `Config`.
 //!
-//! Everything is read and checked before a port is bound or a file is touched. Nothing here logs or prints: what the
-//! log is to be told stands in `Config::notices`.
+//! Everything is validated before a port is bound or a file is written. This module neither logs
+//! nor prints: messages for the log are collected in `Config::notices`.
 
 mod authentication;
 mod auto_compaction;
@@ -50,14 +49,16 @@ use parse::Given;
 use security::Listened;
 use value::Value;
 
-/// The version of etcd whose behaviour this is, as `Maintenance.Status` and `/version` report it.
+/// The etcd version that Instar is compatible with, as `Maintenance.Status` and `/version` report
+/// it.
 pub const ETCD_VERSION: &str = "3.7.1";
-/// The version of etcd's cluster protocol and of its storage, as those that ask are told.
+/// The cluster and storage version that Instar reports.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
-/// Our own version.
+/// Instar's own version.
 pub const PRODUCT_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What `/version` answers. The cluster's version is known once its first entries are applied.
+/// The response to `/version`. The cluster version is undecided until the first entries are
+/// applied.
 pub fn versions(applied_index: u64) -> String {
     let cluster = match applied_index {
         0 => "not_decided",
@@ -69,31 +70,32 @@ pub fn versions(applied_index: u64) -> String {
 }
 
 /// etcd's `maxElectionMs`.
-const MOST_ELECTION_TIMEOUT_MS: u32 = 50_000;
-/// etcd's `DefaultSnapshotCount`, which a count of 0 stands for.
+const MAX_ELECTION_TIMEOUT_MS: u32 = 50_000;
+/// etcd's `DefaultSnapshotCount`, used if the flag is 0.
 const DEFAULT_SNAPSHOT_COUNT: u64 = 10_000;
 
-/// What the program was asked to do.
+/// The action that the command line requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Invocation {
-    /// Serve.
+    /// Run the server.
     Serve(Box<Config>),
-    /// Run the module in this file for its tests.
+    /// Run the module in this file for `instarctl module test`.
     TestModule(PathBuf),
-    /// Print this text to standard output, and end with 0.
+    /// Print this text to standard output, and exit with 0.
     Print(String),
 }
 
-/// A checked configuration.
+/// A validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
-    /// Where the log is to stand; none: where it is, which is the data directory at first.
+    /// The directory for the Raft log. With `None` the log stays where it is, initially the data
+    /// directory.
     pub wal_dir: Option<PathBuf>,
-    /// Whether the log does without the disk's word that it has it.
+    /// Whether to skip fsync for the Raft log.
     pub unsafe_no_fsync: bool,
-    /// Where compiled machines are kept for several members; none: in the data directory.
+    /// A shared cache directory for compiled state machines. `None` uses the data directory.
     pub machine_cache_dir: Option<PathBuf>,
     /// Each has a `bind_address` or a `socket_path`.
     pub listen_client_urls: Vec<Url>,
@@ -101,34 +103,34 @@ pub struct Config {
     pub listen_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
     pub advertise_peer_urls: Vec<Url>,
-    /// Where connections to peers come from; none: the system decides.
+    /// The source address for peer connections. With `None`, the operating system chooses.
     pub local_address: Option<IpAddr>,
     pub security: Security,
-    /// Contains this member. If there is `discovery`, it contains nobody else yet.
+    /// Contains this member. With `discovery`, it contains no other members yet.
     pub initial_cluster: InitialCluster,
-    /// This member's id in `initial_cluster`.
+    /// This member's ID in `initial_cluster`.
     pub member_id: u64,
-    /// Whether `--initial-cluster` was given. A member that has data may do without it.
+    /// Whether `--initial-cluster` was set. A member that has data does not need it.
     pub initial_cluster_is_given: bool,
     pub initial_cluster_state: ClusterState,
-    /// Who names the other members to one that has no data.
+    /// How a member without data discovers the other members.
     pub discovery: Option<Discovery>,
-    /// Begin as the only member of the cluster, whatever the data says of others.
+    /// Start as the only member of the cluster, removing all others.
     pub force_new_cluster: bool,
     pub strict_reconfig_check: bool,
-    /// Whether clients may replace the machine wherever they are served.
+    /// Whether clients may replace the state machine even over non-loopback addresses.
     pub machine_upgrades: bool,
     pub max_learners: u32,
     /// 0: etcd's default of 2 GiB; negative: no quota.
     pub quota_backend_bytes: i64,
-    /// None: off.
+    /// `None` disables it.
     pub auto_compaction: Option<AutoCompaction>,
     /// In log entries.
     pub snapshot_count: u64,
     pub upkeep: UpkeepConfig,
-    /// Whether other servers may listen on the same ports.
+    /// Whether to set `SO_REUSEPORT`.
     pub shares_ports: bool,
-    /// Whether what the process has in memory is never swapped.
+    /// Whether to lock the process's memory with `mlockall`.
     pub locks_memory: bool,
     pub heartbeat_interval_ms: u32,
     pub election_timeout_ms: u32,
@@ -138,11 +140,11 @@ pub struct Config {
     pub grpc: GrpcConfig,
     pub auth: AuthConfig,
     pub log: LogConfig,
-    /// To be logged once there is a log.
+    /// Messages to log once logging is set up.
     pub notices: Vec<Notice>,
 }
 
-/// What is served over HTTP beside gRPC, and to whom.
+/// Settings of the HTTP endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
     /// For HTTP only. If there are any, `listen_client_urls` are for gRPC only.
@@ -150,26 +152,26 @@ pub struct HttpConfig {
     /// For metrics and health checks only.
     pub listen_metrics_urls: Vec<Url>,
     pub gateway: bool,
-    /// Origins that browsers may ask from; empty: any.
+    /// Allowed CORS origins. Empty allows any.
     pub cors: Vec<String>,
-    /// Names that requests may be addressed to; empty: any.
+    /// Allowed host names in requests. Empty allows any.
     pub host_whitelist: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrpcConfig {
-    /// On one connection.
+    /// Per connection.
     pub max_concurrent_streams: u32,
     pub keepalive_min_time: Duration,
     pub keepalive_interval: Duration,
     pub keepalive_timeout: Duration,
-    /// Whether the time that methods take is measured, for a histogram.
+    /// Whether to record a latency histogram per method.
     pub extensive_metrics: bool,
     /// A unary request that takes longer is logged.
     pub warning_duration: Duration,
-    /// How often watchers that want it are told of their progress.
+    /// The interval between progress notifications for watchers that request them.
     pub watch_progress_notify_interval: Duration,
-    /// None: off.
+    /// `None` disables it.
     pub tracing: Option<DistributedTracing>,
 }
 
@@ -183,25 +185,26 @@ pub enum ClusterState {
 pub struct LogConfig {
     pub level: LogLevel,
     pub format: LogFormat,
-    /// Never empty, without repetitions.
+    /// Never empty, and without duplicates.
     pub outputs: Vec<LogOutput>,
-    /// Of the one file among them.
+    /// Rotation of the single file output.
     pub rotation: Option<LogRotation>,
 }
 
-/// What the member does for its own log and state.
+/// Settings for background maintenance of the log and the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UpkeepConfig {
-    /// Behind a snapshot, for members that are a little late.
+    /// Entries kept after a snapshot, for slightly lagging followers.
     pub kept_entries: u64,
     /// Entries that take longer to apply are logged.
     pub slow_apply: Duration,
-    /// It defragments at the start if that frees so much.
+    /// Defragment at startup if that would free at least this much.
     pub defragment_from_bytes: Option<u64>,
     pub hash_checks: HashChecksConfig,
 }
 
-/// The least important lines that are logged. Panic and fatal log only what ends the process.
+/// The minimum log level. The flag's `panic` and `fatal` both log only errors that stop the
+/// process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
     Debug,
@@ -213,7 +216,7 @@ pub enum LogLevel {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// One JSON object a line, as zap writes them.
+    /// One JSON object per line, as zap writes it.
     Json,
     /// Columns separated by tabs.
     Console,
@@ -227,10 +230,10 @@ pub enum LogOutput {
 }
 
 impl Config {
-    /// Reads the arguments (without the program's name) and the environment.
+    /// Parses the arguments (without the program name) and the environment.
     ///
     /// # Errors
-    /// The first thing that is wrong: a sentence for standard error, and an exit code.
+    /// The first problem found, with a message for standard error and an exit code.
     pub fn from_args_and_environment(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -272,7 +275,8 @@ impl Config {
         let discovery = Discovery::read(given)?;
         let data_dir = path(given, "data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
         let (initial_cluster, member_id) = initial_cluster(given, &name, discovery.as_ref())?;
-        // Of a member that joins, or has data, the cluster knows the peer URLs already, and they may have been updated.
+        // If the member joins or has data, the cluster already has its peer URLs, which may have
+        // been updated.
         let is_known =
             cluster_state(given) == ClusterState::Existing || data_dir.join("member").exists();
         if !is_known {
@@ -324,7 +328,7 @@ impl Config {
         })
     }
 
-    /// Whether the member has the name that it has when none is given.
+    /// Whether the member has the default name.
     pub fn has_default_name(&self) -> bool {
         self.name == DEFAULT_NAME
     }
@@ -341,7 +345,7 @@ fn config_file(given: &Given, environment: &[(OsString, OsString)]) -> Option<St
 }
 
 fn http_config(given: &Given) -> Result<HttpConfig, ConfigError> {
-    // What allows everything is kept as an empty list.
+    // A wildcard is stored as an empty list.
     let list = |flag: &str| -> Vec<String> {
         let text = text(given, flag);
         let names: Vec<&str> = text.split(',').filter(|name| !name.is_empty()).collect();
@@ -357,11 +361,11 @@ fn http_config(given: &Given) -> Result<HttpConfig, ConfigError> {
     })
 }
 
-/// etcd's `minWatchProgressInterval`; what is less is taken for it.
-const LEAST_WATCH_PROGRESS_NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
+/// etcd's `minWatchProgressInterval`. Smaller values are raised to it.
+const MIN_WATCH_PROGRESS_NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 
 fn grpc_config(given: &Given) -> Result<GrpcConfig, ConfigError> {
-    // Without a policy of etcd's, grpc-go's own stands.
+    // As in etcd, 0 selects grpc-go's default.
     let or = |flag: &str, default: u64| match duration(given, flag) {
         Duration::ZERO => Duration::from_secs(default),
         other => other,
@@ -377,7 +381,7 @@ fn grpc_config(given: &Given) -> Result<GrpcConfig, ConfigError> {
         extensive_metrics: text(given, "metrics") == "extensive",
         warning_duration: duration(given, "warning-unary-request-duration"),
         watch_progress_notify_interval: or("watch-progress-notify-interval", 600)
-            .max(LEAST_WATCH_PROGRESS_NOTIFY_INTERVAL),
+            .max(MIN_WATCH_PROGRESS_NOTIFY_INTERVAL),
         tracing: DistributedTracing::read(given)?,
     })
 }
@@ -391,7 +395,7 @@ fn snapshot_count(given: &Given) -> u64 {
 
 fn upkeep_config(given: &Given) -> UpkeepConfig {
     UpkeepConfig {
-        // Whoever wants many snapshots wants no long log, unless he says so.
+        // Frequent snapshots imply a short log, unless the flag is set explicitly.
         kept_entries: match unsigned(given, "snapshot-catchup-entries") {
             entries if entries > 0 && given.is_set("snapshot-catchup-entries") => entries,
             _ => limits::LOG_KEPT_ENTRIES.min(snapshot_count(given)),
@@ -423,11 +427,8 @@ fn intervals(given: &Given) -> Result<(u32, u32), ConfigError> {
     if u64::from(heartbeat_ms) * 5 > u64::from(election_ms) {
         return Err(ConfigError::ElectionTooShort { election_ms, heartbeat_ms });
     }
-    if election_ms > MOST_ELECTION_TIMEOUT_MS {
-        return Err(ConfigError::ElectionTooLong {
-            election_ms,
-            most_ms: MOST_ELECTION_TIMEOUT_MS,
-        });
+    if election_ms > MAX_ELECTION_TIMEOUT_MS {
+        return Err(ConfigError::ElectionTooLong { election_ms, most_ms: MAX_ELECTION_TIMEOUT_MS });
     }
     Ok((heartbeat_ms, election_ms))
 }
@@ -439,7 +440,7 @@ fn cluster_state(given: &Given) -> ClusterState {
     }
 }
 
-/// The cluster, and this member's id in it.
+/// Returns the initial cluster, and this member's ID in it.
 fn initial_cluster(
     given: &Given,
     name: &str,
@@ -466,7 +467,8 @@ fn initial_cluster(
     Ok((cluster, id))
 }
 
-/// A new member's peer URLs have to be the same in both flags; one may have the name of a host where the other has its address.
+/// Checks that a new member's peer URLs match in both flags. A host name matches the address that
+/// it resolves to.
 fn check_peer_urls(
     cluster: &InitialCluster,
     name: &str,
@@ -478,7 +480,7 @@ fn check_peer_urls(
     };
     let are_same =
         |same| covers(in_cluster, advertised, same) && covers(advertised, in_cluster, same);
-    // Names are looked up only where nothing else helps.
+    // Resolve names only if the URLs differ as text.
     if are_same(Url::same_place) || are_same(Url::same_address) {
         return Ok(());
     }
@@ -489,7 +491,7 @@ fn check_peer_urls(
     })
 }
 
-/// Whoever listens where he says has to say where clients find him, too.
+/// Checks that `--listen-client-urls` comes with `--advertise-client-urls`.
 fn check_is_advertised(given: &Given) -> Result<(), ConfigError> {
     let is_listening = given.is_set("listen-client-urls") && !given.is_from_file();
     match is_listening && !given.is_set("advertise-client-urls") {
@@ -498,17 +500,17 @@ fn check_is_advertised(given: &Given) -> Result<(), ConfigError> {
     }
 }
 
-/// URLs to listen on: each has to have an address, as etcd wants it.
+/// Reads listen URLs. As in etcd, each must have an IP address, `localhost` or a socket path.
 fn bindable(given: &Given, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = urls(given, flag);
-    let has_place = |url: &Url| url.socket_path().is_some() || url.bind_address().is_some();
-    match urls.iter().find(|url| !has_place(url)) {
+    let is_bindable = |url: &Url| url.socket_path().is_some() || url.bind_address().is_some();
+    match urls.iter().find(|url| !is_bindable(url)) {
         Some(url) => Err(ConfigError::NotAnAddress { flag, url: url.to_string() }),
         None => Ok(urls),
     }
 }
 
-/// Members reach each other by TCP only.
+/// Rejects unix sockets, because peers connect only over TCP.
 fn without_sockets(flag: &'static str, urls: Vec<Url>) -> Result<Vec<Url>, ConfigError> {
     match urls.iter().find(|url| url.socket_path().is_some()) {
         Some(url) => Err(ConfigError::PeerSocket { flag, url: url.to_string() }),
@@ -516,7 +518,7 @@ fn without_sockets(flag: &'static str, urls: Vec<Url>) -> Result<Vec<Url>, Confi
     }
 }
 
-/// URLs that others are told: each has to have a host.
+/// Reads advertised URLs. Each must have a host or a socket path.
 fn reachable(given: &Given, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = urls(given, flag);
     match urls.iter().find(|url| url.host().is_empty() && url.socket_path().is_none()) {
@@ -573,7 +575,8 @@ fn log_rotation(given: &Given, outputs: &[LogOutput]) -> Result<Option<LogRotati
     rotation.map(Some).map_err(ConfigError::LogRotation)
 }
 
-// The table decides a flag's kind, and a test asks for every flag's default: another kind cannot come.
+// Typed accessors. The flag table fixes each flag's type, so the fallback arms are reached only for
+// flags without a default.
 
 fn text(given: &Given, flag: &str) -> String {
     match given.value(flag) {
@@ -582,7 +585,7 @@ fn text(given: &Given, flag: &str) -> String {
     }
 }
 
-/// None if the flag is empty.
+/// Returns `None` if the flag is empty.
 fn path(given: &Given, flag: &str) -> Option<PathBuf> {
     Some(text(given, flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
@@ -598,7 +601,7 @@ fn unsigned(given: &Given, flag: &str) -> u64 {
     }
 }
 
-/// Of a flag whose kind bounds it to 32 bits.
+/// For a flag of kind `Unsigned32`.
 fn unsigned32(given: &Given, flag: &str) -> u32 {
     u32::try_from(unsigned(given, flag)).unwrap_or(u32::MAX)
 }

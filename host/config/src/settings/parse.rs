@@ -1,8 +1,9 @@
-//! Reads the command line and the environment into values, by the table of flags.
+//! Parses the command line and the environment, using the flag table.
 //!
-//! The syntax is that of Go's `flag` package, because scripts that start etcd use all of it: one dash or two, `-f v`
-//! and `-f=v`, booleans without a value, and the last of repeated flags wins. clap knows neither long flags with one
-//! dash nor this treatment of booleans, so the table has a parser of its own.
+//! The syntax is that of Go's `flag` package, because scripts that start etcd use all of it: one
+//! dash or two, `-f v` and `-f=v`, booleans without a value, and the last of repeated flags wins.
+//! clap supports neither long flags with one dash nor this treatment of booleans, hence the custom
+//! parser.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,49 +13,50 @@ use super::error::ConfigError;
 use super::flags::{self, Effect, Flag};
 use super::value::{Kind, Value};
 
-/// The values that were given, by the names of their flags.
+/// The explicitly set values, by flag name.
 #[derive(Debug)]
 pub(super) struct Given {
     values: BTreeMap<&'static str, Value>,
     from_file: bool,
 }
 
-/// What the environment has to be told of, once there is a log.
+/// A message about the configuration, to be logged once logging is set up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
     /// A variable that set a flag.
     Used { variable: String, value: String },
-    /// A variable that looks like a flag's, and is none.
+    /// An `ETCD_` variable that matches no flag.
     Unrecognized { variable: String },
-    /// A flag that was given, and has no effect.
+    /// A flag that was set, but has no effect.
     WithoutEffect { flag: &'static str, reason: &'static str },
-    /// From where the member connects to others, as it was asked to decide; none: no peer URL has such an address.
+    /// The source address that `SetMemberLocalAddr` chose. `None` if no peer URL has a suitable
+    /// one.
     LocalAddress { address: Option<IpAddr> },
-    /// A flag of times long past.
+    /// An obsolete etcd 2 flag.
     Ignored { flag: String },
-    /// A configuration file in the place of everything else.
+    /// A configuration file replaces all flags and variables.
     File { path: String },
-    /// A key of the file that is no flag's.
+    /// A key in the file that matches no flag.
     UnknownKey { key: String },
-    /// A URL without TLS, though there is a certificate for its side: `client` or `peer`.
+    /// A URL without TLS, although its side (`client` or `peer`) has a certificate.
     Insecure { side: &'static str, url: String },
-    /// An option of `--auth-token=jwt` that nobody knows.
+    /// An unknown option of `--auth-token=jwt`.
     JwtOption { name: String },
-    /// A cost that bcrypt does not have, and the one in its place.
+    /// An invalid bcrypt cost, and the cost used instead.
     BcryptCost { given: u64, taken: u32 },
 }
 
 /// Variables that etcd or its images read for other purposes.
 const TOLERATED: [&str; 3] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERSION"];
 
-/// etcd's commands that are not here.
+/// etcd subcommands that Instar does not have.
 const PROXIES: [&str; 2] = ["gateway", "grpc-proxy"];
 
-/// Flags whose values no log is told.
+/// Flags whose values are never logged.
 const SECRETS: [&str; 2] = ["discovery-password", "discovery-user"];
 
 impl Given {
-    /// For a file to fill.
+    /// Creates an empty set for a configuration file to fill.
     pub(super) fn from_file() -> Given {
         Given { values: BTreeMap::new(), from_file: true }
     }
@@ -67,7 +69,7 @@ impl Given {
         self.values.insert(flag.name, value);
     }
 
-    /// The value of a flag, or its default. None where the table has no default either.
+    /// The flag's value or default. `None` if it has neither.
     pub(super) fn value(&self, name: &str) -> Option<Value> {
         if let Some(value) = self.values.get(name) {
             return Some(value.clone());
@@ -80,7 +82,7 @@ impl Given {
         self.values.contains_key(name)
     }
 
-    /// Says which of the flags that were given do nothing.
+    /// Returns a notice for each flag that was set but has no effect.
     pub(super) fn without_effect(&self) -> impl Iterator<Item = Notice> {
         let given = self.values.keys().filter_map(|name| flags::find(name));
         given.filter_map(|flag| match flag.effect {
@@ -90,10 +92,10 @@ impl Given {
     }
 }
 
-/// Reads the arguments (without the program's name).
+/// Parses the arguments, without the program name.
 ///
 /// # Errors
-/// The first argument that is wrong.
+/// The first invalid argument.
 pub(super) fn arguments(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<(Given, Vec<Notice>), ConfigError> {
@@ -103,7 +105,7 @@ pub(super) fn arguments(
     while let Some(argument) = rest.next() {
         let argument = into_text(argument)?;
         let Some((name, inline)) = split(&argument)? else {
-            // What stands behind a lone "--" is no flag either.
+            // Anything after a lone "--" is positional too.
             let positional = if argument == "--" { rest.next() } else { Some(argument.into()) };
             match positional.map(into_text).transpose()? {
                 Some(word) if PROXIES.contains(&word.as_str()) => {
@@ -133,7 +135,7 @@ pub(super) fn arguments(
 }
 
 fn unknown(name: &str) -> ConfigError {
-    // Up to 3.6 etcd had many flags under two names.
+    // Up to 3.6, many etcd flags also had an `experimental-` name.
     match name.strip_prefix("experimental-").and_then(flags::find) {
         Some(flag) => ConfigError::NoLongerExperimental(flag.name),
         None => ConfigError::Unknown(name.to_owned()),
@@ -147,7 +149,7 @@ fn parse(flag: &'static Flag, text: &str) -> Result<Value, ConfigError> {
     })
 }
 
-/// Name and value of `-name`, `--name` and `--name=value`; none if the argument is no flag.
+/// Splits `-name`, `--name` or `--name=value`. Returns `None` if the argument is not a flag.
 fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, ConfigError> {
     let Some(rest) = argument.strip_prefix('-') else { return Ok(None) };
     let rest = rest.strip_prefix('-').unwrap_or(rest);
@@ -169,10 +171,10 @@ fn into_text(argument: OsString) -> Result<String, ConfigError> {
         .map_err(|argument| ConfigError::NotUnicode(argument.display().to_string()))
 }
 
-/// Adds what the environment sets. Empty variables count as unset.
+/// Adds the values of environment variables. Empty variables count as unset.
 ///
 /// # Errors
-/// A variable beside its flag, or with a value that is wrong.
+/// A variable has an invalid value, or its flag is set too.
 pub(super) fn environment(
     given: &mut Given,
     environment: impl IntoIterator<Item = (OsString, OsString)>,

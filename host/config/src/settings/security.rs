@@ -1,4 +1,4 @@
-//! What the flags say of TLS, towards clients and towards peers: files, and who is let in. Nothing is read here.
+//! The TLS flags for clients and peers. Files are only named here, not read.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use super::parse::{Given, Notice};
 use super::url::Url;
 use super::{HttpConfig, boolean, path, text, unsigned32};
 
-/// The cipher suites that there are, by the names that Go has for them.
+/// The supported cipher suites, by their Go names.
 pub const CIPHER_SUITES: [&str; 9] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -15,43 +15,43 @@ pub const CIPHER_SUITES: [&str; 9] = [
     "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-    // These are always on, named or not, as in etcd.
+    // As in etcd, the TLS 1.3 suites are always enabled.
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
     "TLS_CHACHA20_POLY1305_SHA256",
 ];
 
-/// How connections are secured.
+/// The TLS settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Security {
     pub clients: TransportSecurity,
     pub peers: TransportSecurity,
 }
 
-/// How those of one side are, where URLs ask for it.
+/// The TLS settings of one side (clients or peers), for URLs that use TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransportSecurity {
     pub certificate: OwnCertificate,
-    /// What other servers are shown, if it is not `certificate`.
+    /// The certificate for outgoing connections, if it differs from `certificate`.
     pub client_certificate: Option<CertificateFiles>,
-    /// Who signs the certificates of the other side; none: whom the system trusts.
+    /// The CAs that sign the other side's certificates. `None` uses the system's.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Whether clients have to show a certificate.
+    /// Whether clients must present a certificate.
     pub authenticates_clients: bool,
     pub crl_file: Option<PathBuf>,
     pub allowed_names: AllowedNames,
-    /// Whether a client's certificate has to be for the address that the client has.
+    /// Whether a client's certificate must match its source address.
     pub checks_addresses: bool,
     pub protocol: TlsProtocol,
 }
 
-/// The certificate that this member is known by.
+/// This member's certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum OwnCertificate {
     #[default]
     None,
     Files(CertificateFiles),
-    /// One that it makes for itself, and nobody verifies.
+    /// A generated, self-signed certificate, which is not verified.
     SelfSigned(SelfSigned),
 }
 
@@ -63,14 +63,14 @@ pub struct CertificateFiles {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelfSigned {
-    /// Where it is kept.
+    /// Where it is stored.
     pub directory: PathBuf,
-    /// Names and addresses that it is for.
+    /// Its subject alternative names.
     pub hosts: Vec<String>,
     pub validity_years: u32,
 }
 
-/// Whom certificates have to be for, beside being signed by the right authority. One name of these is enough.
+/// The names of which a certificate must have one, in addition to a trusted signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum AllowedNames {
     #[default]
@@ -79,12 +79,12 @@ pub enum AllowedNames {
     Hostnames(Vec<String>),
 }
 
-/// Which TLS is spoken.
+/// The allowed TLS versions and cipher suites.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsProtocol {
     pub oldest: TlsVersion,
     pub newest: TlsVersion,
-    /// Of `CIPHER_SUITES`; empty: all.
+    /// A subset of `CIPHER_SUITES`. Empty allows all.
     pub cipher_suites: Vec<&'static str>,
 }
 
@@ -104,7 +104,7 @@ impl Default for TlsProtocol {
     }
 }
 
-/// Where it is listened, each side by itself.
+/// The listen URLs, by side.
 pub(super) struct Listened<'a> {
     clients: Vec<&'a Url>,
     metrics: &'a [Url],
@@ -122,7 +122,7 @@ impl<'a> Listened<'a> {
 }
 
 impl Security {
-    /// What the member makes for itself is to stand in `data_dir`.
+    /// Self-signed certificates are placed in `data_dir`.
     pub(super) fn read(
         given: &Given,
         listened: &Listened<'_>,
@@ -148,24 +148,26 @@ impl Security {
         Ok(security)
     }
 
-    /// Refuses URLs with TLS where there is no certificate to serve them with.
+    /// Rejects TLS URLs on a side that has no certificate.
     fn check(&self, listened: &Listened<'_>) -> Result<(), ConfigError> {
         let secure =
             |urls: &[&Url]| urls.iter().find(|url| url.is_secure()).map(ToString::to_string);
-        let is_known = |side: &TransportSecurity| side.certificate != OwnCertificate::None;
+        let has_certificate = |side: &TransportSecurity| side.certificate != OwnCertificate::None;
         match (secure(&listened.clients), secure(&listened.peers)) {
-            (Some(url), _) if !is_known(&self.clients) => {
+            (Some(url), _) if !has_certificate(&self.clients) => {
                 Err(ConfigError::NoClientCertificate(url))
             }
-            (_, Some(url)) if !is_known(&self.peers) => Err(ConfigError::NoPeerCertificate(url)),
-            _ if !is_known(&self.clients) && listened.metrics.iter().any(Url::is_secure) => {
+            (_, Some(url)) if !has_certificate(&self.peers) => {
+                Err(ConfigError::NoPeerCertificate(url))
+            }
+            _ if !has_certificate(&self.clients) && listened.metrics.iter().any(Url::is_secure) => {
                 Err(ConfigError::NoMetricsCertificate)
             }
             _ => Ok(()),
         }
     }
 
-    /// Tells of URLs without TLS where there is a certificate, as etcd does.
+    /// Warns about plaintext URLs on a side that has a certificate, as etcd does.
     pub(super) fn notices(&self, listened: &Listened<'_>) -> Vec<Notice> {
         let sides =
             [("client", &self.clients, &listened.clients), ("peer", &self.peers, &listened.peers)];
@@ -180,7 +182,7 @@ impl Security {
 }
 
 impl TransportSecurity {
-    /// What both sides have flags for that differ in how their names begin.
+    /// Reads the flags that both sides have, which differ only in their prefix.
     fn read(given: &Given, prefix: &'static str) -> Result<TransportSecurity, ConfigError> {
         let trusted_ca_file = path(given, &format!("{prefix}trusted-ca-file"));
         let is_wanted = boolean(given, &format!("{prefix}client-cert-auth"));
@@ -219,7 +221,7 @@ fn own_certificate(
     }))
 }
 
-/// Both, or none.
+/// Reads a certificate and key pair. Both flags must be set, or neither.
 fn files(
     given: &Given,
     cert_flag: &str,
@@ -274,7 +276,7 @@ impl TlsProtocol {
     }
 }
 
-/// Of two there is a second name, without the hash.
+/// Looks up a cipher suite. The two ChaCha20 suites of TLS 1.2 also have a name without the hash.
 fn cipher_suite(name: String) -> Result<&'static str, ConfigError> {
     let is_named = |known: &&&str| {
         **known == name

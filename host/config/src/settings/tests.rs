@@ -1,4 +1,4 @@
-//! The command line, the environment and the help.
+//! Tests of the command line, the environment, the configuration file and the help.
 
 use super::*;
 
@@ -16,13 +16,13 @@ fn config(arguments: &[&str]) -> Config {
     }
 }
 
-fn refusal(arguments: &[&str]) -> (String, u8) {
-    let error = read(arguments, &[]).expect_err("this should be refused");
+fn rejection(arguments: &[&str]) -> (String, u8) {
+    let error = read(arguments, &[]).expect_err("the flags are invalid");
     (error.to_string(), error.exit_code())
 }
 
 #[test]
-fn defaults_are_those_of_etcd() {
+fn defaults_match_etcd() {
     let config = config(&[]);
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
@@ -50,7 +50,7 @@ fn defaults_are_those_of_etcd() {
 }
 
 #[test]
-fn log_files_are_put_aside_as_etcds() {
+fn log_rotation_flags_parse() {
     let rotated = |arguments: &[&str]| {
         config(&[&["--enable-log-rotation", "--log-outputs=a.log"], arguments].concat())
             .log
@@ -69,7 +69,7 @@ fn log_files_are_put_aside_as_etcds() {
     for (arguments, message) in [
         (
             &["--enable-log-rotation"][..],
-            "--enable-log-rotation needs a file, and one only, in --log-outputs",
+            "--enable-log-rotation requires exactly one file in --log-outputs",
         ),
         (
             &[
@@ -77,15 +77,15 @@ fn log_files_are_put_aside_as_etcds() {
                 "--log-outputs=a",
                 r#"--log-rotation-config-json={"maxsize":-1}"#,
             ],
-            "invalid --log-rotation-config-json: maxsize is no number from 0 on",
+            "invalid --log-rotation-config-json: maxsize must be a non-negative integer",
         ),
     ] {
-        assert_eq!(refusal(arguments).0, message);
+        assert_eq!(rejection(arguments).0, message);
     }
 }
 
 #[test]
-fn the_raft_log_is_where_and_as_safe_as_flags_say() {
+fn wal_dir_and_no_fsync_flags_parse() {
     let defaults = config(&[]);
     assert!(defaults.wal_dir.is_none() && !defaults.unsafe_no_fsync);
     let given = config(&["--wal-dir=w", "--unsafe-no-fsync"]);
@@ -94,9 +94,9 @@ fn the_raft_log_is_where_and_as_safe_as_flags_say() {
 }
 
 #[test]
-fn requests_are_traced_as_the_flags_say() {
+fn tracing_flags_parse() {
     let rate = "--distributed-tracing-sampling-rate";
-    // Without the first flag nobody looks at the others.
+    // The rate is not validated while tracing is off.
     assert_eq!(config(&[&format!("{rate}=-1")]).grpc.tracing, None);
     let traced = |samples: &str| {
         config(&["--enable-distributed-tracing", &format!("{rate}={samples}")]).grpc.tracing
@@ -110,8 +110,8 @@ fn requests_are_traced_as_the_flags_say() {
     assert_eq!(traced("1000000"), Some(expected));
     for samples in ["-1", "1000001"] {
         let flags = ["--enable-distributed-tracing", &format!("{rate}={samples}")];
-        let message = format!("{rate}[{samples}] has to be from 0 to 1000000");
-        assert_eq!(refusal(&flags), (message, 1));
+        let message = format!("{rate}[{samples}] must be from 0 to 1000000");
+        assert_eq!(rejection(&flags), (message, 1));
     }
 }
 
@@ -148,25 +148,25 @@ const ETCD_FLAGS: &str = "\
     warning-unary-request-duration watch-progress-notify-interval";
 
 #[test]
-fn every_flag_of_etcd_is_in_the_table() {
+fn every_etcd_flag_is_in_the_table() {
     for name in ETCD_FLAGS.split_whitespace() {
         assert!(flags::find(name).is_some(), "{name}");
     }
 }
 
-/// A default that its own kind cannot read would be taken for a missing one.
+/// A default that fails to parse would silently count as missing.
 #[test]
-fn every_default_has_its_flags_kind() {
+fn defaults_parse_and_names_are_unique() {
     for flag in flags::all().filter(|flag| !flag.default.is_empty()) {
         assert!(flag.parse(flag.default).is_ok(), "{}", flag.name);
     }
     let mut names: Vec<_> = flags::all().map(|flag| flag.name).collect();
     names.sort_unstable();
-    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "a flag stands in the table twice");
+    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "duplicate flag in the table");
 }
 
 #[test]
-fn the_syntax_is_that_of_go() {
+fn syntax_matches_go() {
     for arguments in [
         &["-name", "x"][..],
         &["--name", "x"],
@@ -177,19 +177,15 @@ fn the_syntax_is_that_of_go() {
     ] {
         assert_eq!(config(arguments).name, "x", "{arguments:?}");
     }
-    // A value may look like a flag, and may contain the sign that separates it.
+    // A value may look like a flag, and may contain `=`.
     assert_eq!(config(&["--name", "--x"]).name, "--x");
     assert_eq!(config(&["--data-dir=a=b"]).data_dir, PathBuf::from("a=b"));
 }
 
 #[test]
-fn a_command_line_that_cannot_be_read_is_refused() {
+fn malformed_command_line_is_rejected() {
     for (arguments, message, exit_code) in [
-        (
-            &["-x"][..],
-            "flag provided but not defined: -x; `instar --help` lists the flags there are",
-            2,
-        ),
+        (&["-x"][..], "flag provided but not defined: -x; `instar --help` lists all flags", 2),
         (&["--name"], "flag needs an argument: -name; write --name=value", 2),
         (&["---x"], "bad flag syntax: ---x; write --name=value", 2),
         (&["-=x"], "bad flag syntax: -=x; write --name=value", 2),
@@ -241,12 +237,12 @@ fn a_command_line_that_cannot_be_read_is_refused() {
             2,
         ),
     ] {
-        assert_eq!(refusal(arguments), (message.to_owned(), exit_code), "{arguments:?}");
+        assert_eq!(rejection(arguments), (message.to_owned(), exit_code), "{arguments:?}");
     }
 }
 
 #[test]
-fn what_etcd_has_or_had_and_is_not_here_is_answered_with_what_there_is() {
+fn unsupported_etcd_usage_suggests_an_alternative() {
     for (arguments, message, exit_code) in [
         (
             &["--experimental-watch-progress-notify-interval=5s"][..],
@@ -256,17 +252,17 @@ fn what_etcd_has_or_had_and_is_not_here_is_answered_with_what_there_is() {
         ),
         (
             &["grpc-proxy", "start"],
-            "\"grpc-proxy\" is no command of this program; what spreads gRPC or TCP over servers (Envoy, HAProxy, \
-             a service of Kubernetes') does the same, or the members themselves as endpoints",
+            "\"grpc-proxy\" is not supported; use a gRPC or TCP load balancer (Envoy, HAProxy, a \
+             Kubernetes Service), or give clients the members as endpoints",
             1,
         ),
     ] {
-        assert_eq!(refusal(arguments), (message.to_owned(), exit_code), "{arguments:?}");
+        assert_eq!(rejection(arguments), (message.to_owned(), exit_code), "{arguments:?}");
     }
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_refused() {
+fn invalid_configuration_is_rejected() {
     for (arguments, message) in [
         (
             &["--listen-client-urls=http://127.0.0.1:1"][..],
@@ -293,12 +289,12 @@ fn a_configuration_that_cannot_work_is_refused() {
         (
             &["--initial-cluster=b=http://localhost:2380"],
             "couldn't find local name \"default\" in the initial cluster configuration; \
-             --initial-cluster has to name this member as --name does",
+             --initial-cluster must contain the value of --name",
         ),
         (
             &["--initial-cluster=default=http://localhost:1"],
             "--initial-cluster has http://localhost:1 for \"default\", but --initial-advertise-peer-urls is \
-             http://localhost:2380; they have to be the same",
+             http://localhost:2380; they must match",
         ),
         (
             &["--initial-cluster="],
@@ -306,19 +302,19 @@ fn a_configuration_that_cannot_work_is_refused() {
         ),
         (
             &["--log-outputs=default,stdout"],
-            "--log-outputs has `default` beside others; `default` has to stand alone",
+            "--log-outputs cannot combine `default` with other outputs",
         ),
         (
             &["--max-request-bytes=4294967295"],
             "--max-request-bytes[4294967295] is too large; it can be at most 66060288",
         ),
     ] {
-        assert_eq!(refusal(arguments), (message.to_owned(), 1), "{arguments:?}");
+        assert_eq!(rejection(arguments), (message.to_owned(), 1), "{arguments:?}");
     }
 }
 
 #[test]
-fn a_cluster_is_named_by_its_flags() {
+fn initial_cluster_flag_parses() {
     let config = config(&[
         "--name=b",
         "--initial-advertise-peer-urls=http://127.0.0.1:2",
@@ -329,9 +325,10 @@ fn a_cluster_is_named_by_its_flags() {
     assert!(config.initial_cluster_is_given);
 }
 
-/// After `member update`, a member starts with another --initial-advertise-peer-urls, and the --initial-cluster from before.
+/// After `member update`, a member restarts with new --initial-advertise-peer-urls and the old
+/// --initial-cluster.
 #[test]
-fn peer_urls_have_to_match_for_a_new_member_only() {
+fn peer_urls_must_match_only_for_a_new_member() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = format!("--data-dir={}", directory.path().display());
     let flags = [
@@ -339,13 +336,13 @@ fn peer_urls_have_to_match_for_a_new_member_only() {
         "--initial-advertise-peer-urls=http://127.0.0.1:2",
     ];
     let arguments = [flags[0], flags[1], &data_dir];
-    assert!(refusal(&arguments).0.starts_with("--initial-cluster has http://127.0.0.1:1"));
+    assert!(rejection(&arguments).0.starts_with("--initial-cluster has http://127.0.0.1:1"));
     std::fs::create_dir(directory.path().join("member")).unwrap();
     assert_eq!(config(&arguments).initial_cluster.members[0].peer_urls[0].port(), 1);
 }
 
 #[test]
-fn the_environment_sets_what_flags_do_not() {
+fn environment_sets_unset_flags() {
     let environment = [
         ("ETCD_NAME", "e"),
         ("ETCD_DATA_DIR", ""),
@@ -363,7 +360,7 @@ fn the_environment_sets_what_flags_do_not() {
         ]
     );
     let refused = |arguments: &[&str], environment: &[(&str, &str)]| {
-        let error = read(arguments, environment).expect_err("this should be refused");
+        let error = read(arguments, environment).expect_err("the settings are invalid");
         (error.to_string(), error.exit_code())
     };
     let conflict = "conflicting environment variable is shadowed by corresponding command-line flag \
@@ -389,7 +386,7 @@ fn the_environment_sets_what_flags_do_not() {
 }
 
 #[test]
-fn flags_without_effect_are_noted() {
+fn flags_without_effect_produce_notices() {
     let noted = config(&["--max-wals=7", "--pre-vote", "-vv", "--feature-gates=AllBeta=true"]);
     let without: Vec<&str> = noted
         .notices
@@ -402,18 +399,19 @@ fn flags_without_effect_are_noted() {
     assert_eq!(without, ["max-wals", "pre-vote", "feature-gates"]);
     assert!(noted.notices.contains(&Notice::Ignored { flag: "vv".to_owned() }));
     assert_eq!(
-        refusal(&["--feature-gates=Foo=true"]).0,
+        rejection(&["--feature-gates=Foo=true"]).0,
         "invalid value \"Foo=true\" for flag -feature-gates: unrecognized feature gate: Foo; \
          write name=true with the name of one of etcd's gates"
     );
     assert_eq!(
-        refusal(&["--listen-peer-urls=unix://x"]).0,
-        "--listen-peer-urls has the unix socket unix://x, but members reach each other by http://host:port or https://host:port only"
+        rejection(&["--listen-peer-urls=unix://x"]).0,
+        "--listen-peer-urls has the unix socket unix://x, but peer URLs must be http://host:port \
+         or https://host:port"
     );
 }
 
 #[test]
-fn users_are_given_tokens_as_etcds() {
+fn auth_token_flags_parse() {
     let defaults = config(&["--auth-token-ttl=0"]).auth;
     let expected = AuthConfig {
         token: AuthToken::Simple,
@@ -438,20 +436,20 @@ fn users_are_given_tokens_as_etcds() {
     assert_eq!(jwt.auth.token, AuthToken::Jwt(expected));
     assert_eq!(jwt.notices, [Notice::JwtOption { name: "x".to_owned() }]);
     for (token, reason) in [
-        ("strange", "\"strange\" is no kind of token; take simple or jwt"),
-        ("simple,a", "\"a\" is no option; write name=value"),
-        ("jwt,a=b=c", "\"a=b=c\" is no option; write name=value"),
+        ("strange", "unknown token type \"strange\"; use simple or jwt"),
+        ("simple,a", "invalid option \"a\"; write name=value"),
+        ("jwt,a=b=c", "invalid option \"a=b=c\"; write name=value"),
         ("jwt,ttl=1s,ttl=2s", "ttl is given twice"),
         ("jwt,sign-method=HS256,ttl=1", "ttl=1: missing unit in duration"),
         ("jwt,priv-key=a", "a JWT needs sign-method=, as in sign-method=RS256"),
     ] {
         let message = format!("auth: invalid auth options in --auth-token: {reason}");
-        assert_eq!(refusal(&[&format!("--auth-token={token}")]), (message, 1));
+        assert_eq!(rejection(&[&format!("--auth-token={token}")]), (message, 1));
     }
 }
 
 #[test]
-fn a_new_cluster_may_be_discovered() {
+fn discovery_flags_parse() {
     let by_dns = config(&["--discovery-srv=a.test", "--discovery-srv-name=b"]);
     let dns = DnsDiscovery {
         domain: "a.test".to_owned(),
@@ -470,16 +468,20 @@ fn a_new_cluster_may_be_discovered() {
     assert!(registry.tls.insecure_transport && !registry.tls.skip_verify);
     assert_eq!(registry.credentials.as_ref().expect("a user").password, "secret");
     assert!(!format!("{through_registry:?}").contains("secret"));
-    // The token is the cluster's, and makes this member another one.
+    // The discovery token replaces the cluster token, so the member ID differs.
     assert_ne!(through_registry.member_id, by_dns.member_id);
     assert!(!through_registry.initial_cluster_is_given && through_registry.notices.is_empty());
     let variables = [("ETCD_DISCOVERY_PASSWORD", "secret")];
-    let Ok(Invocation::Serve(told)) = read(&[], &variables) else { panic!("refused") };
-    assert!(!format!("{:?}", told.notices).contains("secret"), "{:?}", told.notices);
+    let Ok(Invocation::Serve(from_variables)) = read(&[], &variables) else { panic!("refused") };
+    assert!(
+        !format!("{:?}", from_variables.notices).contains("secret"),
+        "{:?}",
+        from_variables.notices
+    );
 }
 
 #[test]
-fn a_discovery_that_cannot_work_is_refused() {
+fn invalid_discovery_flags_are_rejected() {
     let several = "multiple discovery or bootstrap flags are set. \
                    Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
     let (token, endpoints) = ("--discovery-token=t", "--discovery-endpoints=http://a:1");
@@ -492,21 +494,18 @@ fn a_discovery_that_cannot_work_is_refused() {
             &[token, "--discovery-endpoints=http://a:1,"],
             "--discovery-endpoints must not contain empty endpoints",
         ),
-        (
-            &["--discovery-srv-name=a"],
-            "--discovery-srv-name is of no use without --discovery-srv, the domain of its records",
-        ),
+        (&["--discovery-srv-name=a"], "--discovery-srv-name requires --discovery-srv"),
         (
             &[token, endpoints, "--discovery-user=u"],
             "--discovery-user has no password; write name:password, or add --discovery-password",
         ),
     ] {
-        assert_eq!(refusal(arguments), (message.to_owned(), 1), "{arguments:?}");
+        assert_eq!(rejection(arguments), (message.to_owned(), 1), "{arguments:?}");
     }
 }
 
 #[test]
-fn http_and_grpc_are_as_their_flags_say() {
+fn http_and_grpc_flags_parse() {
     let defaults = config(&[]);
     assert!(defaults.http.gateway && defaults.http.cors.is_empty());
     assert!(defaults.http.host_whitelist.is_empty() && defaults.http.listen_http_urls.is_empty());
@@ -526,18 +525,20 @@ fn http_and_grpc_are_as_their_flags_say() {
     assert!(!given.http.gateway && given.grpc.extensive_metrics);
     assert_eq!(given.grpc.keepalive_min_time, Duration::from_secs(300));
     assert_eq!(url::join(&given.http.listen_metrics_urls), "http://127.0.0.1:1,unix://m.sock");
-    assert!(refusal(&["--cors=a"]).0.starts_with("invalid value \"a\" for flag -cors: URL scheme"));
+    assert!(
+        rejection(&["--cors=a"]).0.starts_with("invalid value \"a\" for flag -cors: URL scheme")
+    );
 }
 
-/// grpc-go takes 0 for no limit. Here it was one: the server started, and left every call of its clients waiting.
+/// grpc-go treats 0 as no limit. Taken literally, it would block every call.
 #[test]
-fn no_open_calls_at_all_are_no_limit() {
+fn zero_max_concurrent_streams_means_no_limit() {
     assert_eq!(config(&["--max-concurrent-streams=0"]).grpc.max_concurrent_streams, u32::MAX);
     assert_eq!(config(&["--max-concurrent-streams=7"]).grpc.max_concurrent_streams, 7);
 }
 
 #[test]
-fn tls_is_as_its_flags_say() {
+fn tls_flags_parse() {
     let plain = config(&["--cert-file=c", "--key-file=k"]);
     let insecure = Notice::Insecure { side: "client", url: "http://localhost:2379".to_owned() };
     assert_eq!(plain.notices, [insecure]);
@@ -583,7 +584,7 @@ fn tls_is_as_its_flags_say() {
 }
 
 #[test]
-fn tls_that_cannot_work_is_refused() {
+fn invalid_tls_flags_are_rejected() {
     let own = ["--cert-file=c", "--key-file=k"];
     let client =
         ["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1"];
@@ -607,8 +608,9 @@ fn tls_that_cannot_work_is_refused() {
         ),
         (
             &["--peer-auto-tls", "--peer-client-cert-auth"],
-            "--peer-auto-tls makes a certificate that no authority has signed, so it cannot stand beside \
-             --peer-client-cert-auth and --peer-trusted-ca-file; give --peer-cert-file and --peer-key-file",
+            "--peer-auto-tls uses a self-signed certificate, so it cannot be combined with \
+             --peer-client-cert-auth or --peer-trusted-ca-file; set --peer-cert-file and \
+             --peer-key-file",
         ),
         (
             &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
@@ -628,23 +630,23 @@ fn tls_that_cannot_work_is_refused() {
             "cipher suites cannot be configured when only TLS1.3 is enabled; leave out --cipher-suites",
         ),
     ] {
-        assert_eq!(refusal(arguments), (message.to_owned(), 1), "{arguments:?}");
+        assert_eq!(rejection(arguments), (message.to_owned(), 1), "{arguments:?}");
     }
-    let message = refusal(&[own[0], own[1], "--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"]).0;
-    let begin = "unexpected TLS cipher suite \"TLS_RSA_WITH_AES_128_CBC_SHA\"; there are TLS_ECDHE_ECDSA_WITH_AES_128";
+    let message = rejection(&[own[0], own[1], "--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"]).0;
+    let begin = "unexpected TLS cipher suite \"TLS_RSA_WITH_AES_128_CBC_SHA\"; supported: TLS_ECDHE_ECDSA_WITH_AES_128";
     assert!(message.starts_with(begin), "{message}");
 }
 
 fn from_file(text: &str) -> Result<Invocation, ConfigError> {
-    let file = tempfile::NamedTempFile::new().expect("a file can be made");
-    std::fs::write(file.path(), text).expect("it can be written");
-    let path = file.path().to_str().expect("its name is text");
-    // Other flags and variables do not count beside a file, however wrong they are.
+    let file = tempfile::NamedTempFile::new().expect("create a file");
+    std::fs::write(file.path(), text).expect("write the file");
+    let path = file.path().to_str().expect("the path is UTF-8");
+    // With a file, other flags and variables are ignored, even invalid ones.
     read(&["--name=ignored", "--config-file", path], &[("ETCD_HEARTBEAT_INTERVAL", "x")])
 }
 
 #[test]
-fn a_file_stands_for_the_flags() {
+fn config_file_replaces_the_flags() {
     let text = "name: 'a'\ndata-dir:\nheartbeat-interval: 50\nlisten-client-urls: http://127.0.0.1:1\n\
                 grpc-keepalive-min-time: 7000000000\nlog-outputs: [stdout, stderr]\nlogger: zap\n\
                 initial-advertise-peer-urls: http://127.0.0.1:2\ninitial-cluster:\nquota-backend-bytes: -1\n\
@@ -667,14 +669,14 @@ fn a_file_stands_for_the_flags() {
     assert_eq!((registry.token.as_str(), registry.tls.cacert.as_str()), ("t", "c"));
     assert_eq!(registry.dial_timeout, Duration::from_micros(1));
     assert_eq!(registry.credentials.as_ref().expect("a user").user, "u");
-    // JSON is YAML, and an empty file is one without keys.
+    // JSON is valid YAML, and an empty file has no keys.
     assert!(from_file(r#"{"name": "a", "log-level": "warn"}"#).is_ok());
     assert!(from_file("").is_ok() && from_file("# nothing\n").is_ok());
 }
 
-/// Files that etcd starts with, and that kept a member from starting, or were read without the key in question.
+/// etcd accepts all of these files.
 #[test]
-fn a_file_may_be_written_as_go_reads_it() {
+fn config_file_accepts_go_yaml_variants() {
     for text in [
         "name: b\nname: a\nsnapshot-count: 8",
         "NAME: a\nSnapshot-Count: 8",
@@ -690,10 +692,9 @@ fn a_file_may_be_written_as_go_reads_it() {
     }
 }
 
-/// `--log-level=DEBUG`, and variables that a template leaves empty, kept a member from starting that etcd's
-/// command line fits.
+/// etcd accepts `--log-level=DEBUG`, and values that a template leaves empty.
 #[test]
-fn what_etcd_takes_for_a_level_or_for_nothing_is_taken() {
+fn log_level_aliases_and_empty_values_are_accepted() {
     for (given, level) in [
         ("DEBUG", LogLevel::Debug),
         ("Warning", LogLevel::Warn),
@@ -710,7 +711,7 @@ fn what_etcd_takes_for_a_level_or_for_nothing_is_taken() {
 }
 
 #[test]
-fn a_file_that_is_wrong_is_refused() {
+fn invalid_config_file_is_rejected() {
     for (text, message) in [
         ("name: 5", "cannot unmarshal a number into name, which is a string"),
         (
@@ -738,14 +739,14 @@ fn a_file_that_is_wrong_is_refused() {
             "initial-cluster-state: old",
             "invalid value \"old\" for initial-cluster-state: invalid value, the choices are new, existing",
         ),
-        ("peer-transport-security: 1", "invalid peer-transport-security: it has keys of its own"),
-        ("- a", "it is not a list of keys and values"),
+        ("peer-transport-security: 1", "invalid peer-transport-security: expected a mapping"),
+        ("- a", "it is not a mapping of keys to values"),
     ] {
         let error = from_file(text).expect_err(text).to_string();
         assert!(error.ends_with(&format!("cannot be used: {message}")), "{text}: {error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
-    assert_eq!(from_file("name: [").expect_err("it does not end").to_string().lines().count(), 1);
+    assert_eq!(from_file("name: [").expect_err("invalid YAML").to_string().lines().count(), 1);
 }
 
 #[test]
@@ -765,9 +766,9 @@ fn version_and_help_are_printed() {
     }
 }
 
-/// Run it with INSTAR_WRITE_DOCS=1 to write the page anew.
+/// Run with `INSTAR_WRITE_DOCS=1` to regenerate the page.
 #[test]
-fn the_page_of_flags_is_up_to_date() {
+fn flags_page_is_up_to_date() {
     let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/flags.md");
     if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
         std::fs::write(&page, help::document()).expect("docs/flags.md can be written");
@@ -775,6 +776,7 @@ fn the_page_of_flags_is_up_to_date() {
     let written = std::fs::read_to_string(&page).expect("docs/flags.md is there");
     assert!(
         written == help::document(),
-        "docs/flags.md differs from the table of flags; write it with INSTAR_WRITE_DOCS=1 cargo test -p host config"
+        "docs/flags.md is out of date; run INSTAR_WRITE_DOCS=1 cargo test -p instar-config \
+         flags_page"
     );
 }

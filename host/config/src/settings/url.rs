@@ -1,4 +1,4 @@
-//! URLs as etcd's flags have them: a scheme, a host and a port, and nothing else; or the path of a unix socket.
+//! URLs in etcd's flag syntax: only a scheme, host and port, or the path of a unix socket.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -7,18 +7,18 @@ use std::path::Path;
 /// A URL of a member: `http://host:port`, `unix://path`, or one of these with TLS, `https://` and `unixs://`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
-    /// As it was written, with the scheme in lower case: ids are computed from it.
+    /// The original text with the scheme in lower case. IDs are derived from it.
     text: String,
     /// Without the brackets of an IPv6 address; empty for a unix socket.
     host: String,
     /// 0 for a unix socket.
     port: u16,
     is_socket: bool,
-    /// Whether TLS is spoken there.
+    /// Whether the scheme uses TLS.
     is_secure: bool,
 }
 
-/// Why a text is no URL that can be used here.
+/// Why a URL is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
@@ -34,14 +34,14 @@ pub enum UrlError {
 }
 
 impl Url {
-    /// Whether only this machine's own processes reach it.
+    /// Whether only processes on this host can reach it.
     pub fn is_loopback(&self) -> bool {
         let is_address = || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         self.is_socket || self.host == "localhost" || is_address()
     }
 
     /// # Errors
-    /// Says what is wrong with `text`.
+    /// The scheme, address or port is invalid, or there is a path.
     pub fn parse(text: &str) -> Result<Url, UrlError> {
         let text = text.trim();
         let owned = || text.to_owned();
@@ -82,7 +82,7 @@ impl Url {
         Ok(Url { text, host: host.to_owned(), port, is_socket, is_secure })
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the scheme uses TLS.
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
@@ -92,23 +92,24 @@ impl Url {
         &self.text
     }
 
-    /// A name or an IP address, the latter without brackets. Empty if the URL has none.
+    /// The host name or IP address, without brackets. May be empty.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// 0 is "any free port" where it is listened on.
+    /// In a listen URL, 0 means any free port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The path of a unix socket; none if this is not one.
+    /// The path, if this is a unix socket.
     pub fn socket_path(&self) -> Option<&Path> {
         let path = self.text.split_once("://").map(|(_, path)| Path::new(path));
         path.filter(|_| self.is_socket)
     }
 
-    /// Where to listen. None if the host is neither an IP address nor localhost, which stands for 127.0.0.1.
+    /// The address to listen on. Returns `None` unless the host is an IP address or `localhost`
+    /// (127.0.0.1).
     pub fn bind_address(&self) -> Option<SocketAddr> {
         let address = match self.host.as_str() {
             "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -117,7 +118,8 @@ impl Url {
         Some(SocketAddr::new(address, self.port))
     }
 
-    /// Whether both name the same place, and speak alike there. localhost and 127.0.0.1 are one; other names are not looked up.
+    /// Whether both have the same address and TLS setting, without a DNS lookup. `localhost` equals
+    /// 127.0.0.1.
     pub fn same_place(&self, other: &Url) -> bool {
         let named = |url: &Url| match url.bind_address() {
             Some(address) => address.to_string(),
@@ -126,7 +128,7 @@ impl Url {
         self.is_secure == other.is_secure && named(self) == named(other)
     }
 
-    /// Whether both lead to the same place once their names are looked up, which takes its time.
+    /// Like `same_place`, but resolves host names. Blocks on DNS.
     pub fn same_address(&self, other: &Url) -> bool {
         let addresses = |url: &Url| -> Vec<SocketAddr> {
             (url.host(), url.port()).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
@@ -155,7 +157,7 @@ fn split_address(address: &str) -> Option<(&str, &str)> {
     host.bytes().all(plain).then_some((host, port))
 }
 
-/// URLs separated by commas, sorted and without repetitions, as etcd keeps them.
+/// Parses comma-separated URLs, then sorts and deduplicates them, as etcd does.
 pub(super) fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
     let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<_>, _>>()?;
     urls.sort();
@@ -181,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read() {
+    fn valid_urls_parse() {
         let url = Url::parse(" http://127.0.0.1:2379 ").unwrap();
         assert_eq!(
             (url.as_str(), url.host(), url.port()),
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_is_refused() {
+    fn invalid_urls_are_rejected() {
         for (text, message) in [
             ("garbage", "URL scheme must be http, https, unix, or unixs: garbage"),
             ("", "URL scheme must be http, https, unix, or unixs: "),

@@ -1,15 +1,15 @@
-//! The kinds of values that flags have, and how they are written: as Go's `flag` package and etcd read them.
+//! The types of flag values, parsed as Go's `flag` package and etcd parse them.
 
 use super::duration::parse_duration;
 use super::feature_gates;
 use super::url::{self, Url};
 
-/// What a flag's value may be.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Text,
     Boolean,
-    /// A size or a count; the largest that fits 32 bits.
+    /// A size or count that fits in 32 bits.
     Unsigned32,
     Unsigned64,
     Signed64,
@@ -17,19 +17,19 @@ pub(super) enum Kind {
     Urls,
     /// Origins for CORS: URLs separated by commas, or `*`.
     Origins,
-    /// As Go writes durations: `1h30m`.
+    /// A Go duration, such as `1h30m`.
     Duration,
     /// `name=true`, separated by commas.
     FeatureGates,
-    /// A level of zap's, in small or capital letters.
+    /// A zap level, case-insensitive.
     LogLevel,
-    /// One of these words. An empty one among them is the default.
+    /// One of these words. An empty word selects the default.
     Choice(&'static [&'static str]),
 }
 
 const LOG_LEVELS: [&str; 6] = ["debug", "info", "warn", "error", "panic", "fatal"];
 
-/// A value that has the form its flag asks for.
+/// A parsed flag value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Value {
     Text(String),
@@ -45,12 +45,12 @@ const OUT_OF_RANGE: &str = "value out of range";
 
 impl Kind {
     /// # Errors
-    /// What is wrong, in the words that Go and etcd have for it, and how the value is written.
+    /// The problem, worded as in Go and etcd, followed by the expected syntax.
     pub(super) fn parse(self, text: &str) -> Result<Value, String> {
         self.read(text).map_err(|reason| reason + self.advice())
     }
 
-    /// Where the words for what is wrong do not say what would be right.
+    /// The expected syntax, for types whose errors do not state it.
     fn advice(self) -> &'static str {
         match self {
             Kind::Boolean => "; write true or false",
@@ -75,7 +75,7 @@ impl Kind {
             Kind::Unsigned64 => parse_unsigned(text, u64::MAX).map(Value::Unsigned),
             Kind::Signed64 => parse_signed(text).map(Value::Signed),
             Kind::Urls if text.is_empty() => Ok(Value::Urls(Vec::new())),
-            // Negative ones, which Go knows, none of the flags has a use for.
+            // Go accepts negative durations, but no flag has a use for them.
             Kind::Duration => parse_duration(text)
                 .ok()
                 .and_then(|nanoseconds| u64::try_from(nanoseconds).ok())
@@ -105,9 +105,9 @@ impl Kind {
     }
 }
 
-/// A number as Go reads it with base 0: decimal, or with 0x, 0o, 0b or a leading 0 (octal); single underscores
-/// between digits.
-fn parse_unsigned(text: &str, most: u64) -> Result<u64, String> {
+/// Parses a number as Go does with base 0: decimal, or with the prefix 0x, 0o, 0b or 0 (octal).
+/// Single underscores may separate digits.
+fn parse_unsigned(text: &str, max: u64) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let (radix, digits) = match lower.as_bytes() {
         [b'0', b'x', ..] => (16, &lower[2..]),
@@ -126,7 +126,7 @@ fn parse_unsigned(text: &str, most: u64) -> Result<u64, String> {
         return Err(PARSE_ERROR.to_owned());
     }
     match u64::from_str_radix(&digits, radix) {
-        Ok(number) if number <= most => Ok(number),
+        Ok(number) if number <= max => Ok(number),
         _ => Err(OUT_OF_RANGE.to_owned()),
     }
 }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_read_as_go_reads_them() {
+    fn numbers_parse_as_in_go() {
         let read = |text| parse_unsigned(text, u64::MAX);
         let cases = [
             ("0", 0),

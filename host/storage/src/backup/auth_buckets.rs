@@ -1,10 +1,10 @@
-//! Where a backup has what the machine keeps of users, roles and authentication: in buckets of etcd's, which are rows of the
-//! machine's table `meta`. One place for both ways, so that what is saved is what is restored.
+//! The mapping between etcd's auth buckets and rows of the state machine's `meta` table. Both
+//! directions are here, so that backup and restore agree.
 
-/// etcd's buckets, in the order of their rows in `meta`.
+/// etcd's auth buckets, in the order of their rows in `meta`.
 pub const AUTH_BUCKETS: [&str; 3] = ["auth", "authRoles", "authUsers"];
 
-/// The bucket and the key of such a row; none if a row of `meta` is another one.
+/// The bucket and key for a `meta` row; `None` if it is not an auth row.
 pub fn bucket_of(meta_key: &[u8]) -> Option<(&'static str, &[u8])> {
     let [auth, roles, users] = AUTH_BUCKETS;
     let named_in = |bucket: &str| meta_key.strip_prefix(bucket.as_bytes())?.strip_prefix(b"/");
@@ -14,14 +14,14 @@ pub fn bucket_of(meta_key: &[u8]) -> Option<(&'static str, &[u8])> {
     }
 }
 
-/// The way back; none if the machine has no such row.
+/// The inverse of `bucket_of`; `None` if the state machine has no such row.
 pub fn meta_key(bucket: &str, key: &[u8]) -> Option<Vec<u8>> {
     let meta_key = match bucket == AUTH_BUCKETS[0] {
         true => key.to_vec(),
         false => [bucket.as_bytes(), b"/", key].concat(),
     };
-    let is_back = bucket_of(&meta_key) == Some((bucket, key));
-    is_back.then_some(meta_key)
+    let round_trips = bucket_of(&meta_key) == Some((bucket, key));
+    round_trips.then_some(meta_key)
 }
 
 #[cfg(test)]
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_and_back() {
+    fn mapping_round_trips() {
         let rows: [(&str, &[u8], &[u8]); 5] = [
             ("auth", b"authEnabled", b"authEnabled"),
             ("auth", b"authRevision", b"authRevision"),
@@ -42,7 +42,7 @@ mod tests {
             assert_eq!(meta_key(bucket, key).as_deref(), Some(own));
             assert_eq!(bucket_of(own), Some((bucket, key)));
         }
-        // What would be another row there is none.
+        // Keys that would collide with another row are rejected.
         for (bucket, key) in [("auth", "authUsers/eve"), ("auth", "scheduledCompactRev")] {
             assert_eq!(meta_key(bucket, key.as_bytes()), None);
         }

@@ -2,22 +2,22 @@
 
 use super::auth_buckets::bucket_of;
 
-/// Those of them that hold the rows of the machine's table with the same name.
+/// The buckets that hold the rows of the state machine's table with the same name.
 pub const TABLE_BUCKETS: [&str; 4] = ["key", META, "lease", "alarm"];
-/// The rows of the `meta` table that etcd has in its bucket `meta`.
+/// The rows of the `meta` table that belong in etcd's `meta` bucket.
 pub const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
-/// Rows of our own in the `meta` table: where an unfinished compaction goes on, which etcd begins anew, and which tokens are
-/// over, of which a restored cluster knows none.
+/// Instar's own `meta` rows, which are not backed up: the cursor of an unfinished compaction (etcd
+/// restarts it), and the record of invalidated tokens (a restored cluster has no tokens).
 const COMPACTION_CURSOR: &[u8] = b"compactionCursor";
 const TOKENS_ENDED: &[u8] = b"tokensEnded";
 pub const META: &str = "meta";
 
-/// Where a backup has a row of the `meta` table.
+/// Where a backup stores a row of the `meta` table.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Place<'k> {
-    /// One of etcd's buckets, and the key there.
+    /// An etcd bucket, and the key in it.
     Etcd(&'static str, &'k [u8]),
-    /// The row is a custom machine's.
+    /// An extra bucket: the row belongs to a custom state machine.
     Extra,
     Nowhere,
 }

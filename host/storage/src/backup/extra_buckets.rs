@@ -1,10 +1,10 @@
-//! The extra buckets of a backup: all replicated state that etcd's own buckets have no place for. `docs/backup.md` has the
-//! format; the server writes it, and `instarctl` reads it.
+//! The extra buckets of a backup, which hold the replicated state that does not fit etcd's buckets.
+//! The server writes them and `instarctl` reads them. `docs/backup.md` describes the format.
 //!
 //! Invariants:
 //! - The buckets are flat, so etcd restores, defragments and saves the file without knowing them.
 //! - etcd never updates or removes them, so the manifest records the revision that they belong to.
-//! - The key that signs tokens is never in them.
+//! - They never contain the token-signing key.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,23 +15,23 @@ use crate::tables::TableId;
 /// The bucket that describes the others, and its rows.
 pub const BUCKET: &str = "instar";
 pub const MANIFEST: &[u8] = b"manifest";
-/// The component that runs in a cluster that has never activated a machine: it is in no table.
+/// The row for the initial state machine, which is in no table.
 pub const FIRST_MACHINE: &[u8] = b"firstMachine";
-/// Raised when a reader of the format before would restore something wrong.
+/// Incremented when a reader of the previous format would restore incorrectly.
 pub const FORMAT: u64 = 1;
 
-/// What the extra buckets hold.
+/// Describes the extra buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u64,
-    /// The revision of the keys that they belong to.
+    /// The key-value revision that they belong to.
     pub revision: u64,
-    /// The last log entry applied, and its replicated time.
+    /// The last applied log entry, and its replicated time.
     pub index: u64,
     pub time_ms: u64,
-    /// In the order of their ids.
+    /// Ordered by ID.
     pub tables: Vec<TableRecord>,
-    /// The rest is a summary for operators; the rows decide what is restored.
+    /// The remaining fields are a summary for operators. Restore uses the rows.
     pub environment: String,
     pub machine: String,
     pub modules: Vec<ModuleRecord>,
@@ -43,7 +43,7 @@ pub struct TableRecord {
     pub id: TableId,
     pub name: String,
     pub rows: u64,
-    /// Of keys and values.
+    /// The total size of keys and values.
     pub bytes: u64,
 }
 
@@ -74,12 +74,13 @@ pub fn has_bucket(table: &str) -> bool {
     table == META || !TABLE_BUCKETS.contains(&table)
 }
 
-/// A table's row as the value of a bucket's. The bucket's keys are row numbers: bbolt takes no empty key, and none above 32 KiB.
+/// Encodes a table row as a bucket value. Bucket keys are row numbers, because bbolt rejects empty
+/// keys and keys above 32 KiB.
 pub fn pack(key: &[u8], value: &[u8]) -> Vec<u8> {
     [&(key.len() as u32).to_be_bytes(), key, value].concat()
 }
 
-/// The key and the value of a table's row; none if the bytes are too short.
+/// The inverse of `pack`; `None` if the bytes are too short.
 pub fn unpack(packed: &[u8]) -> Option<(&[u8], &[u8])> {
     let (key_bytes, rest) = packed.split_first_chunk()?;
     rest.split_at_checked(u32::from_be_bytes(*key_bytes) as usize)

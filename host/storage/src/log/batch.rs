@@ -1,23 +1,23 @@
-//! What is written at once, and what the log keeps beside entries.
+//! Log write batches, and the metadata that the log stores with its entries.
 
 use bytes::Bytes;
 
 use super::record::Record;
 
-/// What one frame does, in the order of the fields.
+/// The changes in one frame, applied in field order.
 #[derive(Debug, Clone, Default)]
 pub struct LogBatch {
     /// Drop the entries from this index on.
     pub truncate_from: Option<u64>,
-    /// Without a gap, to each other and to what is there.
+    /// Must be contiguous, and must follow the last entry of the log.
     pub entries: Vec<(u64, Bytes)>,
-    /// Drop the entries through this index, and remember its id.
+    /// Drop the entries through this index, and store its log ID.
     pub purge_through: Option<(u64, Bytes)>,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
 }
 
-/// The last of each kind that was written.
+/// The latest vote, commit ID and purge point.
 #[derive(Debug, Clone, Default)]
 pub struct Meta {
     pub vote: Option<Bytes>,

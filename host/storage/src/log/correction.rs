@@ -1,9 +1,11 @@
 //! Corrects single flipped bits while the log is opened, by trying each bit until the checksum matches.
 //!
-//! The checksums have 64 bits, so a match is the original. This also tells a flipped bit in the last frame from a torn write
-//! where no seal follows that frame. A torn frame that lacks just one bit is completed, which is as safe as dropping it.
+//! The checksums have 64 bits, so a match is the original. This also distinguishes a flipped bit in
+//! an unsealed last frame from a torn write. A torn frame that lacks just one bit is completed,
+//! which is as safe as dropping it.
 //!
-//! Corrections stay in memory until the whole log has been accepted: a refusal changes nothing on disk.
+//! Corrections stay in memory until the whole log has been accepted, so a rejected log is not
+//! modified.
 
 use instar_config::limits;
 use redb::StorageBackend;
@@ -12,10 +14,10 @@ use super::layout::{FRAME_HEAD_BYTES, FileHeader};
 use super::{FILE, failed};
 use crate::StorageError;
 
-/// The file as it reads with the corrections so far.
+/// The file with the corrections so far applied.
 pub struct Corrected<'a> {
     file: &'a dyn StorageBackend,
-    /// The offset of a byte, and its right value.
+    /// The offset of a byte, and its correct value.
     corrections: Vec<(u64, u8)>,
 }
 
@@ -35,8 +37,8 @@ impl<'a> Corrected<'a> {
         Ok(buffer)
     }
 
-    /// Makes `bytes`, read at `offset`, valid if one bit in their first 32 bytes does that. The file's header and the head of a
-    /// segment are that long.
+    /// Corrects `bytes`, read at `offset`, if flipping one bit in the first 32 bytes makes them
+    /// valid. File and segment headers have that length.
     pub fn head(&mut self, offset: u64, bytes: &mut [u8], is_valid: impl Fn(&[u8]) -> bool) {
         if !is_valid(bytes) {
             let found = find_flip(bytes, 0..FRAME_HEAD_BYTES.min(bytes.len()), is_valid);
@@ -44,7 +46,8 @@ impl<'a> Corrected<'a> {
         }
     }
 
-    /// Makes the frame at the beginning of `bytes` whole, if one bit does that and it has the expected sequence, if any is.
+    /// Corrects the frame at the start of `bytes`, if flipping one bit makes it valid and it has
+    /// the expected `sequence` (if given).
     pub fn frame(
         &mut self,
         header: &FileHeader,
@@ -60,12 +63,12 @@ impl<'a> Corrected<'a> {
             Some(head) if is_expected(head.sequence) => {
                 let next = bytes.get(head.frame_bytes() as usize..);
                 let next = next.and_then(|next| header.decode_frame(next));
-                let most_bytes = match next.is_some_and(|next| next.sequence == head.sequence + 1) {
+                let max_bytes = match next.is_some_and(|next| next.sequence == head.sequence + 1) {
                     true => limits::LOG_CORRECTED_FRAME_BYTES,
                     false => limits::LOG_CORRECTED_LAST_FRAME_BYTES,
                 };
                 let end = FRAME_HEAD_BYTES + head.payload_bytes;
-                if head.payload_bytes > most_bytes || end > bytes.len() {
+                if head.payload_bytes > max_bytes || end > bytes.len() {
                     return false;
                 }
                 FRAME_HEAD_BYTES..end
@@ -87,7 +90,8 @@ impl<'a> Corrected<'a> {
     }
 }
 
-/// Flips the bit that makes the bytes valid, and returns the position of its byte. Without one, nothing changes.
+/// Flips the bit that makes the bytes valid, and returns its byte's position. If there is none, the
+/// bytes are unchanged.
 fn find_flip(
     bytes: &mut [u8],
     suspect: std::ops::Range<usize>,

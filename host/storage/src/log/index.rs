@@ -1,4 +1,4 @@
-//! Which entries the log has, and where their rows are.
+//! The in-memory index from log indices to file locations.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Where a row is in the file.
+/// The location and checksum of an entry in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     pub offset: u64,
@@ -28,18 +28,18 @@ fn checksum(row: &[u8]) -> u32 {
     xxh3_64(row) as u32
 }
 
-/// The rows without a gap, the oldest first.
+/// The locations of a contiguous range of entries, oldest first.
 #[derive(Debug, Clone, Default)]
 pub struct Index {
-    /// The index of the first row; without rows, that of the next one.
+    /// The index of the first entry, or of the next one if the log is empty.
     first: u64,
     rows: VecDeque<Row>,
     purged: Option<u64>,
-    /// Entries before this index were there once, in segments that are gone. They must all be purged.
+    /// Entries before this index were in segments that have been reused. They must all be purged.
     missing_before: u64,
 }
 
-/// An entry that does not follow the one before it.
+/// An entry that does not directly follow the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
     pub index: u64,
@@ -47,7 +47,7 @@ pub struct Gap {
 }
 
 impl Index {
-    /// As a segment begins whose predecessors may be gone.
+    /// An index for a replay that starts at a segment whose predecessors may have been reused.
     pub fn starting_at(next_index: u64) -> Self {
         Self { first: next_index, missing_before: next_index, ..Self::default() }
     }
@@ -68,7 +68,7 @@ impl Index {
         }
     }
 
-    /// Whether entries can follow what is there, or what a truncation leaves of it.
+    /// Checks that `entries` are contiguous with the log after the truncation.
     pub fn check(&self, truncate_from: Option<u64>, entries: &[(u64, Bytes)]) -> Result<(), Gap> {
         let Some((first, _)) = entries.first() else { return Ok(()) };
         let next = truncate_from.map_or(self.next_index(), |from| from.min(self.next_index()));
@@ -77,7 +77,7 @@ impl Index {
         gap.map_or(Ok(()), |(expected, (index, _))| Err(Gap { index: *index, expected }))
     }
 
-    /// A log that holds nothing, and never purged anything.
+    /// Whether the log is empty and was never purged, so that it can start at any index.
     fn begins_anywhere(&self) -> bool {
         self.rows.is_empty() && self.purged.is_none() && self.missing_before == 0
     }
@@ -105,13 +105,13 @@ impl Index {
         self.purged = self.purged.max(Some(through));
     }
 
-    /// The first entry that should be there and is not.
+    /// The first entry that is neither present nor purged.
     pub fn missing(&self) -> Option<u64> {
         let needed = self.purged.map_or(0, |purged| purged.saturating_add(1));
         (self.missing_before > needed).then_some(needed)
     }
 
-    /// The rows of a range, until `max_bytes` are reached; at least one if the range has any.
+    /// The entries of a range, up to about `max_bytes`; at least one if the range has any.
     pub fn rows(&self, range: Range<u64>, max_bytes: usize) -> Vec<(u64, Row)> {
         let start = range.start.max(self.first);
         let count = range.end.min(self.next_index()).saturating_sub(start);

@@ -1,13 +1,13 @@
-//! Where things are in the file of the log: its header, and the heads of segments and frames.
+//! The encoding of the log file's header, segment headers and frame headers.
 //!
-//! Everything begins at a sector, so that writing what is new never touches a sector of what is acknowledged. Checksums
-//! are seeded with the file's salt: what a client stores is never mistaken for a head.
+//! Everything is sector-aligned, so a new write never touches a sector that holds acknowledged
+//! data. Checksums are seeded with the file's salt, so client data is never mistaken for a header.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What a disk writes as a whole or not at all.
+/// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: u64 = 512;
-/// The header, and room for what later versions put beside it.
+/// The header, plus space reserved for later versions.
 pub const FILE_HEADER_BYTES: u64 = 4096;
 pub const FRAME_HEAD_BYTES: usize = 32;
 
@@ -15,10 +15,10 @@ pub const FILE_MAGIC: &[u8; 8] = b"INSTARLG";
 const VERSION: u32 = 1;
 const SEGMENT_MAGIC: &[u8; 8] = b"segment ";
 
-/// What is true of the whole file.
+/// Parameters of the whole file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileHeader {
-    /// Every segment is a multiple of this.
+    /// Every segment's length is a multiple of this.
     pub segment_bytes: u64,
     pub salt: u64,
 }
@@ -35,41 +35,41 @@ impl FileHeader {
     }
 
     /// # Errors
-    /// What is wrong with it.
+    /// Describes what is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         if !bytes.starts_with(FILE_MAGIC) {
-            return Err("it does not begin as a log does");
+            return Err("it has the wrong magic number");
         }
         let (Some(version_and_sectors), Some(salt), Some(checksum), FILE_HEADER_BYTES) =
             (number(bytes, 8), number(bytes, 16), number(bytes, 24), bytes.len() as u64)
         else {
-            return Err("its header is cut short");
+            return Err("its header is truncated");
         };
         if checksum != xxh3_64_with_seed(&bytes[..24], 0) {
             return Err("the checksum of its header is wrong");
         }
         if version_and_sectors as u32 != VERSION {
-            return Err("it is of a version that this program does not know");
+            return Err("it has an unsupported version");
         }
         match (version_and_sectors >> 32) * SECTOR_BYTES {
-            0 => Err("its segments have no length"),
+            0 => Err("its segment size is zero"),
             segment_bytes => Ok(Self { segment_bytes, salt }),
         }
     }
 
-    /// The head of a segment: its own place, so that it counts nowhere else, and its length.
+    /// Encodes a segment header. It includes the segment's offset, so it is valid nowhere else.
     pub fn encode_segment(&self, extent: Extent) -> [u8; SECTOR_BYTES as usize] {
         let mut sector = [0; SECTOR_BYTES as usize];
         sector[..8].copy_from_slice(SEGMENT_MAGIC);
         sector[8..16].copy_from_slice(&extent.offset.to_le_bytes());
         sector[16..24].copy_from_slice(&extent.bytes.to_le_bytes());
-        // Another seed than that of a frame's head, so that neither is taken for the other.
+        // A different seed than for frame headers, so that the two cannot be confused.
         let checksum = xxh3_64_with_seed(&sector[..24], !self.salt);
         sector[24..32].copy_from_slice(&checksum.to_le_bytes());
         sector
     }
 
-    /// The segment whose head this is; none if it is no head, or that of another place.
+    /// Decodes a segment header. Returns `None` if it is invalid or belongs to another offset.
     pub fn decode_segment(&self, sector: &[u8], offset: u64) -> Option<Extent> {
         let checksum = xxh3_64_with_seed(sector.get(..24)?, !self.salt);
         let bytes = number(sector, 16)?;
@@ -85,8 +85,9 @@ impl FileHeader {
         self.encode_head(payload.len(), sequence, xxh3_64_with_seed(payload, self.salt))
     }
 
-    /// What follows a frame once it is on disk: the head of an empty next frame, with a wrong checksum. A version that knows no
-    /// seals takes it for a torn frame, which is just as much proof that the frame before was whole.
+    /// Encodes the seal that follows a durable frame: the header of an empty next frame, with a
+    /// wrong payload checksum. Versions without seals read it as a torn frame, which equally proves
+    /// that the previous frame was complete.
     pub fn encode_seal(&self, next_sequence: u64) -> [u8; FRAME_HEAD_BYTES] {
         self.encode_head(0, next_sequence, !xxh3_64_with_seed(&[], self.salt))
     }
@@ -101,7 +102,7 @@ impl FileHeader {
         head
     }
 
-    /// The head of a frame, which says nothing yet about the rest of it.
+    /// Decodes a frame header. The payload is not verified.
     pub fn decode_frame(&self, head: &[u8]) -> Option<FrameHead> {
         let checksum = xxh3_64_with_seed(head.get(..24)?, self.salt);
         (number(head, 24)? == checksum).then_some(FrameHead {
@@ -111,7 +112,7 @@ impl FileHeader {
         })
     }
 
-    /// The frame that begins these bytes, if all of it is there and undamaged.
+    /// Decodes the frame at the start of `bytes`, if it is complete and its checksums match.
     pub fn whole_frame<'a>(&self, bytes: &'a [u8]) -> Option<(FrameHead, &'a [u8])> {
         let head = self.decode_frame(bytes)?;
         let payload = bytes.get(FRAME_HEAD_BYTES..)?.get(..head.payload_bytes)?;
@@ -119,7 +120,7 @@ impl FileHeader {
     }
 }
 
-/// A part of the file.
+/// A byte range of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {
     pub offset: u64,
@@ -135,19 +136,19 @@ impl Extent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHead {
     pub payload_bytes: usize,
-    /// One more than that of the frame before.
+    /// The previous frame's sequence number plus one.
     pub sequence: u64,
     checksum: u64,
 }
 
 impl FrameHead {
-    /// What the frame takes of the file.
+    /// The frame's size in the file.
     pub fn frame_bytes(&self) -> u64 {
         frame_bytes(self.payload_bytes)
     }
 }
 
-/// What a frame with so much in it takes of the file.
+/// The size in the file of a frame with this payload, including header and padding.
 pub fn frame_bytes(payload_bytes: usize) -> u64 {
     ((FRAME_HEAD_BYTES + payload_bytes) as u64).next_multiple_of(SECTOR_BYTES)
 }

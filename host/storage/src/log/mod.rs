@@ -1,18 +1,20 @@
-//! The file of the raft log. Its rows are opaque here: raft encodes them.
+//! The Raft log file (WAL). Entries are opaque bytes here: the Raft layer encodes them.
 //!
 //! ```text
-//! file:     header | segment | segment | …            a segment begins with a head of one sector
+//! file:     header | segment | segment | …            a segment starts with a one-sector header
 //! segment:  head | frame | frame | … | seal | zeros, or older frames
-//! frame:    head | records, one batch                 numbered through, over all segments
+//! frame:    head | records, one batch                 numbered consecutively across segments
 //! ```
 //!
-//! One batch is one frame, one write and one fsync: when `write` returns, everything in it is on disk, and before that
-//! none of it counts. Segments whose entries are all purged are written over again.
+//! Each batch is one frame, one write and one fsync. It is atomic, and durable when `write`
+//! returns. Segments whose entries are all purged are reused.
 //!
-//! - A seal follows the last frame once that is on disk, so that damage to the frame is not mistaken for a torn write. The seal
-//!   itself is not synced, and the next frame overwrites it.
-//! - Sectors that hold what is acknowledged are not written again before it is purged.
-//! - Whoever purges must know that the state on disk (`State::persist`) covers what is purged: nothing here can tell.
+//! Invariants:
+//! - A seal follows the last frame once that is durable, so that damage to the frame is not
+//!   mistaken for a torn write. The seal is not synced, and the next frame overwrites it.
+//! - Sectors with acknowledged data are not rewritten until that data is purged.
+//! - The caller must purge only entries that the durable state (`State::persist`) covers. The log
+//!   cannot check this.
 
 mod batch;
 mod correction;
@@ -42,26 +44,26 @@ use crate::file::forget_cached;
 use crate::{FileOpener, StorageError};
 
 pub(super) const FILE: &str = "log.wal";
-/// What the file begins with.
+/// The file's magic number.
 pub(super) const MAGIC: &[u8; 8] = layout::FILE_MAGIC;
 
-/// What the log held when it was opened.
+/// A summary of the log's content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogState {
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
     pub purged: Option<(u64, Bytes)>,
-    /// The index of the last entry; none if there is none behind the purged ones.
+    /// The index of the last entry; `None` if the log is empty or fully purged.
     pub last_index: Option<u64>,
 }
 
 impl LogState {
-    /// Whether raft has never written anything.
+    /// Whether Raft has never written anything.
     pub fn is_untouched(&self) -> bool {
         self.vote.is_none() && self.purged.is_none() && self.last_index.is_none()
     }
 
-    /// Whether it holds no more than what each member of a new cluster writes by itself.
+    /// Whether the log holds at most the bootstrap entry that each member of a new cluster writes.
     pub fn is_at_its_beginning(&self) -> bool {
         self.purged.is_none() && self.last_index.unwrap_or(0) == 0
     }
@@ -74,9 +76,9 @@ pub struct Log {
     header: FileHeader,
     segments: Segments,
     meta: Meta,
-    /// Of the last frame.
+    /// The sequence number of the last frame.
     sequence: u64,
-    /// A frame in the making, kept for its memory.
+    /// A reusable buffer for encoding frames.
     buffer: Vec<u8>,
     failure: Option<StorageError>,
     corrected_bits: usize,
@@ -88,7 +90,7 @@ struct Shared {
     index: Mutex<Index>,
 }
 
-/// Reads the log beside its writer.
+/// Reads the log concurrently with its writer.
 #[derive(Clone)]
 pub struct LogReader {
     shared: Arc<Shared>,
@@ -104,17 +106,19 @@ fn corrupt(reason: impl std::fmt::Display) -> StorageError {
 
 impl std::fmt::Display for Gap {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "entry {} follows where entry {} should be", self.index, self.expected)
+        write!(f, "found entry {} where entry {} was expected", self.index, self.expected)
     }
 }
 
 impl Log {
-    /// Opens the log in a directory, or makes a new one. Opening writes nothing but corrections of flipped bits.
+    /// Opens or creates the log in a directory. An existing log is modified only to correct flipped
+    /// bits.
     pub fn open(directory: &Path, backends: &FileOpener) -> Result<(Self, LogState), StorageError> {
         Self::open_with_segments(directory, backends, limits::LOG_SEGMENT_BYTES)
     }
 
-    /// The same, with the length that the segments of a new log have: a multiple of a sector.
+    /// Like `open`, with the segment size for a new log, which must be a multiple of the sector
+    /// size.
     pub(super) fn open_with_segments(
         directory: &Path,
         backends: &FileOpener,
@@ -127,7 +131,7 @@ impl Log {
             file.write(0, &header.encode()).map_err(failed)?;
         }
         let recovered = recovery::recover(&*file)?;
-        // What a process that was killed had written, and not yet synced, counts from now on.
+        // A killed process may have left unsynced frames, which recovery has just accepted.
         file.sync_data().map_err(failed)?;
         let log = Self {
             path,
@@ -145,7 +149,7 @@ impl Log {
         Ok((log, state))
     }
 
-    /// What it holds now.
+    /// A summary of the current content.
     pub fn state(&self) -> LogState {
         let Meta { vote, committed, purged } = self.meta.clone();
         LogState { vote, committed, purged, last_index: self.shared.index().last_index() }
@@ -165,7 +169,7 @@ impl Log {
         LogReader { shared: self.shared.clone() }
     }
 
-    /// Carries a batch out and brings it to disk. After a failure every further call fails in the same way.
+    /// Writes and syncs a batch. After a failure, all later calls fail with the same error.
     pub fn write(&mut self, batch: &LogBatch) -> Result<(), StorageError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -206,17 +210,18 @@ impl Log {
         if frame.capacity() <= limits::LOG_BUFFER_BYTES {
             self.buffer = frame;
         }
-        self.take_over(batch, &rows)
+        self.record_durable(batch, &rows)
     }
 
-    /// What a segment says first: all that must not be lost with the segments before it.
+    /// Encodes a segment's first records: the metadata that must survive the reuse of earlier
+    /// segments.
     fn encode_start(&self, frame: &mut Vec<u8>) {
         let next_index = self.shared.index().next_index();
         let start = Record::Start { next_index };
         std::iter::once(start).chain(self.meta.records()).for_each(|record| record.encode(frame));
     }
 
-    /// Goes on in another segment, one with room for a frame of so many bytes.
+    /// Switches to a segment with room for a frame of this size.
     fn begin_segment(&mut self, frame_bytes: u64) -> Result<(), StorageError> {
         let extent = match self.segments.take_free(frame_bytes) {
             Some(extent) => extent,
@@ -226,8 +231,8 @@ impl Log {
         Ok(())
     }
 
-    /// The head of a new segment is written when all of the segment is on disk: a file that is shorter than its heads
-    /// say has been cut.
+    /// Appends a segment to the file. Its header is written only after its zeros are durable, so a
+    /// file that is shorter than its headers say has been truncated.
     fn grow(&mut self, frame_bytes: u64) -> Result<Extent, StorageError> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
         let file = &self.shared.file;
@@ -244,8 +249,13 @@ impl Log {
         Ok(extent)
     }
 
-    /// Notes what is on disk now. Only from here on may segments be written over that it makes superfluous.
-    fn take_over(&mut self, batch: &LogBatch, rows: &[(u64, Row)]) -> Result<(), StorageError> {
+    /// Updates the in-memory state after a batch is durable. Only then may the segments that it
+    /// purges be reused.
+    fn record_durable(
+        &mut self,
+        batch: &LogBatch,
+        rows: &[(u64, Row)],
+    ) -> Result<(), StorageError> {
         batch.records().for_each(|record| self.meta.note(&record));
         let mut index = self.shared.index();
         if let Some(from) = batch.truncate_from {
@@ -265,7 +275,8 @@ impl Log {
     }
 }
 
-/// Puts a batch behind what is in the frame, which will be at `position`; says where its rows are then.
+/// Appends a batch to a frame that will be written at `position`. Returns the locations of its
+/// entries.
 fn encode(batch: &LogBatch, frame: &mut Vec<u8>, position: u64) -> Vec<(u64, Row)> {
     let mut rows = Vec::with_capacity(batch.entries.len());
     for record in batch.records() {
@@ -291,7 +302,7 @@ impl Shared {
 }
 
 impl LogReader {
-    /// The rows of a range of indices, until `max_bytes` are reached; at least one if the range has any.
+    /// Reads the entries of a range, up to about `max_bytes`; at least one if the range has any.
     pub fn read(
         &self,
         range: Range<u64>,
@@ -305,10 +316,12 @@ impl LogReader {
                 rows.push((index, bytes));
             } else if self.shared.index().has(index) {
                 return Err(corrupt(format!(
-                    "entry {index} is not what was written; start the member again, which corrects the log or says what to do"
+                    "entry {index} has the wrong checksum; restart the member, which corrects \
+                     the log or reports what to do"
                 )));
             } else {
-                // It was purged meanwhile, and its segment is being written over. So were those before it.
+                // The entry and its predecessors were purged concurrently, and the segment is being
+                // reused.
                 rows.clear();
             }
         }

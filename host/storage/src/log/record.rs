@@ -1,12 +1,12 @@
-//! What a frame says: a batch, as a row of records.
+//! The payload of a frame: one batch, as a sequence of records.
 
 use bytes::{Buf, BufMut};
 
-/// One record: its kind (1 byte), the length of the rest (4 bytes), the rest.
+/// One record: kind (1 byte), body length (4 bytes), body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// The first record of a segment: the index that the next entry has. Vote, committed id and purged index follow it,
-    /// so that nothing is lost with the segments before.
+    /// The first record of a segment: the index of the next entry. The vote, commit ID and purge
+    /// point follow it, so that they survive the reuse of earlier segments.
     Start {
         next_index: u64,
     },
@@ -31,7 +31,7 @@ const ENTRY: u8 = 3;
 const PURGE: u8 = 4;
 const VOTE: u8 = 5;
 const COMMITTED: u8 = 6;
-/// Of a record, before what is in it.
+/// The size of a record's kind and length.
 const HEAD_BYTES: usize = 5;
 
 impl Record<'_> {
@@ -47,7 +47,7 @@ impl Record<'_> {
         }
     }
 
-    /// What it takes in a frame.
+    /// The record's encoded size.
     pub fn bytes(&self) -> usize {
         let (_, number, bytes) = self.parts();
         HEAD_BYTES + number.map_or(0, |_| 8) + bytes.len()
@@ -100,7 +100,8 @@ impl<'a> Records<'a> {
 }
 
 impl<'a> Iterator for Records<'a> {
-    /// A record, and where in the payload its bytes begin: the row, the id. None stands for what is no record.
+    /// A record, and the payload offset of its trailing bytes (the entry or log ID). `None` for a
+    /// malformed record.
     type Item = Option<(usize, Record<'a>)>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -1,8 +1,9 @@
-//! Reading the file of the log when it is opened.
+//! Recovers the log from its file when it is opened.
 //!
-//! A power cut can leave the last frame torn: it was never acknowledged, and is dropped with a warning. Anything else that is
-//! not whole is damage: a frame that is followed by a newer one or by a seal, a frame of one sector, which cannot tear, an entry
-//! that is missing and was not purged. One flipped bit is corrected (`correction`); other damage is refused.
+//! A power loss can tear the last frame. That frame was never acknowledged, and is dropped with a
+//! warning. Any other defect is damage: an invalid frame that a newer frame or a seal follows, an
+//! invalid one-sector frame (which cannot tear), or a missing entry that was not purged. A single
+//! flipped bit is corrected (`correction`); other damage is an error.
 
 use std::collections::VecDeque;
 
@@ -17,24 +18,24 @@ use super::segments::{Segment, Segments};
 use super::{FILE, corrupt, failed};
 use crate::StorageError;
 
-/// What the file held.
+/// The result of recovery.
 pub struct Recovered {
     pub header: FileHeader,
     pub segments: Segments,
     pub index: Index,
     pub meta: Meta,
-    /// Of the last frame; 0 if there is none.
+    /// The sequence number of the last frame; 0 if there is none.
     pub sequence: u64,
     pub corrected_bits: usize,
 }
 
-/// A segment with at least one whole frame.
+/// A segment with at least one valid frame.
 #[derive(Debug, Clone, Copy)]
-struct Found {
+struct ScannedSegment {
     extent: Extent,
     first_sequence: u64,
     last_sequence: u64,
-    /// Behind its last whole frame.
+    /// The offset after its last valid frame.
     end: u64,
 }
 
@@ -48,7 +49,7 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     let (extents, end) = segments_of(file, &header, length)?;
     let mut found = Vec::new();
     for extent in &extents {
-        found.extend(look_into(file, &header, *extent)?);
+        found.extend(scan_segment(file, &header, *extent)?);
     }
     let chain = chain_of(found);
     let sequence = chain.last().map_or(0, |last| last.last_sequence);
@@ -64,8 +65,8 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
         tracing::warn!(
             offset,
             last_index = replay.index.last_index(),
-            "{FILE} ends with a torn frame, which is dropped; after a power cut or a crash this is normal, and loses nothing \
-             that was acknowledged; otherwise check the disk"
+            "{FILE} ends with a torn frame, which is dropped; this is normal after a power loss \
+             or a crash, and loses no acknowledged data; otherwise check the disk"
         );
     }
     let corrected_bits = corrected.write()?;
@@ -78,7 +79,7 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     Ok(Recovered { header, segments, index, meta, sequence, corrected_bits })
 }
 
-/// The segments that the file is made of, and where the last one ends. What is behind it was never used.
+/// Returns the file's segments, and the end of the last one. Anything after that was never used.
 fn segments_of(
     file: &mut Corrected<'_>,
     header: &FileHeader,
@@ -91,7 +92,7 @@ fn segments_of(
         file.head(offset, &mut sector, |bytes| header.decode_segment(bytes, offset).is_some());
         let Some(extent) = header.decode_segment(&sector, offset) else { break };
         if extent.bytes > length - offset {
-            return Err(corrupt(format!("its segment at byte {offset} is cut short")));
+            return Err(corrupt(format!("its segment at byte {offset} is truncated")));
         }
         offset = extent.end();
         extents.push(extent);
@@ -99,15 +100,16 @@ fn segments_of(
     Ok((extents, offset))
 }
 
-/// Follows a segment's frames as far as they are whole and in sequence; none if not even the first one is.
-fn look_into(
+/// Scans a segment's frames while they are valid and in sequence. Returns `None` if the first one
+/// is invalid.
+fn scan_segment(
     file: &mut Corrected<'_>,
     header: &FileHeader,
     extent: Extent,
-) -> Result<Option<Found>, StorageError> {
+) -> Result<Option<ScannedSegment>, StorageError> {
     let mut bytes = file.read(extent.offset, extent.bytes)?;
     let mut at = SECTOR_BYTES;
-    let mut found: Option<Found> = None;
+    let mut found: Option<ScannedSegment> = None;
     while let Some(rest) = bytes.get_mut(at as usize..) {
         let sequence = found.map(|found| found.last_sequence + 1);
         let Some((head, _)) = header.whole_frame(rest) else {
@@ -122,21 +124,21 @@ fn look_into(
         at += head.frame_bytes();
         let first_sequence = found.map_or(head.sequence, |found| found.first_sequence);
         let end = extent.offset + at;
-        found = Some(Found { extent, first_sequence, last_sequence: head.sequence, end });
+        found = Some(ScannedSegment { extent, first_sequence, last_sequence: head.sequence, end });
     }
     Ok(found)
 }
 
-/// The newest segments that follow each other without a gap. Older ones hold nothing that is needed, or the replay
-/// misses it.
-fn chain_of(mut found: Vec<Found>) -> Vec<Found> {
+/// Returns the newest segments with consecutive frames. If an older segment held a needed entry,
+/// the replay reports it as missing.
+fn chain_of(mut found: Vec<ScannedSegment>) -> Vec<ScannedSegment> {
     found.sort_by_key(|segment| segment.first_sequence);
-    let follows = |pair: &[Found]| pair[0].last_sequence + 1 == pair[1].first_sequence;
+    let follows = |pair: &[ScannedSegment]| pair[0].last_sequence + 1 == pair[1].first_sequence;
     let begin = found.windows(2).rposition(|pair| !follows(pair)).map_or(0, |before| before + 1);
     found.split_off(begin)
 }
 
-/// Says the records of all segments again.
+/// Replays the records of all live segments.
 #[derive(Default)]
 struct Replay {
     live: VecDeque<Segment>,
@@ -149,7 +151,7 @@ impl Replay {
         &mut self,
         file: &Corrected<'_>,
         header: &FileHeader,
-        found: &Found,
+        found: &ScannedSegment,
     ) -> Result<(), StorageError> {
         let bytes = file.read(found.extent.offset, found.end - found.extent.offset)?;
         let is_first = self.live.is_empty();
@@ -159,9 +161,8 @@ impl Replay {
         {
             let offset = found.extent.offset + (at + FRAME_HEAD_BYTES) as u64;
             for record in Records::of(payload) {
-                let (row_at, record) = record.ok_or_else(|| {
-                    corrupt(format!("its frame {} makes no sense", head.sequence))
-                })?;
+                let (row_at, record) = record
+                    .ok_or_else(|| corrupt(format!("its frame {} is malformed", head.sequence)))?;
                 self.record(&record, offset + row_at as u64, is_first && head.sequence > 1)?;
             }
             at += head.frame_bytes() as usize;
@@ -195,16 +196,16 @@ impl Replay {
     }
 }
 
-/// Where the frame that would follow the chain is, if there is a part of it.
+/// Returns the offset of a partial frame after the chain, if there is one.
 ///
 /// # Errors
-/// That frame is damaged, not torn. A frame or a seal is written when the frames before it are on disk: one that is newer
-/// shows that a whole frame has been lost.
+/// The frame is damaged rather than torn. A frame or seal is written only after all earlier frames
+/// are durable, so a newer one proves that a complete frame was lost.
 fn find_torn_frame(
     file: &Corrected<'_>,
     header: &FileHeader,
     extents: &[Extent],
-    chain: &[Found],
+    chain: &[ScannedSegment],
     (end, length): (u64, u64),
 ) -> Result<Option<u64>, StorageError> {
     let mut found = None;
@@ -220,7 +221,8 @@ fn find_torn_frame(
             let Some(head) = header.decode_frame(sector) else { continue };
             let at = from + number as u64 * SECTOR_BYTES;
             if head.sequence == torn && !sector.starts_with(&header.encode_seal(torn)) {
-                // A whole one is in a new segment whose head did not reach the disk.
+                // A valid one-sector frame can be in a new segment whose header did not reach the
+                // disk.
                 if head.frame_bytes() == SECTOR_BYTES && header.whole_frame(sector).is_none() {
                     return Err(corrupt(format!(
                         "frame {torn}, at byte {at}, has the wrong checksum"
@@ -230,7 +232,7 @@ fn find_torn_frame(
             } else if head.sequence > torn {
                 let newer = head.sequence;
                 return Err(corrupt(format!(
-                    "frame {torn} is damaged or lost, but frame {newer} is there, at byte {at}"
+                    "frame {torn} is damaged or lost, but frame {newer} exists at byte {at}"
                 )));
             }
         }

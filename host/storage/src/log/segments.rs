@@ -1,8 +1,8 @@
-//! Which parts of the file hold the log, and which are free to be written over.
+//! Tracks which segments of the log file are live and which can be reused.
 //!
-//! A segment that holds nothing needed is free only when the frame that says so is on disk. The file grows by whole
-//! segments of zeros and is seldom cut: writing over what is there already costs one flush of the disk, where growing
-//! costs the file system's journal as well.
+//! A segment becomes free only when the frame that purges it is durable. The file grows by whole
+//! segments of zeros and is rarely truncated: overwriting costs one disk flush, while growing also
+//! costs a file system journal commit.
 
 use std::collections::VecDeque;
 
@@ -14,13 +14,13 @@ use super::layout::{Extent, FILE_HEADER_BYTES, SECTOR_BYTES};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Segment {
     pub extent: Extent,
-    /// The highest index of the entries that were ever in it.
+    /// The highest entry index ever written to it.
     pub last_index: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Segments {
-    /// In the order of their frames; the last one is being written.
+    /// In frame order. The last one is being written.
     live: VecDeque<Segment>,
     free: Vec<Extent>,
     /// Where the last segment of the file ends.
@@ -39,12 +39,13 @@ impl Segments {
         self.position
     }
 
-    /// Whether the segment that is being written has room for so much.
+    /// Whether the current segment has room for a frame of this size.
     pub fn has_room(&self, frame_bytes: u64) -> bool {
         self.live.back().is_some_and(|segment| self.position + frame_bytes <= segment.extent.end())
     }
 
-    /// The first free part of the file for a segment with so much in it; none if the file has to grow for it.
+    /// Takes the first free segment that fits a frame of this size. Returns `None` if the file must
+    /// grow.
     pub fn take_free(&mut self, frame_bytes: u64) -> Option<Extent> {
         let needed = SECTOR_BYTES + frame_bytes;
         let fits = self.free.iter().enumerate().filter(|(_, extent)| extent.bytes >= needed);
@@ -52,24 +53,24 @@ impl Segments {
         Some(self.free.swap_remove(first))
     }
 
-    /// The part behind the end of the file for a segment with so much in it.
+    /// The extent at the end of the file for a new segment that fits a frame of this size.
     pub fn behind_end(&self, segment_bytes: u64, frame_bytes: u64) -> Extent {
         let bytes = (SECTOR_BYTES + frame_bytes).next_multiple_of(segment_bytes);
         Extent { offset: self.end, bytes }
     }
 
-    /// The file has grown by this.
+    /// Records that the file grew by this extent.
     pub fn grew(&mut self, extent: Extent) {
         self.end = extent.end();
     }
 
-    /// From now on this segment is written.
+    /// Makes this the current segment.
     pub fn begin(&mut self, extent: Extent) {
         self.position = extent.offset + SECTOR_BYTES;
         self.live.push_back(Segment { extent, last_index: None });
     }
 
-    /// A frame was written; `last_index` is the highest of its entries.
+    /// Records a written frame. `last_index` is its highest entry index.
     pub fn wrote(&mut self, frame_bytes: u64, last_index: Option<u64>) {
         self.position += frame_bytes;
         if let Some(segment) = self.live.back_mut() {
@@ -77,7 +78,7 @@ impl Segments {
         }
     }
 
-    /// Frees what holds only entries up to this index. It must be on disk that they are purged.
+    /// Frees the segments that hold only entries up to `purged`. The purge must be durable.
     pub fn release(&mut self, purged: Option<u64>) {
         while self.live.len() > 1
             && let Some(first) = self.live.pop_front_if(|first| first.last_index <= purged)
@@ -86,7 +87,8 @@ impl Segments {
         }
     }
 
-    /// Where the file should end now, if there is so much free at its end that it should be cut.
+    /// Drops excess free segments at the end of the file. Returns the length to truncate the file
+    /// to, if it shrinks.
     pub fn cut(&mut self) -> Option<u64> {
         let before = self.end;
         while self.free.len() > limits::LOG_FREE_SEGMENTS

@@ -12,7 +12,8 @@ pub const HEADER_BYTES: usize = 320;
 
 const MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
 const VERSION: u8 = 3;
-/// Flags in the byte after the magic number: which commit slot is the primary, and whether a two-phase commit made it so.
+/// Flags in the byte after the magic number: which commit slot is primary, and whether it was
+/// written by a two-phase commit.
 const SECOND_SLOT_IS_PRIMARY: u8 = 1;
 const TWO_PHASE_COMMIT: u8 = 4;
 const SLOT_BYTES: usize = 128;
@@ -22,19 +23,19 @@ const MAX_ORDER: u64 = 20;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
-/// What must be known about a B-tree to parse its pages.
+/// The properties of a B-tree that are needed to parse its pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tree {
     /// Its values are table definitions, each of which refers to the root of another tree.
     pub is_directory: bool,
-    /// The length of every key, if all have the same.
+    /// The key length, if it is fixed.
     key_bytes: Option<u8>,
     value_bytes: Option<u8>,
 }
 
 const DIRECTORY: Tree = Tree { is_directory: true, key_bytes: None, value_bytes: None };
 
-/// What a parent says about a page.
+/// A parent's reference to a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageRef {
     pub offset: u64,
@@ -54,13 +55,13 @@ impl PageRef {
         Some(Self { offset, bytes: PAGE_BYTES << order, checksum, tree })
     }
 
-    /// A tree's root as it is stored: page number, checksum, number of rows.
+    /// Parses a stored tree root: page number, checksum, row count.
     fn root(bytes: &[u8], at: usize, tree: Tree) -> Option<Self> {
         Self::new(u64_at(bytes, at)?, u64_at(bytes, at + 8)?, tree)
     }
 }
 
-/// A durable commit: the directory of our tables, and that of redb's own.
+/// A durable commit: the roots of the user table directory and of redb's system table directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Commit {
     pub id: u64,
@@ -69,10 +70,10 @@ pub struct Commit {
 }
 
 impl Commit {
-    /// The commit that redb takes from this header when it opens the file.
+    /// The commit that redb selects from this header when it opens the file.
     ///
     /// # Errors
-    /// What is wrong with the header.
+    /// Describes what is invalid.
     pub fn of_header(header: &[u8]) -> Result<Self, &'static str> {
         if header.len() < HEADER_BYTES || !header.starts_with(MAGIC) {
             return Err("it does not begin with a redb header");
@@ -107,12 +108,13 @@ impl Commit {
 
 /// A page that another page refers to.
 pub struct Child<'a> {
-    /// In a branch: no key in the child is greater; none for the last child. In a directory's leaf: the table's name.
+    /// In a branch: the upper bound of the child's keys, or `None` for the last child. In a
+    /// directory leaf: the table's name.
     pub key: Option<&'a [u8]>,
     pub page: PageRef,
 }
 
-/// The children of a page; none if the page does not have this checksum.
+/// Verifies a page and returns its children. Returns `None` if the checksum does not match.
 pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> {
     let count = usize::from(u16::from_le_bytes(*page.get(2..)?.first_chunk()?));
     let is_intact = |end: usize| page.get(..end).is_some_and(|it| xxh3_128(it) as u64 == checksum);
@@ -161,7 +163,7 @@ fn root_of(definition: &[u8]) -> Option<Option<PageRef>> {
     }
 }
 
-/// The size of the table of end offsets, which only fields of varying length have.
+/// The size of the table of end offsets, which only variable-length fields have.
 fn table(width: Option<u8>, count: usize) -> usize {
     if width.is_some() { 0 } else { 4 * count }
 }
@@ -170,9 +172,9 @@ fn table(width: Option<u8>, count: usize) -> usize {
 struct Fields<'a> {
     page: &'a [u8],
     width: Option<u8>,
-    /// Where the table of end offsets is.
+    /// The offset of the table of end offsets.
     ends: usize,
-    /// Where the first field is.
+    /// The offset of the first field.
     start: usize,
 }
 

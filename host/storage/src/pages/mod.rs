@@ -26,7 +26,7 @@ use crate::write_behind::OrderedFile;
 /// Called once, on the thread that finds the damage. It must be short, and must not use the file.
 pub type DamageListener = Arc<dyn Fn(&StorageError) + Send + Sync>;
 
-/// The backend that redb is given. Clones are the same file.
+/// The verifying backend that redb uses. Clones refer to the same file.
 #[derive(Clone)]
 pub struct VerifiedFile(Arc<Inner>);
 
@@ -35,9 +35,10 @@ struct Inner {
     file: OrderedFile,
     /// Pages that this process did not write are all before this offset.
     length_at_open: u64,
-    /// By the offset of a page, in units of `PAGE_BYTES`.
+    /// Indexed by page offset, in units of `PAGE_BYTES`.
     expected: Mutex<Vec<Expected>>,
-    /// What the header says. It changes before any page of the commit before can be overwritten.
+    /// The commit in the header. It changes before any page of the previous commit can be
+    /// overwritten.
     commit: Mutex<Commit>,
     damage: OnceLock<StorageError>,
     listener: Mutex<Option<DamageListener>>,
@@ -47,14 +48,14 @@ struct Inner {
 enum Expected {
     /// No verified page refers to this offset.
     Nothing,
-    /// XXH3-64 of all that this process wrote there.
+    /// The XXH3-64 of the page that this process wrote.
     Written(u64),
     /// The checksum in its parent.
     Referenced(u64, Tree),
 }
 
 impl VerifiedFile {
-    /// Reads the header, unless the file is new. `name` is what errors call the file.
+    /// Reads the header, unless the file is new. `name` identifies the file in errors.
     pub fn open(name: &str, file: OrderedFile) -> Result<Self, StorageError> {
         let failed = |error| match is_unreadable(&error) {
             true => StorageError::corrupt(name, error),
@@ -80,7 +81,7 @@ impl VerifiedFile {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// The file itself.
+    /// The underlying file, without verification.
     pub fn ordered(&self) -> &OrderedFile {
         &self.0.file
     }
@@ -90,7 +91,8 @@ impl VerifiedFile {
         self.0.damage.get()
     }
 
-    /// The damage in place of an error that it has caused: after one failed read redb fails all others with "previous I/O error".
+    /// Replaces a follow-up error with the damage that caused it: after one failed read, redb fails
+    /// all others with "previous I/O error".
     pub fn explain(&self, error: StorageError) -> StorageError {
         match (&error, self.damage()) {
             (StorageError::Io { .. } | StorageError::Corrupt { .. }, Some(damage)) => {
@@ -123,7 +125,7 @@ impl VerifiedFile {
 }
 
 impl Inner {
-    /// Notes what a verified parent says about its children.
+    /// Records the checksums that a verified parent holds for its children.
     fn expect(&self, pages: impl Iterator<Item = PageRef>) {
         let mut expected = lock(&self.expected);
         for page in pages.filter(|page| page.offset < self.length_at_open) {
@@ -164,7 +166,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 const WRONG_CHECKSUM: &str = "has the wrong checksum";
 
-/// Whether the data is lost, as in a bad sector or a truncated file. Other errors say nothing about the data.
+/// Whether the error means lost data, such as a bad sector or a truncated file.
 fn is_unreadable(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
         || error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())

@@ -1,10 +1,13 @@
-//! The scrub: verifies every page of the state's last durable commit, in small steps, to find damage that nobody reads.
+//! The scrub: verifies every page of the last durable commit in small steps, to find damage in
+//! pages that are not being read.
 //!
-//! It reads the file itself, past redb's cache, and asks the kernel to drop each page from its cache first. It holds no
-//! transaction, so it never delays the reuse of a page. redb does not overwrite a page of the last durable commit before the
-//! next one is in the header; so a mismatch is damage if the header is unchanged, and is otherwise retried in the next step.
+//! It reads the file directly, bypassing redb's cache, and first drops each page from the kernel's
+//! cache. It holds no transaction, so it never delays page reuse. redb does not overwrite a page of
+//! the last durable commit until the next commit is in the header. A mismatch is therefore damage
+//! if the header is unchanged, and is otherwise retried in the next step.
 //!
-//! The position is a table and a key, not a page: it stays valid across commits, defragmentations and snapshots.
+//! The position is a table and a key rather than a page, so it stays valid across commits,
+//! defragmentations and snapshots.
 
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -18,18 +21,18 @@ use super::{VerifiedFile, WRONG_CHECKSUM, is_unreadable};
 use crate::state_file::FILE;
 use crate::{StorageError, Views};
 
-/// A pass over the state, and how far it has come.
+/// A resumable scrub of the state file.
 pub struct Scrub {
     path: PathBuf,
     views: Views,
     position: Position,
 }
 
-/// What a step did.
+/// The result of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scrubbed {
     pub bytes: u64,
-    /// The next step begins another pass.
+    /// Whether the pass is complete. The next step starts a new one.
     pub ends_pass: bool,
 }
 
@@ -37,7 +40,7 @@ pub struct Scrubbed {
 struct Position {
     /// Whether redb's own tables are done. They are small, and are verified in one step.
     is_past_system: bool,
-    /// Tables with a lesser name are done.
+    /// Tables whose names sort before this one are done.
     table: Vec<u8>,
     /// The rows of that table are done through this key.
     through: Option<Vec<u8>>,
@@ -51,21 +54,21 @@ enum Stop {
 }
 
 impl Scrub {
-    /// For the state in this directory.
+    /// Creates a scrub for the state in this directory.
     pub fn new(directory: &Path, views: Views) -> Self {
         Self { path: directory.join(FILE), views, position: Position::default() }
     }
 
-    /// Verifies about `budget_bytes` of rows, and the pages above them. It waits for the disk.
+    /// Verifies about `budget_bytes` of leaves, and the branches above them. Blocks on disk reads.
     ///
     /// # Errors
-    /// Damage, which has been reported to the state's listener too, or a failure of the disk.
+    /// Damage, which is also reported to the state's listener, or an I/O error.
     pub fn step(&mut self, budget_bytes: u64) -> Result<Scrubbed, StorageError> {
         let file = self.views.latest().stored.file.clone();
         let commit = file.commit();
         let mut walk = Walk {
             file: &file,
-            // Only for advice to the kernel. A state in memory has no such file.
+            // Used only for `fadvise`. An in-memory state has no file.
             cached: File::open(&self.path).ok(),
             position: &mut self.position,
             budget_bytes,
@@ -93,7 +96,7 @@ struct Walk<'a> {
     file: &'a VerifiedFile,
     cached: Option<File>,
     position: &'a mut Position,
-    /// What is left for leaves. Branches do not count, so every step makes progress.
+    /// The remaining budget for leaves. Branches do not count, so every step makes progress.
     budget_bytes: u64,
     bytes: u64,
 }
@@ -130,7 +133,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The keys of all our tables are ordered as bytes.
+    /// Verifies a table's pages. All user tables order their keys as bytes.
     fn rows(&mut self, page: PageRef) -> Result<(), Stop> {
         let children = self.read(page)?;
         if children.is_empty() {

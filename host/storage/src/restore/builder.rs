@@ -1,9 +1,10 @@
-//! A data directory whose state does not come from a log: made from rows that are handed in, when a backup is restored.
+//! Builds the files of a restored member from the rows of a backup.
 //!
-//! The rows go to a file as snapshots are (`snapshot`), and the member makes its state of that when the directory is opened
-//! first. So whoever restores waits for rows that are checked and on disk, and not for a database in which they are found.
+//! The rows are written in the snapshot format, and converted to a state file when the directory is
+//! first opened. A restore therefore waits only until the rows are validated and durable, not for a
+//! B-tree to be built.
 //!
-//! The directory gets its name when the file and the log are on disk (`DataDir::create`).
+//! The directory is renamed into place once the rows and the log are durable (`DataDir::create`).
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -18,25 +19,25 @@ use crate::state_file::{FILE, fill, open_database, remove_if_there, sync_directo
 use crate::tables::{TableId, TableSpec};
 use crate::{AppliedState, Log, LogBatch, StorageError, catalog, files, unsynced_files};
 
-/// What the state is made of when the directory is opened; there no longer than that takes.
+/// The restored rows. The file is removed once the state has been built from it.
 pub(crate) const RESTORED: &str = "state.restored";
 
-/// The rows and the log of a new directory while they are written.
+/// Writes the rows and the log of a new data directory.
 pub struct RestoreBuilder {
     directory: PathBuf,
     log: Log,
-    /// Its revision and its digest are known at the end only.
+    /// The revision and the digest are filled in by `finish`.
     mark: AppliedState,
     tables: Vec<TableSpec>,
     rows: u64,
     last_table: TableId,
     portion: Portion,
-    /// None after a failure.
+    /// `None` after a failure.
     writer: Option<RowWriter>,
 }
 
 impl RestoreBuilder {
-    /// `mark` is where the state will stand, but for its revision and its digest; `tables` are the durable ones.
+    /// `applied_state` lacks only the revision and the digest; `tables` are the durable tables.
     pub(crate) fn create(
         directory: &Path,
         mark: AppliedState,
@@ -50,31 +51,34 @@ impl RestoreBuilder {
         Ok(Self { directory, log, mark, tables, rows: 0, last_table: 0, portion, writer })
     }
 
-    /// Makes this component the machine that the new cluster's log begins with.
+    /// Stores the new cluster's initial state machine.
     pub fn keep_first_machine(&self, component: &[u8]) -> Result<(), DataDirError> {
         data_dir::keep_first_machine(&self.directory, component)
     }
 
-    /// Adds a row. It comes after those that are there: tables and keys ascend.
+    /// Appends a row. Rows must ascend by table and key.
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let longest = key.len().max(value.len());
         if longest > limits::SNAPSHOT_FIELD_BYTES {
             let most = limits::SNAPSHOT_FIELD_BYTES;
-            let reason = format!("a key or a value has {longest} bytes, {most} at most are stored");
+            let reason = format!("a key or value has {longest} bytes, but the limit is {most}");
             return Err(StorageError::io(RESTORED, reason));
         }
         if table < std::mem::replace(&mut self.last_table, table) {
-            return Err(StorageError::io(RESTORED, format!("rows of table {table} come too late")));
+            return Err(StorageError::io(
+                RESTORED,
+                format!("rows of table {table} are out of order"),
+            ));
         }
         self.portion.push(table, key, value);
         self.rows += 1;
         match self.portion.bytes().len() < limits::SNAPSHOT_PORTION_BYTES {
             true => Ok(()),
-            false => self.end_portion(),
+            false => self.flush_chunk(),
         }
     }
 
-    fn end_portion(&mut self) -> Result<(), StorageError> {
+    fn flush_chunk(&mut self) -> Result<(), StorageError> {
         let portion = std::mem::take(&mut self.portion);
         match self.writer.as_ref().and_then(|writer| writer.write(portion)) {
             Some(emptied) => self.portion = emptied,
@@ -83,16 +87,16 @@ impl RestoreBuilder {
         Ok(())
     }
 
-    /// Waits for the rows, or says why they could not be written.
+    /// Waits until all rows are written, or returns the write error.
     fn written(&mut self) -> Result<RestoredFile, StorageError> {
-        let failed_before = || StorageError::io(RESTORED, "writing has failed before");
+        let failed_before = || StorageError::io(RESTORED, "an earlier write failed");
         self.writer.take().ok_or_else(failed_before)?.finish()
     }
 
-    /// Brings the rows to disk, and the log. The digest of the state is that of its rows: members that are to be one cluster
-    /// must have the same.
+    /// Syncs the rows and writes the log. The state digest is the hash of the rows, so all members
+    /// of a cluster must be restored from the same rows.
     pub fn finish(mut self, revision: u64, log: &LogBatch) -> Result<(), StorageError> {
-        self.end_portion()?;
+        self.flush_chunk()?;
         let (file, rows) = (self.written()?, self.rows);
         file.finish(|sum| {
             let mark = AppliedState { revision, digest: sum.digest128(), ..self.mark };
@@ -104,7 +108,7 @@ impl RestoreBuilder {
     }
 }
 
-/// Makes the state of a member whose directory was restored, if it has none yet. A failure leaves nothing of it.
+/// Builds the state of a restored member, if it has none yet. A failure leaves no partial state.
 pub(crate) fn make_state(member: &Path) -> Result<(), StorageError> {
     let (restored, state) = (member.join(RESTORED), member.join(FILE));
     if !restored.exists() || state.exists() {
@@ -128,20 +132,20 @@ fn fill_from(restored: &Path, fresh: &Path) -> Result<(), StorageError> {
     remove_if_there(fresh)?;
     let database = open_database(fresh, &unsynced_files(), limits::DEFRAGMENT_CACHE_BYTES)?;
     let file = File::open(fresh).map_err(|error| StorageError::path(fresh, error))?;
-    // A backup may hold tables that the first machine lacks: unless the file records them, a snapshot or a defragmentation
-    // could leave them out.
+    // A backup may hold tables that the initial state machine lacks. Record them, or a snapshot or
+    // a defragmentation could omit them.
     fill(&database, &mut reader, (&tables, true))?;
     drop(database);
     file.sync_all().map_err(|error| StorageError::path(fresh, error))
 }
 
-/// Removes what the state was made of. To be called when that has been looked at.
+/// Removes the restored rows. Call it after checking the state file.
 pub(crate) fn forget(member: &Path) -> Result<(), StorageError> {
     let restored = member.join(RESTORED);
     if !restored.exists() {
         return Ok(());
     }
-    // Not before the state's name is on disk.
+    // The rename of the state file must be durable first.
     sync_directory(&restored).map_err(|error| StorageError::path(member, error))?;
     remove_if_there(&restored)
 }

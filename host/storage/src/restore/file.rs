@@ -1,8 +1,9 @@
-//! The file that a restored member begins with, while it is written.
+//! Writes the restored rows to `state.restored`.
 //!
-//! Whoever hands rows in checks them, which takes as long as writing them does: so a thread writes, a portion behind him.
-//! Another one gives the disk its work meanwhile. The kernel would begin when all is there, and whoever restores would watch
-//! it. No row waits for the disk, for until the directory gets its name nothing has to be there.
+//! Validating rows takes about as long as writing them, so a thread writes one chunk while the
+//! caller fills the next. A second thread syncs continuously; otherwise the kernel would start
+//! writeback only at the end. No row waits for an fsync, because nothing has to be durable until
+//! the directory is renamed.
 
 use std::fs::File;
 use std::io;
@@ -26,24 +27,24 @@ fn failed(error: io::Error) -> StorageError {
 /// The thread that writes rows.
 pub struct RowWriter {
     filled: SyncSender<Portion>,
-    /// What was written comes back, to be filled again.
+    /// Written chunks are returned for reuse.
     emptied: Receiver<Portion>,
     thread: JoinHandle<Result<RestoredFile, StorageError>>,
 }
 
 impl RowWriter {
-    /// Writes to a new file, whose first `head_bytes` are left out.
+    /// Creates the file, and reserves `head_bytes` for the header.
     pub fn start(path: &Path, head_bytes: u64) -> Result<Self, StorageError> {
         let mut file = RestoredFile::create(path, head_bytes)?;
         let (filled, portions) = sync_channel::<Portion>(1);
         let (written, emptied) = sync_channel(2);
-        // There is always one to be filled while the other one is written.
+        // Double buffering: one chunk is filled while the other is written.
         let _ = written.send(Portion::default());
         let write = move || {
             for mut portion in portions {
                 file.append_rows(&portion)?;
                 portion.clear();
-                // Nobody fills it again after the last one.
+                // The last chunk is not reused.
                 let _ = written.send(portion);
             }
             Ok(file)
@@ -52,7 +53,8 @@ impl RowWriter {
         Ok(Self { filled, emptied, thread })
     }
 
-    /// Takes rows, and gives an empty portion for those that follow; none if writing has failed, which `finish` tells of.
+    /// Queues a chunk, and returns an empty one. Returns `None` after a write error, which `finish`
+    /// reports.
     pub fn write(&self, portion: Portion) -> Option<Portion> {
         self.filled.send(portion).ok()?;
         self.emptied.recv().ok()
@@ -61,12 +63,12 @@ impl RowWriter {
     /// Waits until all rows are written.
     pub fn finish(self) -> Result<RestoredFile, StorageError> {
         drop(self.filled);
-        let ended = || failed(io::Error::other("the thread that writes rows has ended"));
+        let ended = || failed(io::Error::other("the row writer thread panicked"));
         self.thread.join().unwrap_or_else(|_| Err(ended()))
     }
 }
 
-/// The file, and the sum of its rows.
+/// The file, and the running hash of its rows.
 pub struct RestoredFile {
     file: File,
     /// Where the next bytes go.
@@ -87,31 +89,32 @@ impl RestoredFile {
     fn append_rows(&mut self, portion: &Portion) -> Result<(), StorageError> {
         self.sum.update(portion.bytes());
         self.append(portion.bytes())?;
-        self.write_back.go_on();
+        self.write_back.request_sync();
         Ok(())
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        for piece in bytes.chunks(limits::FILE_WRITE_BYTES) {
-            self.file.write_all_at(piece, self.end).map_err(failed)?;
-            self.end += piece.len() as u64;
+        for part in bytes.chunks(limits::FILE_WRITE_BYTES) {
+            self.file.write_all_at(part, self.end).map_err(failed)?;
+            self.end += part.len() as u64;
         }
         Ok(())
     }
 
-    /// Brings the file to disk with what stands before and behind its rows, which `around` makes of their sum.
+    /// Writes the header and trailer, which `framing` builds from the rows' hash, and syncs the
+    /// file.
     pub fn finish(
         mut self,
-        around: impl FnOnce(Xxh3) -> (Vec<u8>, Vec<u8>),
+        framing: impl FnOnce(Xxh3) -> (Vec<u8>, Vec<u8>),
     ) -> Result<(), StorageError> {
-        let (head, end) = around(std::mem::take(&mut self.sum));
+        let (head, end) = framing(std::mem::take(&mut self.sum));
         self.append(&end)?;
         self.file.write_all_at(&head, 0).map_err(failed)?;
         self.write_back.finish()
     }
 }
 
-/// The thread that has the disk work on what the file has already.
+/// A thread that syncs the data written so far.
 struct WriteBack {
     more: SyncSender<()>,
     thread: JoinHandle<io::Result<File>>,
@@ -122,7 +125,8 @@ impl WriteBack {
         let (more, portions) = sync_channel(1);
         let sync = move || {
             for () in portions {
-                // An error is told once: whoever synced again would hear that all is well.
+                // Stop at the first error: the kernel reports it once, and the next fsync would
+                // succeed.
                 file.sync_data()?;
             }
             Ok(file)
@@ -131,17 +135,16 @@ impl WriteBack {
         Ok(Self { more, thread })
     }
 
-    /// If the disk is still busy with earlier portions, it is told of the next.
-    fn go_on(&self) {
+    /// Requests a sync, unless one is already queued.
+    fn request_sync(&self) {
         let _ = self.more.try_send(());
     }
 
-    /// Waits until everything is on disk. To be called when all has been written.
+    /// Waits until the file is durable. Call it after the last write.
     fn finish(self) -> Result<(), StorageError> {
         drop(self.more);
         let ended = self.thread.join();
-        let ended =
-            ended.map_err(|_| failed(io::Error::other("the thread that syncs has ended")))?;
+        let ended = ended.map_err(|_| failed(io::Error::other("the sync thread panicked")))?;
         ended.and_then(|file| file.sync_all()).map_err(failed)
     }
 }

@@ -1,7 +1,8 @@
-//! Makes the data directories of a new cluster's members, with a state that comes from elsewhere.
+//! Restore: creates the data directories of a new cluster's members from a backup.
 //!
-//! The rows are read once, and the others copy what the first one has. Who makes its members one by one must give each the
-//! same rows: their digests are equal then, and the members find out when they are not.
+//! The rows are read once, and the other members copy the first member's file. Members that are
+//! restored separately must get the same rows; otherwise their digests differ, which the members
+//! detect.
 
 pub(crate) mod builder;
 pub(crate) mod file;
@@ -13,22 +14,23 @@ use instar_config::InitialCluster;
 
 use crate::{AppliedState, DataDir, DataDirError, Identity, RestoreBuilder, TableSpec};
 
-/// Whose data directory is to be made.
+/// A member whose data directory is to be created.
 #[derive(Debug, Clone, Copy)]
 pub struct NewMember<'a> {
     pub data_dir: &'a Path,
     pub member_id: u64,
 }
 
-/// Where the rows come from. It hands them over, and says which revision the machine will have with them.
+/// The source of the rows. It writes them to the builder, and returns the resulting revision.
 pub type Source<'a> =
     &'a mut dyn FnMut(&mut RestoreBuilder) -> Result<u64, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Makes the data directories of members of one cluster, each as a whole or not at all. The rows that come are of `tables`,
-/// and ascend with them. The log and replicated time continue from `index` and `time_ms`.
+/// Creates the data directories of members of one cluster, each atomically. The rows must belong to
+/// `tables`, and ascend by table and key. The log and replicated time continue from `index` and
+/// `time_ms`.
 ///
 /// # Errors
-/// Says why.
+/// The source fails, a directory already has a member, or a write fails.
 pub fn restore(
     cluster: &InitialCluster,
     members: &[NewMember<'_>],
@@ -37,20 +39,20 @@ pub fn restore(
     source: Source<'_>,
 ) -> Result<(), DataDirError> {
     let Some((first, others)) = members.split_first() else { return Ok(()) };
-    let begun = initial_log::initial_log(cluster, index);
+    let initial = initial_log::initial_log(cluster, index);
     let identity = |member: &NewMember<'_>| Identity {
         cluster_id: cluster.cluster_id,
         member_id: member.member_id,
         incarnation: rand::random(),
     };
-    let (applied, membership) = (Some(begun.applied), begun.membership);
+    let (applied, membership) = (Some(initial.applied), initial.membership);
     let mark = AppliedState { applied, membership, time_ms, ..AppliedState::default() };
-    DataDir::create(first.data_dir, &identity(first), (mark, tables), |mut restoration| {
-        let revision = source(&mut restoration).map_err(DataDirError::Source)?;
-        Ok(restoration.finish(revision, &begun.log)?)
+    DataDir::create(first.data_dir, &identity(first), (mark, tables), |mut builder| {
+        let revision = source(&mut builder).map_err(DataDirError::Source)?;
+        Ok(builder.finish(revision, &initial.log)?)
     })?;
     for member in others {
-        DataDir::copy(member.data_dir, &identity(member), first.data_dir, &begun.log)?;
+        DataDir::copy(member.data_dir, &identity(member), first.data_dir, &initial.log)?;
     }
     Ok(())
 }

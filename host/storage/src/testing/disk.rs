@@ -1,8 +1,8 @@
-//! A disk whose power can be cut.
+//! A simulated disk with power loss.
 //!
-//! What has been written since the last sync is kept beside what is durable. An image is what a power cut could leave:
-//! of each sector, what is durable or any of the versions written since; of the lengths, any of those set since. So
-//! writes are lost, torn and reordered at will, as the contract of `fdatasync` allows.
+//! Unsynced writes are tracked separately from durable data. An image is a possible result of a
+//! power loss: each sector holds its durable content or any version written since, and the file has
+//! any length set since. Writes can thus be lost, torn and reordered, as `fdatasync` allows.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,17 +16,17 @@ use crate::FileOpener;
 
 pub const SECTOR: usize = 512;
 
-/// What is called at each sync, before it takes effect, and when the disk is asked to: the disk as it is then.
+/// Called with the disk's content at each sync, before the sync takes effect.
 pub type Hook = Box<dyn FnMut(&Content) + Send>;
 
-/// How the disk misbehaves.
+/// Faults to inject.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// A sync says that it is done, and does nothing.
+    /// Syncs succeed without making anything durable.
     pub sync_lies: bool,
-    /// After so many writes and syncs more, everything that writes fails.
+    /// After this many more writes and syncs, all of them fail.
     pub operations_left: Option<u64>,
-    /// Only syncs count, and fail.
+    /// Only syncs are counted and fail.
     pub only_syncs: bool,
     pub kind: Option<io::ErrorKind>,
 }
@@ -35,7 +35,7 @@ pub struct Faults {
 pub struct Content {
     durable: Vec<u8>,
     current: Vec<u8>,
-    /// Versions of sectors that no sync has made durable, oldest first.
+    /// The unsynced versions of each sector, oldest first.
     unsynced: BTreeMap<usize, Vec<[u8; SECTOR]>>,
     lengths: Vec<usize>,
 }
@@ -56,7 +56,7 @@ impl Content {
         self.lengths.clear();
     }
 
-    /// Notes the present content of the sectors of a range.
+    /// Records the current content of the sectors in a range.
     fn note(&mut self, start: usize, end: usize) {
         for sector in start / SECTOR..end.div_ceil(SECTOR) {
             let mut version = [0; SECTOR];
@@ -67,7 +67,7 @@ impl Content {
         }
     }
 
-    /// What no power cut can take.
+    /// The content that survives any power loss.
     pub fn durable(&self) -> &[u8] {
         &self.durable
     }
@@ -76,14 +76,14 @@ impl Content {
         !self.unsynced.is_empty() || !self.lengths.is_empty()
     }
 
-    /// What a power cut now could leave.
+    /// A random content that a power loss could leave now.
     pub fn image(&self, random: &mut impl Rng) -> Vec<u8> {
         let mut image = self.durable.clone();
         let choice = random.random_range(0..=self.lengths.len());
         if choice > 0 {
             image.resize(self.lengths[choice - 1], 0);
         }
-        // Now and then everything, or nothing, or most of it is kept.
+        // Vary the share of unsynced sectors that survive, from none to all.
         let kept = [0.0, 0.05, 0.5, 0.95, 1.0][random.random_range(0..5)];
         for (sector, versions) in &self.unsynced {
             if !random.random_bool(kept) {
@@ -108,7 +108,7 @@ struct Inner {
     hook: Option<Hook>,
 }
 
-/// A file on such a disk. Clones are the same file.
+/// A file on the simulated disk. Clones refer to the same file.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<Inner>>);
 
@@ -125,7 +125,7 @@ impl Disk {
         disk
     }
 
-    /// The only file there is, whatever its path.
+    /// An opener that returns this file for every path.
     pub fn backends(&self) -> FileOpener {
         let disk = self.clone();
         Arc::new(move |_: &Path| Ok(Box::new(disk.clone()) as Box<dyn StorageBackend>))
@@ -135,7 +135,7 @@ impl Disk {
         self.0.lock().unwrap().hook = hook;
     }
 
-    /// Forgets what was written, as if the file had been removed.
+    /// Clears the content, as if the file had been removed.
     pub fn clear(&self) {
         self.0.lock().unwrap().content = Content::default();
     }
@@ -148,12 +148,12 @@ impl Disk {
         look(&self.0.lock().unwrap().content)
     }
 
-    /// None if the disk is busy.
+    /// Returns `None` if the disk is locked.
     pub fn try_with_content<T>(&self, look: impl FnOnce(&Content) -> T) -> Option<T> {
         self.0.try_lock().ok().map(|inner| look(&inner.content))
     }
 
-    /// What the kernel still has when the process dies.
+    /// The content that survives a process crash, including unsynced writes.
     pub fn current(&self) -> Vec<u8> {
         self.with_content(|content| content.current.clone())
     }

@@ -2,11 +2,12 @@
 
 pub mod disk;
 
-/// What a test implements to stand in for a file.
+/// The trait that a test implements to simulate a file.
 pub use redb::StorageBackend;
 
-/// A directory in memory where that is possible, for what loses no power: a disk would take most of the time.
+/// A temporary directory, in memory if possible: fsyncs on a real disk would dominate the test
+/// time.
 pub fn scratch() -> tempfile::TempDir {
     let memory = tempfile::tempdir_in("/dev/shm");
-    memory.or_else(|_| tempfile::tempdir()).expect("a directory")
+    memory.or_else(|_| tempfile::tempdir()).expect("create a temporary directory")
 }

@@ -1,9 +1,10 @@
 //! One random bit of one file of a data directory flips, while it is closed or while it is in use.
 //!
-//! A model holds what was acknowledged. Every read, snapshot and defragmented file must equal it, or fail with an error that
-//! calls the flipped file damaged. A scrub that finds nothing vouches for all later reads.
+//! A model holds the acknowledged data. Every read, snapshot and defragmented file must match it,
+//! or fail with an error that reports the affected file as damaged. After a clean scrub, all reads
+//! must succeed.
 //!
-//! `INSTAR_SEED` repeats a run, and `INSTAR_CAMPAIGN` makes it so many times as long.
+//! `INSTAR_SEED` repeats a run, and `INSTAR_CAMPAIGN` multiplies its length.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -26,17 +27,18 @@ const FLIPS_PER_DIRECTORY: u64 = 50;
 const IDENTITY: Identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
 const OTHER_IDENTITY: Identity = Identity { cluster_id: 9, ..IDENTITY };
 const MACHINE: &[u8] = b"a component";
-/// Where a snapshot is, beside the data directory.
+/// A snapshot file next to the data directory.
 const SENT: &str = "sent.snapshot";
 
 type Rows = BTreeMap<(TableId, Vec<u8>), Vec<u8>>;
-/// An error is what the product said; a wrong answer is a panic.
+/// An `Err` is damage that the storage reported. Wrong data panics.
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 #[derive(Clone, Default)]
 struct Model {
     log: LogModel,
-    /// The rows after each commit. The state may fall back by one, as after a crash: the log is applied again.
+    /// The rows after each commit. A restart may lose the last commit, which log replay would
+    /// restore.
     states: Vec<Rows>,
 }
 
@@ -65,7 +67,7 @@ struct Member {
 }
 
 impl Member {
-    /// Opens everything, and reads no rows yet.
+    /// Opens all files without reading any rows.
     fn open(root: &Path, model: &mut Model) -> Outcome<Self> {
         let data = DataDir::open(&root.join("data"), OTHER_IDENTITY)?;
         assert_eq!(*data.identity(), IDENTITY);
@@ -76,7 +78,7 @@ impl Member {
         let index = state.view().mark().applied_index() as usize;
         assert!(index + 2 >= model.states.len(), "the state fell back to commit {index}");
         // A restored state has the digest of its rows.
-        assert!(index == 0 || *state.view().mark() == mark(index as u64), "the mark is wrong");
+        assert!(index == 0 || *state.view().mark() == mark(index as u64), "wrong applied state");
         model.states.truncate(index + 1);
         Ok(Self { state, log, data })
     }
@@ -119,7 +121,7 @@ impl Member {
         Ok(())
     }
 
-    /// One of the things that a running member does with its files.
+    /// Performs one random operation of a running member.
     fn work(&mut self, root: &Path, model: &mut Model, random: &mut StdRng) -> Outcome {
         match random.random_range(0..5) {
             0 => self.write(model, random)?,
@@ -135,30 +137,31 @@ impl Member {
             }
             _ => {
                 scrub_pass(self.data.files(), &self.state)?;
-                rows_of(&self.state.view()).expect("the scrub has found nothing");
+                rows_of(&self.state.view()).expect("reads succeed after a clean scrub");
             }
         }
         Ok(())
     }
 }
 
-/// The rows of a peer that is sent this snapshot.
+/// The rows of a peer after it installs this snapshot.
 fn receive(snapshot: &Path) -> Outcome<Rows> {
     let directory = scratch();
     let mut state = State::open(directory.path(), &files(), &specs())?;
     rows_of(&*state.install_snapshot(snapshot)?)
 }
 
-/// A restored directory; most have been used since. Returns its model, and the rows in `SENT`.
+/// Creates a restored directory, and writes to it if `is_used`. Returns its model, and the rows in
+/// `SENT`.
 fn make(root: &Path, is_used: bool, random: &mut StdRng) -> Outcome<(Model, Rows)> {
     let rows: Rows =
         (0..300u32).map(|n| ((ROWS, n.to_be_bytes().to_vec()), random_bytes(random))).collect();
     let mut tables = specs();
     tables.retain(|spec| spec.kind == TableKind::Durable);
-    DataDir::create(&root.join("data"), &IDENTITY, (mark(0), tables), |mut restoration| {
-        rows.iter().try_for_each(|((table, key), value)| restoration.put(*table, key, value))?;
-        restoration.keep_first_machine(MACHINE)?;
-        Ok(restoration.finish(0, &LogBatch::default())?)
+    DataDir::create(&root.join("data"), &IDENTITY, (mark(0), tables), |mut builder| {
+        rows.iter().try_for_each(|((table, key), value)| builder.put(*table, key, value))?;
+        builder.keep_first_machine(MACHINE)?;
+        Ok(builder.finish(0, &LogBatch::default())?)
     })?;
     fs::copy(root.join("data/member/state.restored"), root.join(SENT))?;
     let mut model = Model { states: vec![rows.clone()], ..Model::default() };
@@ -182,7 +185,8 @@ fn contents(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         .collect()
 }
 
-/// Flips a bit, and says where. Most of a file is zeros that nobody reads, and its few structural bytes matter most.
+/// Flips a bit, and returns its location. Favours headers and used sectors, because most of a file
+/// is unread zeros.
 fn flip_any(root: &Path, random: &mut StdRng) -> (String, u64, u8) {
     let files = contents(root);
     let weight =
@@ -224,7 +228,7 @@ fn trial(
     if let Some(mut member) = running {
         reported.extend((0..3).try_for_each(|_| member.work(root, &mut model, random)).err());
     }
-    // Whatever it has found, a restart must not turn it into a wrong answer.
+    // A restart must not turn damage into wrong data.
     let restarted = Member::open(root, &mut model).and_then(|mut member| {
         member.work(root, &mut model, random)?;
         member.read(&model)
@@ -238,11 +242,11 @@ fn trial(
 }
 
 #[test]
-fn no_flipped_bit_leads_to_a_wrong_answer_or_a_silent_loss() {
+fn flipped_bits_never_cause_wrong_reads_or_silent_loss() {
     let mut random = StdRng::seed_from_u64(seed());
-    let campaign = std::env::var("INSTAR_CAMPAIGN").map_or(1, |it| it.parse().expect("a number"));
+    let multiplier = std::env::var("INSTAR_CAMPAIGN").map_or(1, |it| it.parse().expect("a number"));
     let mut counts = BTreeMap::<(String, bool), (u32, u32)>::new();
-    for number in 0..DIRECTORIES * campaign {
+    for number in 0..DIRECTORIES * multiplier {
         let original = scratch();
         let (model, sent) = make(original.path(), number % DIRECTORIES > 0, &mut random).unwrap();
         let files = contents(original.path());

@@ -1,4 +1,4 @@
-//! Tables that come while the state is open: they are in its file from then on, whoever opens it, and however it came there.
+//! Tables that are added while the state is open survive reopening, snapshots and defragmentation.
 
 use super::{INDEX, ROWS, mark, rows_of, specs};
 use crate::{State, TableId, TableKind, TableSpec, Tables, files, snapshot};
@@ -9,7 +9,7 @@ fn new_table() -> TableSpec {
     TableSpec { id: NEW, name: "new".to_owned(), kind: TableKind::Durable }
 }
 
-/// With the new table, as a machine declares its own.
+/// The test tables plus the new one.
 fn more_specs() -> Vec<TableSpec> {
     specs().into_iter().chain([new_table()]).collect()
 }
@@ -20,7 +20,7 @@ fn put(state: &mut State, table: TableId, index: u64) {
     state.commit(overlay.into_writes(), mark(index)).unwrap();
 }
 
-/// A state with rows in a table that came later.
+/// A state with rows in a table that was added after opening.
 fn grown(directory: &std::path::Path) -> State {
     let mut state = State::open(directory, &files(), &specs()).unwrap();
     put(&mut state, ROWS, 1);
@@ -32,12 +32,12 @@ fn grown(directory: &std::path::Path) -> State {
 }
 
 #[test]
-fn a_table_that_came_later_is_there_for_whoever_opens_the_file() {
+fn added_table_survives_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = grown(directory.path());
     let rows = rows_of(&*state.view(), NEW);
     assert_eq!(rows.len(), 1);
-    assert_eq!(rows_of(&*state.views().latest(), NEW), rows, "readers have it");
+    assert_eq!(rows_of(&*state.views().latest(), NEW), rows, "readers see the new table");
     state.persist().unwrap();
     drop(state);
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
@@ -46,7 +46,7 @@ fn a_table_that_came_later_is_there_for_whoever_opens_the_file() {
 }
 
 #[test]
-fn a_snapshot_brings_the_tables_that_the_receiver_never_heard_of() {
+fn snapshot_adds_tables_unknown_to_the_receiver() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let path = here.path().join("a.snapshot");
     let sender = grown(here.path());
@@ -56,7 +56,7 @@ fn a_snapshot_brings_the_tables_that_the_receiver_never_heard_of() {
     assert_eq!(rows_of(&*view, NEW), rows_of(&*sender.view(), NEW));
     receiver.declare(&more_specs()).unwrap();
     put(&mut receiver, NEW, 4);
-    // Once more, now that it knows them.
+    // Install again, now that the receiver knows the table.
     snapshot::write(&sender.view(), &path).unwrap();
     receiver.install_snapshot(&path).unwrap();
     drop(receiver);
@@ -65,7 +65,7 @@ fn a_snapshot_brings_the_tables_that_the_receiver_never_heard_of() {
 }
 
 #[test]
-fn a_table_may_come_while_the_state_is_defragmented() {
+fn table_can_be_added_during_defragmentation() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     put(&mut state, ROWS, 1);
@@ -84,7 +84,7 @@ fn a_table_may_come_while_the_state_is_defragmented() {
 }
 
 #[test]
-fn a_number_and_a_name_go_together() {
+fn conflicting_table_id_or_name_is_rejected() {
     for (id, name, kind) in [
         (NEW, "another", TableKind::Durable),
         (14, "new", TableKind::Durable),
@@ -101,7 +101,7 @@ fn a_number_and_a_name_go_together() {
 }
 
 #[test]
-fn a_derived_table_may_come_too() {
+fn derived_table_can_be_added() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let spec = TableSpec { id: 9, name: "order".to_owned(), kind: TableKind::Derived };
@@ -111,5 +111,5 @@ fn a_derived_table_may_come_too() {
     state.persist().unwrap();
     drop(state);
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
-    assert_eq!(reopened.view().kind(9), None, "the machine declares it again");
+    assert_eq!(reopened.view().kind(9), None, "derived tables are not recorded");
 }

@@ -1,4 +1,4 @@
-//! Whose directory it is, in every state that a directory can be in.
+//! Opening data directories that are new, locked, foreign, damaged, restored or partly created.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,7 @@ fn open(path: &Path) -> Result<DataDir, DataDirError> {
     DataDir::open(path, OURS)
 }
 
-/// Everything in a directory: names, contents, permissions.
+/// The paths, modes and contents of all files in a directory.
 fn everything(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
     let mut waiting = vec![path.to_owned()];
@@ -36,18 +36,18 @@ fn everything(path: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
     found
 }
 
-/// Opening is refused with this sentence, and changes nothing.
-fn refuse(path: &Path, identity: Identity, words: &str) -> DataDirError {
+/// Asserts that opening fails with a message that contains `words`, and changes nothing.
+fn assert_rejected(path: &Path, identity: Identity, words: &str) -> DataDirError {
     let before = everything(path);
-    let error = DataDir::open(path, identity).expect_err("it is refused");
+    let error = DataDir::open(path, identity).expect_err("rejected");
     let text = error.to_string();
     assert!(text.contains(words) && !text.contains('\n'), "{text}");
-    assert!(everything(path) == before, "something has changed: {text}");
+    assert!(everything(path) == before, "the directory was modified: {text}");
     error
 }
 
 #[test]
-fn a_directory_remembers_whose_it_is() {
+fn identity_survives_reopening() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("deep").join("data");
     assert!(!DataDir::exists(&path));
@@ -60,35 +60,34 @@ fn a_directory_remembers_whose_it_is() {
     fs::write(made.snapshots().join("left over"), b"x").unwrap();
     fs::write(made.machines().join("compiled"), b"x").unwrap();
     fs::write(made.files().join("state.new"), b"x").unwrap();
-    Log::open(made.files(), &files()).expect("a log");
-    State::open(made.files(), &files(), &[]).expect("a state");
+    Log::open(made.files(), &files()).expect("open the log");
+    State::open(made.files(), &files(), &[]).expect("open the state");
     drop(made);
 
-    let again =
-        DataDir::open(&path, Identity { incarnation: [1; 16], ..OURS }).expect("it is ours");
+    let again = DataDir::open(&path, Identity { incarnation: [1; 16], ..OURS }).expect("reopen");
     assert!(!again.is_new());
-    assert_eq!(*again.identity(), OURS, "the incarnation is that of the data");
+    assert_eq!(*again.identity(), OURS, "the stored incarnation is kept");
     assert_eq!(fs::read_dir(again.snapshots()).unwrap().count(), 0);
     assert!(again.machines().join("compiled").exists());
     assert!(!again.files().join("state.new").exists());
 }
 
 #[test]
-fn a_directory_in_use_is_refused() {
+fn locked_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let held = open(directory.path()).unwrap();
-    refuse(directory.path(), OURS, "in use by another process");
+    assert_rejected(directory.path(), OURS, "in use by another process");
     drop(held);
-    open(directory.path()).expect("it is free again");
+    open(directory.path()).expect("the lock is released");
 }
 
 #[test]
-fn another_clusters_or_members_directory_is_told_from_ours() {
+fn other_cluster_or_member_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path()).unwrap());
     let cluster = Identity { cluster_id: 0xc2, ..OURS };
     let member = Identity { member_id: 0xa2, ..OURS };
-    let data = DataDir::open(directory.path(), cluster).expect("it says itself whose it is");
+    let data = DataDir::open(directory.path(), cluster).expect("open with another identity");
     assert_eq!(*data.identity(), OURS);
     let differs = |described| data.compare(&described).expect_err("it differs").to_string();
     let expected = "belongs to cluster c1, and the flags describe cluster c2";
@@ -98,26 +97,26 @@ fn another_clusters_or_members_directory_is_told_from_ours() {
 }
 
 #[test]
-fn what_is_not_ours_is_refused() {
+fn foreign_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let member = directory.path().join("member");
     fs::create_dir_all(member.join("snap")).unwrap();
     fs::write(member.join("snap/db"), b"bolt").unwrap();
-    refuse(directory.path(), OURS, "it is a data directory of etcd");
+    assert_rejected(directory.path(), OURS, "it is an etcd data directory");
 
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("member")).unwrap();
     fs::write(directory.path().join("member/log.wal"), b"x").unwrap();
-    refuse(directory.path(), OURS, "no identity file, but log.wal");
+    assert_rejected(directory.path(), OURS, "no identity file, but contains log.wal");
 
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("member"), b"a file").unwrap();
-    refuse(directory.path(), OURS, "cannot use");
-    refuse(&directory.path().join("member"), OURS, "not a directory");
+    assert_rejected(directory.path(), OURS, "cannot use");
+    assert_rejected(&directory.path().join("member"), OURS, "not a directory");
 }
 
 #[test]
-fn a_damaged_identity_is_refused() {
+fn damaged_identity_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path()).unwrap());
     let path = directory.path().join("member/identity");
@@ -126,39 +125,38 @@ fn a_damaged_identity_is_refused() {
     assert!(whole.len() == 52 && whole.starts_with(b"INSTARID\x01\0\0\0\xc1\0\0\0\0\0\0\0\xa1"));
     for length in 0..whole.len() {
         fs::write(&path, &whole[..length]).unwrap();
-        refuse(directory.path(), OURS, "is damaged");
+        assert_rejected(directory.path(), OURS, "is damaged");
     }
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 0x10;
         fs::write(&path, damaged).unwrap();
-        refuse(directory.path(), OURS, "is damaged");
+        assert_rejected(directory.path(), OURS, "is damaged");
     }
     fs::write(&path, whole).unwrap();
-    open(directory.path()).expect("it is whole again");
+    open(directory.path()).expect("open with the original identity file");
 }
 
-/// A member without its log has forgotten whom it voted for.
+/// A member without its log has forgotten its vote.
 #[test]
-fn lost_or_foreign_files_are_refused() {
+fn missing_or_foreign_files_are_rejected() {
     for name in ["log.wal", "state.redb"] {
         let directory = tempfile::tempdir().unwrap();
         drop(open(directory.path()).unwrap());
         let path = directory.path().join("member").join(name);
-        for (content, words) in
-            [(&b"not a database"[..], "does not begin as it should"), (b"", "cut short")]
+        for (content, words) in [(&b"not a database"[..], "wrong magic number"), (b"", "truncated")]
         {
             fs::write(&path, content).unwrap();
-            refuse(directory.path(), OURS, words);
+            assert_rejected(directory.path(), OURS, words);
         }
         fs::remove_file(&path).unwrap();
-        refuse(directory.path(), OURS, "it is missing");
+        assert_rejected(directory.path(), OURS, "it is missing");
     }
 }
 
-/// What a backup held becomes the state when the directory is first opened, whatever a crash has left there.
+/// The restored rows become the state at the first open, regardless of leftovers from a crash.
 #[test]
-fn a_restored_directory_gets_its_state() {
+fn restored_directory_builds_its_state_on_first_open() {
     let tables = [(1, "key"), (2, "meta")];
     let kind = TableKind::Durable;
     let tables = tables.map(|(id, name)| TableSpec { id, name: name.to_owned(), kind });
@@ -167,11 +165,11 @@ fn a_restored_directory_gets_its_state() {
     let restore = || {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
-        DataDir::create(path, &OURS, (mark.clone(), tables.to_vec()), |mut restoration| {
+        DataDir::create(path, &OURS, (mark.clone(), tables.to_vec()), |mut builder| {
             for (table, key) in [(1, b"a"), (1, b"b"), (2, b"a")] {
-                restoration.put(table, key, b"value")?;
+                builder.put(table, key, b"value")?;
             }
-            Ok(restoration.finish(7, &LogBatch::default())?)
+            Ok(builder.finish(7, &LogBatch::default())?)
         })
         .expect("it is restored");
         directory
@@ -179,7 +177,7 @@ fn a_restored_directory_gets_its_state() {
     let check = |path: &Path| {
         let data = open(path).expect("it is opened");
         assert!(!data.files().join("state.restored").exists());
-        let state = State::open(data.files(), &files(), &tables).expect("a state");
+        let state = State::open(data.files(), &files(), &tables).expect("open the state");
         let view = state.view();
         assert_eq!((view.mark().revision, &view.mark().membership), (7, &mark.membership));
         assert_ne!(view.mark().digest, 0);
@@ -195,25 +193,25 @@ fn a_restored_directory_gets_its_state() {
     let mut damaged = restored.clone();
     damaged[restored.len() / 2] ^= 1;
     fs::write(member.join("state.restored"), damaged).unwrap();
-    refuse(directory.path(), OURS, "state.restored is damaged");
+    assert_rejected(directory.path(), OURS, "state.restored is damaged");
     fs::write(member.join("state.new"), b"half of one").unwrap();
     fs::write(member.join("state.restored"), &restored).unwrap();
     check(directory.path());
-    // The crash came before it was removed: the state has gone on since.
+    // A crash before the file was removed: the existing state takes precedence.
     fs::write(member.join("state.restored"), b"whatever").unwrap();
     check(directory.path());
 }
 
-/// `--wal-dir`: the log is there afterwards, whole, and is found without being asked for again.
+/// `--wal-dir` moves the complete log, and later starts find it without the flag.
 #[test]
-fn a_log_moves_to_another_directory() {
+fn log_moves_to_the_wal_dir() {
     let parent = tempfile::tempdir().unwrap();
     let (path, place) = (parent.path().join("data"), parent.path().join("wal"));
     let data = open(&path).unwrap();
     let vote = Some(Bytes::from_static(b"for a1"));
     let batch = LogBatch { vote: vote.clone(), ..LogBatch::default() };
     Log::open(data.files(), &files()).unwrap().0.write(&batch).unwrap();
-    // Half of a copy, as a crash may have left it.
+    // A partial copy left by a crash.
     fs::create_dir(&place).unwrap();
     fs::write(place.join("09".repeat(16) + ".wal"), b"INST").unwrap();
     let other = parent.path().join("deep").join("wal");
@@ -225,21 +223,23 @@ fn a_log_moves_to_another_directory() {
     assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
     drop(data);
     drop(open(&path).expect("it has all its files"));
-    // As a disk that is not mounted: no damage, which would be an advice to throw the rest away.
+    // Simulates an unmounted disk. Reporting damage would advise the operator to discard the
+    // member.
     fs::remove_dir_all(&other).unwrap();
     let error = open(&path).expect_err("there is no log").to_string();
     assert!(error.contains("deep/wal") && error.contains("No such file"), "{error}");
 }
 
-/// Wherever a crash stopped the making of a directory, it is made again.
+/// Creation starts over after a crash at any step.
 #[test]
-fn a_directory_half_made_is_made_again() {
+fn partly_created_directory_is_recreated() {
     let made = tempfile::tempdir().unwrap();
     drop(open(made.path()).unwrap());
     let member = made.path().join("member");
     let identity = fs::read(member.join("identity")).unwrap();
     let log = fs::read(member.join("log.wal")).unwrap();
-    // In the order of their making, the last one torn; and `member`, empty, as an operator may have made it.
+    // Files in creation order, with the last one torn. An operator may also have created an empty
+    // `member`.
     let steps: &[&[(&str, &[u8])]] = &[
         &[],
         &[("log.wal", b"")],
@@ -258,28 +258,28 @@ fn a_directory_half_made_is_made_again() {
         }
         let data = open(directory.path()).expect("it is made again");
         assert!(data.is_new() && !unfinished.exists());
-        Log::open(data.files(), &super::data_dir::files()).expect("a log");
+        Log::open(data.files(), &super::data_dir::files()).expect("open the log");
         drop(data);
         assert!(!open(directory.path()).expect("it is whole").is_new());
     }
 }
 
 #[test]
-fn a_directory_without_permission_is_refused() {
+fn unwritable_directory_is_rejected() {
     let parent = tempfile::tempdir().unwrap();
     let locked = parent.path().join("locked");
     fs::create_dir(&locked).unwrap();
     fs::set_permissions(&locked, fs::Permissions::from_mode(0o500)).unwrap();
-    // Whoever may do everything is not held up.
+    // Permissions do not apply to root.
     if fs::write(locked.join("probe"), b"").is_err() {
-        refuse(&locked, OURS, "check its permissions");
+        assert_rejected(&locked, OURS, "check its permissions");
         assert!(open(&locked.join("data")).is_err());
     }
     fs::set_permissions(&locked, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
 #[test]
-fn files_are_for_their_owner_alone() {
+fn files_have_owner_only_permissions() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("data");
     let open_to_others = || {
@@ -305,7 +305,7 @@ fn files_are_for_their_owner_alone() {
     drop(open(&root).unwrap());
     assert_eq!(open_to_others(), Vec::<PathBuf>::new());
 
-    // A directory that is shared with other things stays as it is.
+    // A shared directory keeps its mode.
     fs::write(root.join("letter"), "dear reader").unwrap();
     loosen();
     drop(open(&root).unwrap());

@@ -1,4 +1,4 @@
-//! Defragmentation: nothing is lost or changed, whatever is written meanwhile, and wherever it stops.
+//! Defragmentation preserves all rows under concurrent writes and interruptions.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,8 @@ fn key(number: u32) -> [u8; 4] {
     number.to_be_bytes()
 }
 
-/// Writes a batch: rows of `number % 7` are removed, others get a value that tells the batch.
+/// Commits a batch that deletes multiples of 7, and gives other rows a value that identifies the
+/// batch.
 fn commit(state: &mut State, index: u64, numbers: impl IntoIterator<Item = u32>) {
     let mut overlay = state.overlay();
     for number in numbers {
@@ -31,7 +32,7 @@ fn commit(state: &mut State, index: u64, numbers: impl IntoIterator<Item = u32>)
     state.commit(overlay.into_writes(), mark(index)).unwrap();
 }
 
-/// A state most of whose file is free.
+/// A state whose file is mostly free space.
 fn fragmented(directory: &Path) -> State {
     let mut state = State::open(directory, &files(), &specs()).unwrap();
     for batch in 0..20 {
@@ -46,7 +47,7 @@ fn fragmented(directory: &Path) -> State {
 }
 
 #[test]
-fn space_is_given_back_and_nothing_else_changes() {
+fn releases_space_and_keeps_all_rows() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = fragmented(directory.path());
     let before = state.view();
@@ -62,7 +63,7 @@ fn space_is_given_back_and_nothing_else_changes() {
     assert_eq!(after.count(INDEX, b"", b""), before.count(INDEX, b"", b""));
     assert_eq!(after.size_in_use_bytes(), before.size_in_use_bytes());
     assert!(after.size_bytes() < 1_200_000, "{}", after.size_bytes());
-    // Whoever reads the old file goes on reading it.
+    // Views of the old file remain readable.
     assert_eq!(durable_rows(&*before), rows);
     drop(before);
     let on_disk = std::fs::metadata(directory.path().join("state.redb")).unwrap().len();
@@ -78,7 +79,7 @@ fn space_is_given_back_and_nothing_else_changes() {
 }
 
 #[test]
-fn a_fresh_state_is_as_small_as_etcds() {
+fn new_state_is_as_small_as_in_etcd() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     for index in 0..20 {
@@ -91,7 +92,7 @@ fn a_fresh_state_is_as_small_as_etcds() {
 }
 
 #[test]
-fn what_is_written_meanwhile_is_carried_over() {
+fn concurrent_writes_are_copied() {
     let directory = tempfile::tempdir().unwrap();
     let state = Mutex::new(fragmented(directory.path()));
     let work = state.lock().unwrap().begin_defragment().unwrap();
@@ -112,7 +113,7 @@ fn what_is_written_meanwhile_is_carried_over() {
         (copying.join().unwrap(), index)
     });
     let mut state = state.into_inner().unwrap();
-    // Between the copy and the end of it, too.
+    // Also write between `copy` and `finish_defragment`.
     commit(&mut state, last + 1, 3..4_000);
     let rows = durable_rows(&*state.view());
     let after = state.finish_defragment(work).unwrap();
@@ -124,7 +125,7 @@ fn what_is_written_meanwhile_is_carried_over() {
 }
 
 #[test]
-fn one_that_is_given_up_leaves_nothing_behind() {
+fn abandoned_defragmentation_removes_its_file() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = fragmented(directory.path());
     let rows = durable_rows(&*state.view());
@@ -135,7 +136,7 @@ fn one_that_is_given_up_leaves_nothing_behind() {
     drop(work);
     assert!(!path.exists());
 
-    // A state that was replaced meanwhile has other rows.
+    // Installing a snapshot invalidates the defragmentation.
     let file = directory.path().join("a.snapshot");
     snapshot::write(&state.view(), &file).unwrap();
     let work = state.begin_defragment().unwrap();
@@ -151,7 +152,7 @@ fn one_that_is_given_up_leaves_nothing_behind() {
 }
 
 #[test]
-fn more_writes_than_can_be_noted_end_it() {
+fn too_many_dirty_keys_abort_the_defragmentation() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let work = state.begin_defragment().unwrap();
@@ -162,13 +163,13 @@ fn more_writes_than_can_be_noted_end_it() {
     }
     state.commit(overlay.into_writes(), mark(1)).unwrap();
     let error = work.copy().unwrap_err().to_string();
-    assert!(error.contains("too much was written"), "{error}");
+    assert!(error.contains("too many concurrent writes"), "{error}");
     drop(work);
     commit(&mut state, 2, 1..5);
     state.persist().unwrap();
 }
 
-/// Files on two disks: the new file of a defragmentation, and the others.
+/// Puts the defragmentation's new file on `fresh`, and all other files on `old`.
 fn two_disks(old: &Disk, fresh: &Disk) -> FileOpener {
     let (old, fresh) = (old.backends(), fresh.backends());
     Arc::new(move |path| {
@@ -177,10 +178,10 @@ fn two_disks(old: &Disk, fresh: &Disk) -> FileOpener {
     })
 }
 
-/// The power goes at every sync of either file: until the rename the old file has everything that it had to have, and
-/// when the rename comes the new one has it, whole and on disk.
+/// Simulates a power loss at every sync of either file. Before the rename, the old file must hold
+/// all persisted commits. At the rename, the new file must be complete and durable.
 #[test]
-fn the_power_may_go_at_any_moment() {
+fn survives_power_loss_at_every_sync() {
     let seed = seed();
     for round in 0..10 {
         let mut random = StdRng::seed_from_u64(seed.wrapping_add(round));
@@ -211,7 +212,8 @@ fn the_power_may_go_at_any_moment() {
             commit(&mut state, index, 100..140);
         }
         let rows = durable_rows(&*state.view());
-        // There is no such directory, so the rename fails, and with it the state: nobody knows what is on disk.
+        // The directory does not exist, so the rename fails. That fails the state, because the
+        // disk's content is then unknown.
         state.finish_defragment(work).expect_err("nothing can be renamed");
         assert!(state.persist().is_err());
         for disk in [&old, &fresh] {

@@ -1,4 +1,5 @@
-//! Disks that fail: the first failure is final, says why, and nothing that failed was acknowledged.
+//! Disk errors: the first failure is permanent and names its cause, and a failed write is never
+//! acknowledged.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -23,14 +24,14 @@ fn cases() -> impl Iterator<Item = Faults> {
     })
 }
 
-fn says_why(error: &StorageError, file: &str, kind: ErrorKind) {
+fn assert_names_cause(error: &StorageError, file: &str, kind: ErrorKind) {
     let text = error.to_string();
     let reason = std::io::Error::from(kind).to_string();
     assert!(text.contains(file) && text.contains(&reason), "{text}");
 }
 
 #[test]
-fn a_log_that_failed_once_acknowledges_nothing_more() {
+fn log_rejects_all_writes_after_a_failure() {
     let mut random = StdRng::seed_from_u64(seed());
     for faults in cases() {
         let disk = Disk::default();
@@ -43,7 +44,7 @@ fn a_log_that_failed_once_acknowledges_nothing_more() {
                 Err(error) => break (error, batch),
             }
         };
-        says_why(&error, "log.wal", faults.kind.unwrap());
+        assert_names_cause(&error, "log.wal", faults.kind.unwrap());
 
         disk.set_faults(Faults::default());
         let vote = LogBatch { vote: Some(Bytes::from_static(b"too late")), ..LogBatch::default() };
@@ -60,7 +61,7 @@ fn a_log_that_failed_once_acknowledges_nothing_more() {
 }
 
 #[test]
-fn a_state_that_failed_once_takes_nothing_more() {
+fn state_rejects_all_writes_after_a_failure() {
     let mut random = StdRng::seed_from_u64(seed());
     for faults in cases() {
         let disk = Disk::default();
@@ -77,8 +78,8 @@ fn a_state_that_failed_once_takes_nothing_more() {
                 let result = committed.and_then(|_| state.persist());
                 result.map(|applied| persisted = applied.map_or(0, |applied| applied.index)).err()
             })
-            .expect("it fails at some time");
-        says_why(&error, "state.redb", faults.kind.unwrap());
+            .expect("a write fails eventually");
+        assert_names_cause(&error, "state.redb", faults.kind.unwrap());
 
         disk.set_faults(Faults::default());
         assert_eq!(state.persist(), Err(error.clone()));

@@ -1,4 +1,4 @@
-//! Files that are not what they should be: an error, no panic, and nothing changed.
+//! Invalid files cause an error rather than a panic, and are not modified.
 
 use std::fs;
 use std::path::Path;
@@ -30,47 +30,47 @@ fn open(directory: &Path, name: &str) -> Result<(), StorageError> {
     }
 }
 
-/// Opens a file with other content; it must be refused, and stay as it is.
-fn refuse(directory: &Path, name: &str, content: &[u8]) {
+/// Asserts that a file with this content is rejected and left unchanged.
+fn assert_rejected(directory: &Path, name: &str, content: &[u8]) {
     let path = directory.join(name);
     fs::write(&path, content).unwrap();
-    let error = open(directory, name).expect_err("it is refused");
+    let error = open(directory, name).expect_err("rejected");
     assert!(error.to_string().contains(name), "{error}");
     assert!(matches!(error, StorageError::Corrupt { .. }), "{error:?}");
     assert!(fs::read(&path).unwrap() == content, "{name} has been changed: {error}");
 }
 
 #[test]
-fn what_is_no_database_is_refused() {
+fn random_content_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = StdRng::seed_from_u64(seed());
     for name in ["log.wal", "state.redb"] {
         for length in [1, 8, 100, 4096, 100_000] {
             let mut garbage = vec![0; length];
             random.fill(garbage.as_mut_slice());
-            refuse(directory.path(), name, &garbage);
+            assert_rejected(directory.path(), name, &garbage);
         }
     }
 }
 
 #[test]
-fn a_database_cut_short_is_refused() {
+fn truncated_file_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     fill(directory.path());
     for name in ["log.wal", "state.redb"] {
         let whole = fs::read(directory.path().join(name)).unwrap();
         for eighth in 1..8 {
-            refuse(directory.path(), name, &whole[..whole.len() * eighth / 8]);
-            refuse(directory.path(), name, &whole[..(whole.len() * eighth / 8) & !4095]);
+            assert_rejected(directory.path(), name, &whole[..whole.len() * eighth / 8]);
+            assert_rejected(directory.path(), name, &whole[..(whole.len() * eighth / 8) & !4095]);
         }
-        refuse(directory.path(), name, &whole[..whole.len() - 1]);
-        refuse(directory.path(), name, &whole[..300]);
+        assert_rejected(directory.path(), name, &whole[..whole.len() - 1]);
+        assert_rejected(directory.path(), name, &whole[..300]);
     }
 }
 
-/// Whether a flipped bit in the head shows or not, there is an answer.
+/// A flipped header bit may go unnoticed or cause an error, but must not panic.
 #[test]
-fn a_damaged_head_is_no_panic() {
+fn damaged_header_does_not_panic() {
     let directory = tempfile::tempdir().unwrap();
     fill(directory.path());
     let mut random = StdRng::seed_from_u64(seed());
@@ -88,10 +88,11 @@ fn a_damaged_head_is_no_panic() {
     }
 }
 
-/// Opening a large file does not read it. What is damaged shows when it is read, or written, and is an error then, or,
-/// where redb fails over its own clean-up, one sentence and the end of the process: so each file has a process.
+/// Opening a large file does not read all of it, so damage surfaces as an error of a later read or
+/// write. If redb panics again during its cleanup, the process exits with a one-line message, so
+/// each file is tested in a child process.
 #[test]
-fn a_damaged_page_is_no_panic() {
+fn damaged_page_does_not_panic() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = StdRng::seed_from_u64(seed());
     let path = directory.path().join("state.redb");
@@ -119,43 +120,43 @@ fn a_damaged_page_is_no_panic() {
         };
         random.fill(&mut damaged[range]);
         fs::write(&path, &damaged).unwrap();
-        errors += usize::from(is_refused(directory.path()));
+        errors += usize::from(is_detected(directory.path()));
     }
-    assert!(errors > 20, "only {errors} damages showed");
+    assert!(errors > 20, "only {errors} damaged pages were detected");
 }
 
 const DAMAGED_DIRECTORY: &str = "INSTAR_TEST_DAMAGED_DIRECTORY";
-const USED: &str = "the damage does not show";
-const REFUSED: &str = "the damage is refused";
+const USED: &str = "damage not reached";
+const DETECTED: &str = "damage detected";
 
-/// Uses the state in a directory, in a process of its own.
-fn is_refused(directory: &Path) -> bool {
-    let ended = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "storage::tests::files::what_a_damaged_page_does", "--ignored"])
+/// Uses the state in a child process. Returns whether it detected damage.
+fn is_detected(directory: &Path) -> bool {
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "tests::files::damaged_page_child", "--ignored"])
         .arg("--nocapture")
         .env(DAMAGED_DIRECTORY, directory)
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&ended.stdout);
-    let complained = String::from_utf8_lossy(&ended.stderr);
-    let ended_in_order = ended.status.code() == Some(1)
-        && complained.starts_with("error: a database file is damaged: ")
-        && complained.lines().count() == 1;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let exited_cleanly = output.status.code() == Some(1)
+        && stderr.starts_with("error: a database file is damaged: ")
+        && stderr.lines().count() == 1;
     assert!(
-        ended_in_order || said.contains(USED) || said.contains(REFUSED),
-        "{}: {said}{complained}",
-        ended.status
+        exited_cleanly || stdout.contains(USED) || stdout.contains(DETECTED),
+        "{}: {stdout}{stderr}",
+        output.status
     );
-    !said.contains(USED)
+    !stdout.contains(USED)
 }
 
 #[test]
-#[ignore = "the process that a_damaged_page_is_no_panic starts"]
-fn what_a_damaged_page_does() {
+#[ignore = "child process of damaged_page_does_not_panic"]
+fn damaged_page_child() {
     let Some(directory) = std::env::var_os(DAMAGED_DIRECTORY) else { return };
     match use_state(Path::new(&directory)) {
         Ok(()) => println!("{USED}"),
-        Err(_) => println!("{REFUSED}"),
+        Err(_) => println!("{DETECTED}"),
     }
 }
 

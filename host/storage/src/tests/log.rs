@@ -1,4 +1,4 @@
-//! The log as its readers see it.
+//! Reading, purging and recovering the log.
 
 use std::path::Path;
 
@@ -12,11 +12,11 @@ fn entries(indices: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {
     indices.map(|index| (index, Bytes::from(index.to_string()))).collect()
 }
 
-/// Whatever was purged, readers see what is left, and so does who opens the log again.
+/// Readers see exactly the unpurged entries, also after reopening.
 #[test]
-fn purged_entries_are_gone_and_the_others_are_not() {
+fn purge_removes_only_the_purged_entries() {
     let disk = Disk::default();
-    let open = |disk: &Disk| Log::open(Path::new(""), &disk.backends()).expect("a log");
+    let open = |disk: &Disk| Log::open(Path::new(""), &disk.backends()).expect("open the log");
     let (mut log, _) = open(&disk);
     log.write(&LogBatch { entries: entries(1..6_011), ..LogBatch::default() }).unwrap();
     let reader = log.reader();
@@ -43,14 +43,14 @@ fn purged_entries_are_gone_and_the_others_are_not() {
     assert_eq!(open(&disk).1.last_index, Some(12_002));
 }
 
-/// A log that is purged as it grows takes a few segments, however much is written to it; one that was long for once is
-/// cut again.
+/// A log that is purged as it grows stays at a few segments, and the file shrinks again after a
+/// temporary peak.
 #[test]
-fn the_file_does_not_grow_with_what_was_purged() {
+fn purged_segments_are_reused_and_released() {
     const SEGMENT_BYTES: u64 = 64 << 10;
     let disk = Disk::default();
-    let (mut log, _) =
-        Log::open_with_segments(Path::new(""), &disk.backends(), SEGMENT_BYTES).expect("a log");
+    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.backends(), SEGMENT_BYTES)
+        .expect("open the log");
     let mut index = 0u64;
     let mut append = |log: &mut Log, kept: u64| {
         let row = |index| (index, Bytes::from(vec![index as u8; 1000]));
@@ -75,14 +75,15 @@ fn the_file_does_not_grow_with_what_was_purged() {
     assert!(cut <= (LOG_FREE_SEGMENTS as u64 + 6) * SEGMENT_BYTES, "{cut} bytes");
 }
 
-/// Not a torn end but damage: the last frame was acknowledged too, and must not be dropped in silence.
+/// The last frame was acknowledged too, so damage to it must not be dropped silently as a torn
+/// write.
 #[test]
-fn a_damaged_sector_is_refused() {
+fn damaged_sector_is_rejected() {
     const SEGMENT_BYTES: u64 = 8 << 10;
     let disk = Disk::default();
     let open =
         |disk: &Disk| Log::open_with_segments(Path::new(""), &disk.backends(), SEGMENT_BYTES);
-    let (mut log, _) = open(&disk).expect("a log");
+    let (mut log, _) = open(&disk).expect("open the log");
     for index in 0..60 {
         let vote = (index == 3).then(|| Bytes::from_static(b"a vote"));
         let entries = vec![(index, Bytes::from(vec![7; 700]))];
@@ -101,7 +102,7 @@ fn a_damaged_sector_is_refused() {
                 assert!(error.to_string().contains("is damaged"), "{error}");
                 refused += 1;
             }
-            // The header's room, and what is left at a segment's end.
+            // The header's padding, or unused space at the end of a segment.
             Ok((_, state)) => assert_eq!(state.last_index, Some(59), "sector {sector}"),
         }
     }
@@ -112,7 +113,8 @@ fn a_damaged_sector_is_refused() {
     assert_eq!(state.last_index, Some(58));
 }
 
-/// Three frames, the last with an entry of so many bytes; and where the seal is.
+/// Returns a log with three frames, the last with an entry of `last_bytes`, and the offset of its
+/// seal.
 fn three_frames(last_bytes: usize) -> (Vec<u8>, usize) {
     let disk = Disk::default();
     let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.backends(), 8 << 10).unwrap();
@@ -125,7 +127,7 @@ fn three_frames(last_bytes: usize) -> (Vec<u8>, usize) {
     (file, seal)
 }
 
-/// An earlier version writes no seals, and a power cut may take the last one.
+/// Earlier versions write no seals, and a power loss may drop the last one.
 #[test]
 fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
     let (mut whole, seal) = three_frames(600);
@@ -145,27 +147,27 @@ fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
 }
 
 #[test]
-fn a_last_frame_that_cannot_be_torn_or_corrected_is_refused() {
-    let is_refused = |file: Vec<u8>| {
+fn uncorrectable_last_frame_is_rejected_unless_torn() {
+    let assert_rejected = |file: Vec<u8>| {
         let disk = Disk::holding(file.clone());
         let error = Log::open(Path::new(""), &disk.backends()).err().expect("it is refused");
         assert!(error.to_string().contains("log.wal is damaged"), "{error}");
-        assert!(disk.current() == file, "it has been changed");
+        assert!(disk.current() == file, "the file was modified");
     };
     let (mut large, seal) = three_frames(LOG_CORRECTED_FRAME_BYTES);
     large[seal - 1_000] ^= 1;
-    is_refused(large);
+    assert_rejected(large);
     let (mut one_sector, seal) = three_frames(100);
     one_sector[seal..].fill(0);
     one_sector[seal - 512 + 60] ^= 3;
-    is_refused(one_sector);
+    assert_rejected(one_sector);
 }
 
-/// What clients store may look like the log itself.
+/// Client data may look like log frames.
 #[test]
-fn rows_that_look_like_frames_are_rows() {
+fn entries_that_look_like_frames_are_preserved() {
     let disk = Disk::default();
-    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("a log");
+    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("open the log");
     log.write(&LogBatch { entries: entries(0..3), ..LogBatch::default() }).unwrap();
     let image = Bytes::from(disk.current()[..16 << 10].to_vec());
     for index in 3..6 {
@@ -179,19 +181,19 @@ fn rows_that_look_like_frames_are_rows() {
 }
 
 #[test]
-fn entries_with_a_gap_are_refused() {
+fn entries_with_a_gap_are_rejected() {
     let disk = Disk::default();
-    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("a log");
+    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("open the log");
     log.write(&LogBatch { entries: entries(0..3), ..LogBatch::default() }).unwrap();
     let gap = LogBatch { entries: entries(4..5), ..LogBatch::default() };
     let error = log.write(&gap).expect_err("entry 3 is missing");
-    assert!(error.to_string().contains("entry 4 follows where entry 3 should be"), "{error}");
+    assert!(error.to_string().contains("found entry 4 where entry 3 was expected"), "{error}");
 }
 
 #[test]
-fn a_reader_stops_at_its_bytes_but_not_before_the_first_row() {
+fn read_honours_max_bytes_but_returns_at_least_one_entry() {
     let disk = Disk::default();
-    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("a log");
+    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("open the log");
     log.write(&LogBatch { entries: entries(10..100), ..LogBatch::default() }).unwrap();
     let read = |from, to, bytes| {
         let rows = log.reader().read(from..to, bytes).unwrap();

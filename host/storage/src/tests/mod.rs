@@ -1,4 +1,4 @@
-//! Tests of the storage as a whole; what a file of it does alone is tested beside it.
+//! Tests that span several modules. Unit tests are next to the code that they test.
 
 mod bit_flips;
 mod catalog;
@@ -62,7 +62,7 @@ fn rows_of(tables: &impl Tables, table: TableId) -> Vec<(TableId, Vec<u8>, Vec<u
     rows
 }
 
-/// `INSTAR_SEED`, or a new one; printed, so that a failure can be repeated.
+/// Returns `INSTAR_SEED` or a random seed, and prints it so that a failure can be reproduced.
 fn seed() -> u64 {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = seed.unwrap_or_else(rand::random);

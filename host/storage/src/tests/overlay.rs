@@ -1,4 +1,4 @@
-//! The overlay against a naive model of it.
+//! Compares the overlay with a naive model.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -23,7 +23,7 @@ fn within(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     key >= start && (end.is_empty() || key < end)
 }
 
-/// One random look at the tables, by every way of reading.
+/// Compares a random range with the model, using every read method.
 fn compare(tables: &impl Tables, model: &Model, random: &mut StdRng) {
     let table = *TABLES.choose(random).unwrap();
     let (start, end) = (key(random), key(random));
@@ -79,7 +79,7 @@ fn compare_many(tables: &impl Tables, model: &Model, table: TableId, random: &mu
     assert!(found.iter().eq(expected));
 }
 
-/// One write to both; gives what was written, for the digest.
+/// Applies one random write to the overlay and the model.
 fn write(overlay: &mut Overlay, model: &mut Model, random: &mut StdRng) {
     let table = *TABLES.choose(random).unwrap();
     let key = key(random);
@@ -105,7 +105,7 @@ fn write(overlay: &mut Overlay, model: &mut Model, random: &mut StdRng) {
 }
 
 #[test]
-fn it_is_what_its_model_is() {
+fn overlay_matches_the_model() {
     let mut random = StdRng::seed_from_u64(seed());
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
@@ -142,7 +142,7 @@ fn it_is_what_its_model_is() {
 }
 
 #[test]
-fn a_row_counts_as_written_by_the_entry_that_put_or_removed_it_last() {
+fn wrote_reports_only_the_current_entry() {
     let directory = tempfile::tempdir().unwrap();
     let state = State::open(directory.path(), &files(), &specs()).unwrap();
     let mut overlay = state.overlay();
@@ -161,14 +161,14 @@ fn a_row_counts_as_written_by_the_entry_that_put_or_removed_it_last() {
     assert_eq!(value, b"1");
 }
 
-/// The digest is over the calls: their order, and where one field ends and the next begins.
+/// The digest depends on the order of the calls and on field boundaries.
 #[test]
-fn the_digest_tells_entries_apart() {
+fn different_writes_have_different_digests() {
     let directory = tempfile::tempdir().unwrap();
     let state = State::open(directory.path(), &files(), &specs()).unwrap();
     let digest = |write: &dyn Fn(&mut Overlay) -> Result<(), StorageError>| {
         let mut overlay = state.overlay();
-        // What came before, kept or not, does not show.
+        // Earlier entries, kept or discarded, do not affect the digest.
         overlay.put(ROWS, b"before", b"").unwrap();
         overlay.finish_entry();
         overlay.put(ROWS, b"dropped", b"").unwrap();
@@ -196,7 +196,7 @@ fn the_digest_tells_entries_apart() {
 }
 
 #[test]
-fn a_table_that_is_not_declared_is_refused() {
+fn undeclared_table_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let mut overlay = state.overlay();
@@ -210,9 +210,9 @@ fn a_table_that_is_not_declared_is_refused() {
     assert_eq!(refused, Err(StorageError::NoTable(ROWS)));
 }
 
-/// Readers see tables that are whole, or the state before.
+/// Readers see either the complete new tables or the previous ones.
 #[test]
-fn half_rebuilt_tables_are_not_shown() {
+fn partly_rebuilt_tables_are_not_visible() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let views = state.views();
@@ -240,16 +240,16 @@ fn half_rebuilt_tables_are_not_shown() {
         assert_eq!(rows_of(&*view, INDEX), [(INDEX, b"b".to_vec(), vec![])]);
         assert_eq!(*view.mark(), mark(1));
     }
-    // What comes next is written to these.
+    // Later commits write to the rebuilt tables.
     let mut overlay = state.overlay();
     overlay.put(INDEX, b"c", b"").unwrap();
     state.commit(overlay.into_writes(), mark(2)).unwrap();
     assert_eq!(views.latest().count(INDEX, b"", b""), Ok(2));
 }
 
-/// A table that the state below does not have is an empty one, until it is written to.
+/// A table that only the overlay declares starts empty, and cannot be committed.
 #[test]
-fn a_table_of_its_own() {
+fn overlay_only_table_is_usable_but_not_committable() {
     const NEW: TableId = 13;
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();

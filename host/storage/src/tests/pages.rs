@@ -1,4 +1,4 @@
-//! Damaged pages of the state: found when they are read or by the scrub, reported once, and replaced by a snapshot.
+//! Damaged state pages are found by reads or the scrub, reported once, and replaced by a snapshot.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -22,7 +22,10 @@ pub fn flip(path: &Path, offset: u64, bit: u8) {
 fn flip_in(path: &Path, bytes: &[u8]) {
     let content = fs::read(path).unwrap();
     let places = content.windows(bytes.len()).enumerate().filter(|(_, found)| *found == bytes);
-    assert!(places.map(|(at, _)| flip(path, at as u64, 0)).count() > 0, "they are not in the file");
+    assert!(
+        places.map(|(at, _)| flip(path, at as u64, 0)).count() > 0,
+        "the bytes are not in the file"
+    );
 }
 
 fn value(number: u32) -> Vec<u8> {
@@ -40,14 +43,14 @@ fn put(state: &mut State, numbers: std::ops::Range<u32>) -> Result<(), StorageEr
     state.persist().map(drop)
 }
 
-/// A state with branches on two levels, of which this process has read and written nothing.
+/// A freshly opened state with two levels of branch pages, none of them cached.
 fn reopened(directory: &Path) -> State {
     let open = || State::open(directory, &files(), &specs()).unwrap();
     put(&mut open(), 0..5_000).unwrap();
     open()
 }
 
-/// Returns the bytes that it read.
+/// Runs a full scrub pass. Returns the number of bytes read.
 pub fn scrub_pass(directory: &Path, state: &State) -> Result<u64, StorageError> {
     let (mut scrub, mut bytes) = (Scrub::new(directory, state.views()), 0);
     loop {
@@ -60,7 +63,7 @@ pub fn scrub_pass(directory: &Path, state: &State) -> Result<u64, StorageError> 
 }
 
 #[test]
-fn a_damaged_page_is_found_when_it_is_read_and_a_snapshot_replaces_it() {
+fn damaged_page_is_detected_on_read_and_replaced_by_a_snapshot() {
     let directory = scratch();
     let (path, healthy) = (directory.path().join("state.redb"), directory.path().join("healthy"));
     let state = reopened(directory.path());
@@ -71,17 +74,18 @@ fn a_damaged_page_is_found_when_it_is_read_and_a_snapshot_replaces_it() {
 
     let mut state =
         State::open(directory.path(), &files(), &specs()).expect("that page is not read");
-    let (tell, told) = channel();
-    state.on_damage(move |damage| tell.send(damage.clone()).unwrap());
+    let (sender, reports) = channel();
+    state.on_damage(move |damage| sender.send(damage.clone()).unwrap());
     let view = state.view();
     assert_eq!(
         view.get(ROWS, &7u32.to_be_bytes(), &mut |found| assert_eq!(found, value(7))),
         Ok(true)
     );
-    let read = view.get(ROWS, &1_234u32.to_be_bytes(), &mut |_| panic!("it is served"));
+    let read =
+        view.get(ROWS, &1_234u32.to_be_bytes(), &mut |_| panic!("damaged data was returned"));
     let damage = read.unwrap_err();
     assert!(damage.to_string().starts_with("state.redb is damaged: the page at byte "), "{damage}");
-    assert_eq!(told.try_recv().as_ref(), Ok(&damage));
+    assert_eq!(reports.try_recv().as_ref(), Ok(&damage));
     assert_eq!(snapshot::write(&view, &directory.path().join("sent")).as_ref(), Err(&damage));
     assert_eq!(put(&mut state, 0..1).as_ref(), Err(&damage));
     assert_eq!(state.begin_defragment().err().as_ref(), Some(&damage));
@@ -90,14 +94,14 @@ fn a_damaged_page_is_found_when_it_is_read_and_a_snapshot_replaces_it() {
     state.rebuild(Ok::<_, StorageError>).unwrap();
     assert_eq!(state.damage(), None);
     assert!(durable_rows(&*state.view()) == rows);
-    assert!(told.try_recv().is_err(), "it is reported once");
+    assert!(reports.try_recv().is_err(), "it is reported once");
     flip_in(&path, &value(4_321));
-    assert_eq!(scrub_pass(directory.path(), &state).err(), told.try_recv().ok());
+    assert_eq!(scrub_pass(directory.path(), &state).err(), reports.try_recv().ok());
     assert!(state.damage().is_some(), "the new file has the listener, too");
 }
 
 #[test]
-fn a_defragmentation_does_not_carry_damage_along() {
+fn defragmentation_does_not_copy_damage() {
     let directory = scratch();
     let mut state = reopened(directory.path());
     let work = state.begin_defragment().unwrap();
@@ -107,9 +111,9 @@ fn a_defragmentation_does_not_carry_damage_along() {
     assert!(!directory.path().join("state.defragmented").exists());
 }
 
-/// Such a page has no parent that was read from the file.
+/// No parent of such a page was read from the file, so only the hash from the write can verify it.
 #[test]
-fn a_page_that_this_process_wrote_is_verified_when_it_has_left_the_cache() {
+fn written_page_is_verified_after_cache_eviction() {
     const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
     let directory = scratch();
     let path = directory.path().join("state.redb");
@@ -131,7 +135,7 @@ fn a_page_that_this_process_wrote_is_verified_when_it_has_left_the_cache() {
 }
 
 #[test]
-fn the_scrub_reads_every_row_once_and_takes_commits_for_no_damage() {
+fn scrub_reads_every_row_once_and_tolerates_concurrent_commits() {
     let directory = scratch();
     let mut state = reopened(directory.path());
     let bytes = scrub_pass(directory.path(), &state).unwrap();

@@ -1,10 +1,12 @@
-//! The power goes, at every moment at which it makes a difference, and the files are opened again.
+//! Randomised power loss tests.
 //!
-//! Random work is done on a simulated disk. At each sync, before it takes effect, and between the works, images of
-//! what could be left are opened: everything acknowledged must be in them, and nothing half done. Some of them lose
-//! power once more while they are opened, and some are written on.
+//! A random workload runs on a simulated disk. Before each sync takes effect, and between steps,
+//! the test opens images of what a power loss could leave. Each must contain all acknowledged
+//! writes and no partial batch. Some images lose power again while they are opened, and some
+//! receive further writes.
 //!
-//! `INSTAR_SEED` repeats a run. `INSTAR_IMAGES` makes it longer or shorter, `INSTAR_CAMPAIGN` so many times as long.
+//! `INSTAR_SEED` repeats a run. `INSTAR_IMAGES` sets the number of images, and `INSTAR_CAMPAIGN`
+//! multiplies the default.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,39 +21,40 @@ use super::seed;
 use crate::testing::disk::{Content, Disk, Faults};
 
 const IMAGES: u64 = 20_000;
-/// Images of one moment.
+/// The number of images per point in time.
 const IMAGES_AT_SYNC: usize = 6;
 const IMAGES_BETWEEN: usize = 2;
 const STEPS: usize = 40;
 
-/// What must be found after a power cut.
+/// The content that must survive a power loss.
 pub trait Expectation: Clone + Send + 'static {
-    /// Opens the file and compares; with `write_on` it also writes, and looks whether that lasts.
+    /// Opens the file and checks its content. With `write_on`, also checks that a new write
+    /// survives reopening.
     fn check(&self, disk: &Disk, write_on: bool) -> Result<(), String>;
 }
 
-/// Random work on one file.
+/// A random workload on one file.
 pub trait Work {
     type Expected: Expectation;
-    /// Makes the file, as a data directory does: whole and synced.
+    /// Creates and syncs the file, as a new data directory does.
     fn start(disk: &Disk, expected: Arc<Mutex<Option<Self::Expected>>>) -> Self;
-    /// Does something, and keeps what is expected up to date, before it and after it.
+    /// Performs one operation, and updates the expectation before and after it.
     fn step(&mut self, random: &mut StdRng);
 }
 
 #[derive(Default)]
-struct Campaign {
-    /// Those that lack something which had been written.
+struct TestRun {
+    /// The number of images taken while there were unsynced writes.
     images: AtomicU64,
     second_cuts: AtomicU64,
     failures: Mutex<Vec<String>>,
-    /// What a failure must say for the campaign to be over; by default any is enough.
-    looks_for: &'static str,
+    /// The run stops at the first failure that contains this text. By default any failure stops it.
+    stop_at: &'static str,
 }
 
-impl Campaign {
-    fn is_over(&self) -> bool {
-        self.failures.lock().unwrap().iter().any(|failure| failure.contains(self.looks_for))
+impl TestRun {
+    fn is_finished(&self) -> bool {
+        self.failures.lock().unwrap().iter().any(|failure| failure.contains(self.stop_at))
     }
 
     fn check(&self, image: Vec<u8>, expected: &impl Expectation, random: &mut StdRng) {
@@ -67,16 +70,21 @@ impl Campaign {
             })));
         }
         let write_on = random.random_bool(0.1) && again.lock().unwrap().is_empty();
-        let first = self.verdict(expected, &disk, write_on, "");
+        let first = self.check_image(expected, &disk, write_on, "");
         if first && !write_on {
             for image in std::mem::take(&mut *again.lock().unwrap()) {
                 self.second_cuts.fetch_add(1, Ordering::Relaxed);
-                self.verdict(expected, &Disk::holding(image), false, " after a second power cut");
+                self.check_image(
+                    expected,
+                    &Disk::holding(image),
+                    false,
+                    " after a second power cut",
+                );
             }
         }
     }
 
-    fn verdict(
+    fn check_image(
         &self,
         expected: &impl Expectation,
         disk: &Disk,
@@ -91,29 +99,29 @@ impl Campaign {
         result.is_ok()
     }
 
-    /// One file, from its making on.
+    /// Tests one file, starting with its creation.
     fn run<W: Work>(self: &Arc<Self>, seed: u64, faults: Faults) {
         let mut random = StdRng::seed_from_u64(seed);
         let disk = Disk::default();
         let expected = Arc::new(Mutex::new(None));
         let mut work = W::start(&disk, expected.clone());
         let at_sync = {
-            let (campaign, expected) = (self.clone(), expected.clone());
+            let (test_run, expected) = (self.clone(), expected.clone());
             let mut random = StdRng::seed_from_u64(random.random());
-            move |content: &Content| campaign.cut(content, &expected, &mut random, IMAGES_AT_SYNC)
+            move |content: &Content| test_run.cut(content, &expected, &mut random, IMAGES_AT_SYNC)
         };
         disk.set_faults(faults);
         disk.on_sync(Some(Box::new(at_sync)));
         for _ in 0..random.random_range(1..STEPS) {
             work.step(&mut random);
-            if self.is_over() {
+            if self.is_finished() {
                 break;
             }
             disk.with_content(|content| {
                 self.cut(content, &expected, &mut random, IMAGES_BETWEEN);
             });
         }
-        // What closing the file writes may be lost, too.
+        // Writes during close may be lost too.
         drop(work);
     }
 
@@ -126,32 +134,33 @@ impl Campaign {
     ) {
         let expected = expected.lock().unwrap().clone();
         let Some(expected) = expected else { return };
-        // With nothing to lose there is one image, and no cut to speak of.
+        // Without unsynced writes there is only one possible image, which is not counted.
         let is_cut = content.has_unsynced();
         for _ in 0..if is_cut { images } else { 1 } {
-            if !self.is_over() {
+            if !self.is_finished() {
                 self.images.fetch_add(u64::from(is_cut), Ordering::Relaxed);
                 self.check(content.image(random), &expected, random);
             }
         }
     }
 
-    /// Runs files until there have been enough images, on all cores, and gives the seed of the first that failed.
+    /// Tests files on all cores until `images` images are checked. Returns the seed of the first
+    /// failure.
     fn run_all(self: &Arc<Self>, seed: u64, images: u64, faults: Faults) -> Option<u64> {
         let next = Arc::new(AtomicU64::new(0));
         let failed = Arc::new(Mutex::new(None));
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let work = || {
-            let (campaign, next, failed) = (self.clone(), next.clone(), failed.clone());
+            let (test_run, next, failed) = (self.clone(), next.clone(), failed.clone());
             move || {
-                while campaign.images.load(Ordering::Relaxed) < images {
+                while test_run.images.load(Ordering::Relaxed) < images {
                     let seed = seed.wrapping_add(next.fetch_add(1, Ordering::Relaxed));
                     if seed % 2 == 0 {
-                        campaign.run::<LogWork>(seed, faults);
+                        test_run.run::<LogWork>(seed, faults);
                     } else {
-                        campaign.run::<StateWork>(seed, faults);
+                        test_run.run::<StateWork>(seed, faults);
                     }
-                    if campaign.is_over() {
+                    if test_run.is_finished() {
                         failed.lock().unwrap().get_or_insert(seed);
                         return;
                     }
@@ -160,48 +169,49 @@ impl Campaign {
         };
         let threads: Vec<_> = (0..threads).map(|_| std::thread::spawn(work())).collect();
         for thread in threads {
-            thread.join().expect("the work itself does not fail");
+            thread.join().expect("the workload does not panic");
         }
         *failed.lock().unwrap()
     }
 }
 
 #[test]
-fn no_power_cut_loses_what_was_acknowledged() {
+fn power_loss_never_loses_acknowledged_writes() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let usual = IMAGES * number("INSTAR_CAMPAIGN").unwrap_or(1).max(1);
     let images = number("INSTAR_IMAGES").unwrap_or(usual);
-    let campaign = Arc::new(Campaign::default());
-    let failed = campaign.run_all(seed(), images, Faults::default());
+    let test_run = Arc::new(TestRun::default());
+    let failed = test_run.run_all(seed(), images, Faults::default());
     println!(
         "{} images, {} second power cuts",
-        campaign.images.load(Ordering::Relaxed),
-        campaign.second_cuts.load(Ordering::Relaxed)
+        test_run.images.load(Ordering::Relaxed),
+        test_run.second_cuts.load(Ordering::Relaxed)
     );
-    let failures = campaign.failures.lock().unwrap();
+    let failures = test_run.failures.lock().unwrap();
     assert!(failures.is_empty(), "INSTAR_SEED={failed:?}: {failures:#?}");
 }
 
-/// Shows that the test above can fail: a disk that only says that it has synced loses what was acknowledged. Most of its
-/// files do not open at all; a loss that nothing but the expectation notices is what is looked for.
+/// Shows that the test above can fail: a disk that ignores syncs loses acknowledged writes. Most
+/// such images do not open at all, so this looks for a silent loss, which only the expectation
+/// detects.
 #[test]
-fn a_disk_that_lies_about_syncing_is_found_out() {
+fn disk_that_ignores_syncs_is_detected() {
     let seed = seed();
     let faults = Faults { sync_lies: true, ..Faults::default() };
     for (name, offset) in [("log", 0), ("state", 1)] {
-        let campaign = Arc::new(Campaign { looks_for: "lost", ..Campaign::default() });
+        let test_run = Arc::new(TestRun { stop_at: "lost", ..TestRun::default() });
         for number in 0..100 {
             let seed = (seed & !1).wrapping_add(2 * number + offset);
             match name {
-                "log" => campaign.run::<LogWork>(seed, faults),
-                _ => campaign.run::<StateWork>(seed, faults),
+                "log" => test_run.run::<LogWork>(seed, faults),
+                _ => test_run.run::<StateWork>(seed, faults),
             }
-            if campaign.is_over() {
+            if test_run.is_finished() {
                 break;
             }
         }
-        let failures = campaign.failures.lock().unwrap().len();
+        let failures = test_run.failures.lock().unwrap().len();
         println!("{name}: {failures} failures up to the first loss");
-        assert!(campaign.is_over(), "no loss of the {name} was noticed");
+        assert!(test_run.is_finished(), "no loss of the {name} was noticed");
     }
 }

@@ -1,4 +1,4 @@
-//! Random work on a log, and what must be left of it.
+//! The log's workload and model for the power loss tests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,10 +12,10 @@ use super::power_loss::{Expectation, Work};
 use crate::testing::disk::Disk;
 use crate::{Log, LogBatch, LogState};
 
-/// Short ones, so that the log goes on in another one every few batches, and writes over what was purged.
+/// Short segments, so that the log switches segments every few batches and reuses purged ones.
 const SEGMENT_BYTES: u64 = 8192;
 
-/// What a log holds.
+/// The content of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogModel {
     pub entries: BTreeMap<u64, Bytes>,
@@ -43,21 +43,21 @@ impl LogModel {
         self.committed = batch.committed.clone().or(self.committed.take());
     }
 
-    /// What is in a file; reading it changes the file, as opening it does.
+    /// Opens the log and reads its content. Opening may modify the file.
     pub fn read(disk: &Disk) -> Result<(Log, Self), String> {
         let opened = Log::open_with_segments(Path::new(""), &disk.backends(), SEGMENT_BYTES);
-        let (log, state) = opened.map_err(|error| format!("it does not open: {error}"))?;
+        let (log, state) = opened.map_err(|error| format!("failed to open: {error}"))?;
         let rows = log.reader().read(0..u64::MAX, usize::MAX).map_err(|error| error.to_string())?;
         let LogState { vote, committed, purged, last_index } = state;
         let model = Self { entries: rows.into_iter().collect(), vote, committed, purged };
         if model.entries.keys().next_back().copied() != last_index {
-            return Err(format!("its last index is said to be {last_index:?}"));
+            return Err(format!("it reports the wrong last index {last_index:?}"));
         }
         Ok((log, model))
     }
 }
 
-/// A batch is whole, or was never written; which of both is open while it is being written.
+/// A batch that is in flight must be either complete or absent.
 #[derive(Clone)]
 pub struct LogExpected {
     acknowledged: LogModel,
@@ -70,7 +70,7 @@ impl Expectation for LogExpected {
         if found != self.acknowledged && self.in_flight.as_ref() != Some(&found) {
             let entries = |model: &LogModel| format!("{:?}", model.entries.keys());
             return Err(format!(
-                "something is lost, or half there: {} instead of {}, or {:?}",
+                "entries are lost or partial: {} instead of {}, or {:?}",
                 entries(&found),
                 entries(&self.acknowledged),
                 self.in_flight.as_ref().map(entries)
@@ -137,7 +137,7 @@ fn bytes(random: &mut StdRng) -> Bytes {
     bytes.into()
 }
 
-/// What raft may ask for: no holes, and nothing that was purged.
+/// A batch that Raft could write: contiguous, and after the purge point.
 pub fn random_batch(model: &LogModel, random: &mut StdRng) -> LogBatch {
     let mut batch = LogBatch::default();
     let mut after = model.clone();

@@ -1,4 +1,4 @@
-//! Random work on a state, and what must be left of it.
+//! The state's workload and model for the power loss tests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,11 +16,11 @@ use crate::{AppliedId, State, StorageError, TableId, View};
 /// Rows by table and key.
 type Model = BTreeMap<(TableId, Vec<u8>), Vec<u8>>;
 
-/// The state after each commit, the empty one first, as sums of its rows.
+/// The hash of the rows after each commit, starting with the empty state.
 #[derive(Clone)]
 pub struct StateExpected {
     commits: Arc<Mutex<Vec<u128>>>,
-    /// The commit that the last `persist` brought to disk.
+    /// The last commit that `persist` made durable.
     persisted: usize,
 }
 
@@ -47,7 +47,7 @@ fn sum_of_view(view: &View) -> u128 {
 
 fn open(disk: &Disk) -> Result<State, String> {
     let opened = State::open(Path::new(""), &disk.backends(), &specs());
-    opened.map_err(|error| format!("it does not open: {error}"))
+    opened.map_err(|error| format!("failed to open: {error}"))
 }
 
 impl Expectation for StateExpected {
@@ -59,16 +59,16 @@ impl Expectation for StateExpected {
         if found < self.persisted {
             return Err(format!("commit {} is lost, this is {found}", self.persisted));
         }
-        let expected = commits.get(found).ok_or("it is at a commit that has not been")?;
+        let expected = commits.get(found).ok_or("it is at a commit that was never made")?;
         if found > 0 && *view.mark() != mark(found as u64) {
-            return Err(format!("its mark is not that of commit {found}"));
+            return Err(format!("its applied state is not that of commit {found}"));
         }
         if sum_of_view(&view) != *expected {
-            return Err(format!("rows of commit {found} are lost, or there are others"));
+            return Err(format!("rows of commit {found} are lost or wrong"));
         }
         let bytes = durable_rows(&*view).into_iter().map(|(_, key, value)| key.len() + value.len());
         if bytes.sum::<usize>() as u64 != state.totals.bytes {
-            return Err("it says another size of its rows".to_owned());
+            return Err("it reports the wrong total row size".to_owned());
         }
         if !write_on {
             return Ok(());
@@ -137,13 +137,13 @@ impl StateWork {
             match random.random_range(0..20) {
                 0 => {
                     let end = [key.clone(), vec![random.random()]].concat();
-                    overlay.delete_range(table, &key, &end).expect("a table");
+                    overlay.delete_range(table, &key, &end).expect("the table exists");
                     self.model.retain(|(of, row), _| {
                         *of != table || row.as_slice() < &key[..] || row.as_slice() >= &end[..]
                     });
                 }
                 1..=4 => {
-                    overlay.delete(table, &key).expect("a table");
+                    overlay.delete(table, &key).expect("the table exists");
                     self.model.remove(&(table, key));
                 }
                 _ => {
@@ -151,8 +151,8 @@ impl StateWork {
                     let length = random.random_range(0..if long { 40_000 } else { 500 });
                     let mut value = vec![0; length];
                     random.fill(value.as_mut_slice());
-                    overlay.put(table, &key, &value).expect("a table");
-                    overlay.put(INDEX, &key, b"derived").expect("a table");
+                    overlay.put(table, &key, &value).expect("the table exists");
+                    overlay.put(INDEX, &key, b"derived").expect("the table exists");
                     self.model.insert((table, key), value);
                 }
             }

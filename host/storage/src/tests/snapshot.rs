@@ -1,4 +1,4 @@
-//! Snapshots that are whole, and every other kind.
+//! Writing, verifying and installing valid and invalid snapshots.
 
 use std::fs;
 use std::path::Path;
@@ -30,7 +30,7 @@ fn state_over(directory: &Path, number: u64, backends: &FileOpener) -> State {
 }
 
 #[test]
-fn a_snapshot_becomes_the_same_state() {
+fn installed_snapshot_equals_its_source() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let source = state(here.path(), 30);
     let path = here.path().join("a.snapshot");
@@ -51,7 +51,7 @@ fn a_snapshot_becomes_the_same_state() {
     assert_eq!(*views.latest().mark(), mark(30));
     assert_eq!(durable_rows(&*old), old_rows, "an old view remains valid");
 
-    // It goes on from there, and is on disk already.
+    // The installed state is already durable, and accepts commits.
     drop((view, old, views, target));
     let mut target = State::open(there.path(), &files(), &specs()).unwrap();
     assert_eq!(*target.view().mark(), mark(30));
@@ -61,9 +61,9 @@ fn a_snapshot_becomes_the_same_state() {
     assert_eq!(durable_rows(&*view).len(), 61);
 }
 
-/// In etcd, a second snapshot that came while the first one was being taken over was a panic (18055).
+/// etcd panicked when a second snapshot arrived while it was applying the first (etcd issue 18055).
 #[test]
-fn two_snapshots_one_after_the_other_18055() {
+fn consecutive_snapshots_install_18055() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut target = state(there.path(), 5);
     let mut held = vec![target.view()];
@@ -76,7 +76,7 @@ fn two_snapshots_one_after_the_other_18055() {
         assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
         held.push(view);
     }
-    // The derived tables of the first were never rebuilt, and its readers are still there.
+    // The first snapshot's derived tables were never rebuilt, and its views are still held.
     target.rebuild(Ok::<_, StorageError>).unwrap();
     assert_eq!(*target.views().latest().mark(), mark(40));
     assert_eq!(
@@ -89,7 +89,7 @@ fn two_snapshots_one_after_the_other_18055() {
 }
 
 #[test]
-fn an_empty_state_has_a_snapshot_too() {
+fn empty_state_round_trips() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let path = directory.path().join("a.snapshot");
@@ -97,35 +97,35 @@ fn an_empty_state_has_a_snapshot_too() {
     assert_eq!(state.install_snapshot(&path).unwrap().mark().applied, None);
 }
 
-/// Each byte matters: cut anywhere or changed anywhere, a snapshot is refused, with the place and the reason.
+/// A snapshot that is truncated or changed at any byte is rejected, with the offset and the reason.
 #[test]
-fn a_damaged_snapshot_is_refused() {
+fn damaged_snapshot_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.snapshot");
     snapshot::write(&state(directory.path(), 6).view(), &path).unwrap();
     let whole = fs::read(&path).unwrap();
-    let refuse = |bytes: &[u8]| {
+    let assert_rejected = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
-        let error = snapshot::verify(&path).expect_err("it is refused");
+        let error = snapshot::verify(&path).expect_err("rejected");
         assert!(matches!(error, StorageError::Corrupt { .. }), "{error:?}");
         assert!(error.to_string().contains("at byte"), "{error}");
     };
     for length in 0..whole.len() {
-        refuse(&whole[..length]);
+        assert_rejected(&whole[..length]);
     }
     for at in 0..whole.len() {
         for bit in 0..8 {
             let mut damaged = whole.clone();
             damaged[at] ^= 1 << bit;
-            refuse(&damaged);
+            assert_rejected(&damaged);
         }
     }
-    refuse(&[whole.as_slice(), b"x"].concat());
+    assert_rejected(&[whole.as_slice(), b"x"].concat());
 }
 
-/// Whoever makes a snapshot can make a right checksum, too.
+/// A crafted snapshot can have a valid checksum.
 #[test]
-fn a_malicious_snapshot_is_refused() {
+fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.snapshot");
     let number = |number: u32| number.to_le_bytes().to_vec();
@@ -150,30 +150,30 @@ fn a_malicious_snapshot_is_refused() {
     make(&tables, &[row(ROWS, b"a", b""), row(ROWS, b"b", b""), row(OTHER, b"a", b"")]);
     assert_eq!(snapshot::verify(&path), Ok(mark(3)));
 
-    let refuse = |reason: &str| {
-        let error = snapshot::verify(&path).expect_err("it is refused").to_string();
+    let assert_rejected = |reason: &str| {
+        let error = snapshot::verify(&path).expect_err("rejected").to_string();
         assert!(error.contains(reason), "{error}");
     };
     make(&tables, &[row(ROWS, b"b", b""), row(ROWS, b"a", b"")]);
-    refuse("out of order");
+    assert_rejected("out of order");
     make(&tables, &[row(ROWS, b"a", b""), row(ROWS, b"a", b"")]);
-    refuse("out of order");
+    assert_rejected("out of order");
     make(&tables, &[row(OTHER, b"a", b""), row(ROWS, b"b", b"")]);
-    refuse("out of order");
+    assert_rejected("out of order");
     make(&tables, &[row(INDEX, b"a", b"")]);
-    refuse("not declared");
+    assert_rejected("undeclared table");
     make(&[(OTHER, "other"), (ROWS, "rows")], &[]);
-    refuse("out of order");
+    assert_rejected("out of order");
     make(&[(u32::MAX, "end")], &[]);
-    refuse("out of order");
+    assert_rejected("out of order");
     make(&vec![(1, "many"); instar_config::limits::STATE_TABLES + 1], &[]);
-    refuse("more than");
+    assert_rejected("exceed the limit");
     make(&tables, &[[number(ROWS), number(u32::MAX), number(0)].concat()]);
-    refuse("more than there are");
+    assert_rejected("exceeds the file size");
     make(&tables, &[[number(ROWS), number(1), number(u32::MAX), b"a".to_vec()].concat()]);
-    refuse("more than there are");
+    assert_rejected("exceeds the file size");
 
-    // It is a snapshot, but not of this machine.
+    // A valid snapshot of an incompatible state machine.
     let mut state = state(directory.path(), 2);
     make(&[(ROWS, "rows"), (OTHER, "of another machine")], &[]);
     assert!(state.install_snapshot(&path).is_err());
@@ -182,9 +182,9 @@ fn a_malicious_snapshot_is_refused() {
     assert_eq!(*state.view().mark(), mark(2));
 }
 
-/// Rows without content cost memory as well.
+/// Empty rows count towards the chunk size too.
 #[test]
-fn a_portion_is_bounded() {
+fn chunk_size_is_bounded() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.snapshot");
     snapshot::write(&state(directory.path(), 200).view(), &path).unwrap();
@@ -197,9 +197,9 @@ fn a_portion_is_bounded() {
     assert!(portions > 20);
 }
 
-/// A snapshot that is damaged, or a disk that is full, leaves the state as it was.
+/// A damaged snapshot or a full disk leaves the state unchanged.
 #[test]
-fn an_installation_that_fails_changes_nothing() {
+fn failed_installation_changes_nothing() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let path = here.path().join("a.snapshot");
     snapshot::write(&state(here.path(), 40).view(), &path).unwrap();
@@ -242,9 +242,9 @@ fn an_installation_that_fails_changes_nothing() {
     assert_eq!(durable_rows(&*reopened.view()), rows);
 }
 
-/// A process that dies during an installation leaves a file that nobody opens.
+/// A crash during an installation leaves a file that is ignored.
 #[test]
-fn what_an_interrupted_installation_leaves_does_not_matter() {
+fn leftover_of_an_interrupted_installation_is_ignored() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let path = here.path().join("a.snapshot");
     snapshot::write(&state(here.path(), 40).view(), &path).unwrap();
@@ -254,7 +254,7 @@ fn what_an_interrupted_installation_leaves_does_not_matter() {
 }
 
 #[test]
-fn a_machine_with_more_tables_takes_a_snapshot_with_fewer() {
+fn snapshot_may_lack_tables_of_the_receiver() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let path = here.path().join("a.snapshot");
     snapshot::write(&state(here.path(), 3).view(), &path).unwrap();

@@ -1,5 +1,5 @@
-//! What the storage costs, printed. Run by hand:
-//! `cargo test --release -p host --lib -- storage::tests::timing --ignored --nocapture --test-threads 1`
+//! Storage microbenchmarks. Run them manually:
+//! `cargo test --release -p instar-storage --lib -- tests::timing --ignored --nocapture --test-threads 1`
 
 use std::time::{Duration, Instant};
 
@@ -20,19 +20,19 @@ fn revision_key(revision: u64) -> [u8; 17] {
 }
 
 fn filled(directory: &std::path::Path, rows: u64) -> State {
-    let mut state = State::open(directory, &files(), &specs()).expect("a state");
+    let mut state = State::open(directory, &files(), &specs()).expect("open the state");
     for first in (0..rows).step_by(1000) {
         let mut overlay = state.overlay();
         for revision in first..(first + 1000).min(rows) {
-            overlay.put(ROWS, &revision_key(revision), &[7; 300]).expect("a table");
+            overlay.put(ROWS, &revision_key(revision), &[7; 300]).expect("the table exists");
         }
-        state.commit(overlay.into_writes(), mark(first)).expect("a commit");
+        state.commit(overlay.into_writes(), mark(first)).expect("commit");
     }
-    state.persist().expect("a disk");
+    state.persist().expect("write to disk");
     state
 }
 
-/// What this thread has had of a processor: other processes do not count.
+/// The CPU time of this thread.
 fn cpu_time() -> Duration {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
     let nanoseconds = times.split(' ').next().and_then(|time| time.parse().ok());
@@ -42,7 +42,7 @@ fn cpu_time() -> Duration {
 #[test]
 #[ignore = "timing: run by hand"]
 fn commits() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("create a directory");
     let mut state = filled(directory.path(), 100_000);
     let mut random = StdRng::seed_from_u64(1);
     let mut revision = 100_000;
@@ -63,20 +63,20 @@ fn commits() {
                         ROWS => overlay.put(ROWS, &revision_key(revision), &[7; 300]),
                         _ => overlay.put(INDEX, &key, &[3; 33]),
                     }
-                    .expect("a table");
+                    .expect("the table exists");
                 }
                 overlay.finish_entry();
                 revision += 1;
             }
             let after_overlay = cpu_time();
             cpu[0] += after_overlay - start_cpu;
-            state.commit(overlay.into_writes(), mark(revision)).expect("a commit");
+            state.commit(overlay.into_writes(), mark(revision)).expect("commit");
             cpu[1] += cpu_time() - after_overlay;
             wall += start.elapsed();
             commits += 1;
             if last.elapsed() > Duration::from_millis(500) {
                 let (start, start_cpu) = (Instant::now(), cpu_time());
-                state.persist().expect("a disk");
+                state.persist().expect("write to disk");
                 persists.push(start.elapsed());
                 cpu[2] += cpu_time() - start_cpu;
                 last = Instant::now();
@@ -84,8 +84,8 @@ fn commits() {
         }
         let of_cpu = cpu.map(|time| time.as_nanos() as f64 / 1000.0 / f64::from(commits));
         println!(
-            "{batch:4} rows in {tables:?}: CPU {:.1} us overlay, {:.1} us commit, {:.1} us persist a batch; \
-             {:?} of time, persists {:?}",
+            "{batch:4} rows in {tables:?}: CPU per batch {:.1} us overlay, {:.1} us commit, \
+             {:.1} us persist; wall time {:?}, persists {:?}",
             of_cpu[0],
             of_cpu[1],
             of_cpu[2],
@@ -98,8 +98,8 @@ fn commits() {
 #[test]
 #[ignore = "timing: run by hand"]
 fn log_writes() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (mut log, _) = Log::open(directory.path(), &files()).expect("a log");
+    let directory = tempfile::tempdir().expect("create a directory");
+    let (mut log, _) = Log::open(directory.path(), &files()).expect("open the log");
     let mut index = 0;
     for entries in [1u64, 16, 128] {
         let mut times: Vec<Duration> = (0..1000)
@@ -108,7 +108,7 @@ fn log_writes() {
                 let entries = (index..index + entries).map(row).collect::<Vec<_>>();
                 index += entries.len() as u64;
                 let start = Instant::now();
-                log.write(&LogBatch { entries, ..LogBatch::default() }).expect("a disk");
+                log.write(&LogBatch { entries, ..LogBatch::default() }).expect("write to disk");
                 start.elapsed()
             })
             .collect();
@@ -117,21 +117,21 @@ fn log_writes() {
     }
     let start = Instant::now();
     let purge_through = Some((index - 10, Bytes::new()));
-    log.write(&LogBatch { purge_through, ..LogBatch::default() }).expect("a disk");
+    log.write(&LogBatch { purge_through, ..LogBatch::default() }).expect("write to disk");
     println!("purging {} entries: {:?} at once", index - 10, start.elapsed());
 }
 
 #[test]
 #[ignore = "timing: run by hand"]
 fn reads() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("create a directory");
     let state = filled(directory.path(), 1_000_000);
     let view = state.view();
     let mut random = StdRng::seed_from_u64(1);
     let mut shuffled: Vec<u64> = (0..1_000_000).collect();
     shuffled.shuffle(&mut random);
     let orders: [(&str, Vec<u64>); 4] = [
-        ("side by side", (500_000..510_000).collect()),
+        ("adjacent", (500_000..510_000).collect()),
         ("every third", (0..10_000).map(|number| 400_000 + 3 * number).collect()),
         ("ascending, far apart", (0..10_000).map(|number| 97 * number).collect()),
         ("at random", shuffled[..10_000].to_vec()),
@@ -163,8 +163,8 @@ fn memory_of_derived_rows() {
         pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number")
             * 4096
     };
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut state = State::open(directory.path(), &files(), &specs()).expect("a state");
+    let directory = tempfile::tempdir().expect("create a directory");
+    let mut state = State::open(directory.path(), &files(), &specs()).expect("open the state");
     let before = resident();
     let mut random = StdRng::seed_from_u64(1);
     let start = Instant::now();
@@ -177,7 +177,7 @@ fn memory_of_derived_rows() {
     });
     rebuilt.expect("a rebuild");
     println!(
-        "{} bytes a row of 32 + 33, {:?} a put",
+        "{} bytes per row of 32 + 33, {:?} per put",
         (resident() - before) / 1_000_000,
         start.elapsed() / 1_000_000
     );

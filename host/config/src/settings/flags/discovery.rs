@@ -1,4 +1,4 @@
-//! etcd's flags by which a new member finds the others.
+//! etcd's discovery flags.
 
 use Kind::{Boolean, Duration, Text};
 use Section::Clustering;
@@ -11,98 +11,110 @@ pub(super) static FLAGS: &[Flag] = &[
         Clustering,
         Text,
         "",
-        "Find the members of a new cluster in DNS, in place of --initial-cluster: the domain whose SRV records `_etcd-server-ssl._tcp` (for members with TLS) and `_etcd-server._tcp` name all of them, this one with the address that --initial-advertise-peer-urls has. A member that has data ignores it.",
+        "Discover the members of a new cluster in DNS instead of using --initial-cluster. The \
+         SRV records `_etcd-server-ssl._tcp` (TLS) and `_etcd-server._tcp` of this domain must \
+         list all members, including this one's --initial-advertise-peer-urls. Ignored if the \
+         member has data.",
     ),
     flag(
         "discovery-srv-name",
         Clustering,
         Text,
         "",
-        "Tells several clusters of one domain apart: with `blue` the records are those of `_etcd-server-ssl-blue._tcp` and `_etcd-server-blue._tcp`.",
+        "Suffix that distinguishes clusters in one domain. With `blue`, the records are \
+         `_etcd-server-ssl-blue._tcp` and `_etcd-server-blue._tcp`.",
     ),
     flag(
         "discovery-token",
         Clustering,
         Text,
         "",
-        "Find the members of a new cluster through a running one, in place of --initial-cluster: each enters itself there below the key `/_etcd/registry/TOKEN`, and waits until all have. How many they are, the key `/_etcd/registry/TOKEN/_config/size` says, which has to be put first. The token serves one cluster only, and is its --initial-cluster-token. A member that has data ignores it.",
+        "Discover the members of a new cluster through a running cluster (the discovery service) \
+         instead of using --initial-cluster. Each member registers under \
+         `/_etcd/registry/TOKEN`, and waits for the others. First put the cluster size in \
+         `/_etcd/registry/TOKEN/_config/size`. A token is valid for one cluster only, and \
+         replaces --initial-cluster-token. Ignored if the member has data.",
     ),
     flag(
         "discovery-endpoints",
         Clustering,
         Text,
         "",
-        "Where clients reach that running cluster, separated by commas.",
+        "Comma-separated client endpoints of the discovery service.",
     ),
     flag(
         "discovery-dial-timeout",
         Clustering,
         Duration,
         "2s",
-        "How long a connection to it may take.",
+        "Timeout for connecting to the discovery service.",
     ),
     flag(
         "discovery-request-timeout",
         Clustering,
         Duration,
         "5s",
-        "How long a request to it may take. What fails is tried again, after longer and longer pauses.",
+        "Timeout for a request to the discovery service. Failed requests are retried with \
+         backoff.",
     ),
     flag(
         "discovery-keepalive-time",
         Clustering,
         Duration,
         "2s",
-        "Time after which it is asked whether it is still there; less than 10s is taken for 10s, as by etcd's clients.",
+        "Idle time after which the discovery service is pinged. As in etcd's clients, the \
+         minimum is 10s.",
     ),
     flag(
         "discovery-keepalive-timeout",
         Clustering,
         Duration,
         "6s",
-        "Time that it has to answer that.",
+        "Time to wait for the discovery service to respond to a ping.",
     ),
     flag(
         "discovery-insecure-transport",
         Clustering,
         Boolean,
         "true",
-        "Connect to it without TLS where an endpoint has no scheme, and no certificate is given.",
+        "Connect to the discovery service without TLS if an endpoint has no scheme and no \
+         certificate is set.",
     ),
     flag(
         "discovery-insecure-skip-tls-verify",
         Clustering,
         Boolean,
         "false",
-        "Do not verify its certificate (for tests only).",
+        "Do not verify the discovery service's certificate (for tests only).",
     ),
     flag(
         "discovery-cert",
         Clustering,
         Text,
         "",
-        "The file with the certificate that this member shows it.",
+        "Client certificate file to present to the discovery service.",
     ),
-    flag("discovery-key", Clustering, Text, "", "The file with the private key of that."),
+    flag("discovery-key", Clustering, Text, "", "Private key file for --discovery-cert."),
     flag(
         "discovery-cacert",
         Clustering,
         Text,
         "",
-        "The file with the certificates that its own has to come from. By default those that the system believes.",
+        "CA file for verifying the discovery service's certificate. By default the system's CAs \
+         are used.",
     ),
     flag(
         "discovery-user",
         Clustering,
         Text,
         "",
-        "The user as whom this member speaks to that cluster: name, or name:password.",
+        "User for authenticating to the discovery service: name, or name:password.",
     ),
     flag(
         "discovery-password",
         Clustering,
         Text,
         "",
-        "That user's password, where --discovery-user does not have it.",
+        "Password for the discovery service, if --discovery-user does not include it.",
     ),
 ];

@@ -1,4 +1,4 @@
-//! etcd's flags for TLS, towards clients and towards peers.
+//! etcd's TLS flags for clients and peers.
 
 use Kind::{Boolean, Text, Unsigned32};
 use Section::{Features, Security};
@@ -19,63 +19,74 @@ pub(super) static FLAGS: &[Flag] = &[
         "cert-file",
         Text,
         "",
-        "The certificate that clients are served with where a URL is https:// or unixs://: a PEM file, with what leads to its authority behind it. It is read again when it has changed, as all files here are; a connection keeps what it began with.",
+        "Server certificate for https:// and unixs:// client URLs: a PEM file with the \
+         certificate followed by its chain. All TLS files are reloaded when they change; \
+         existing connections are not affected.",
     ),
     security("key-file", Text, "", "The private key of --cert-file, a PEM file."),
     security(
         "client-cert-auth",
         Boolean,
         "false",
-        "Have clients show a certificate. Who may sign it, --trusted-ca-file says, or else the system.",
+        "Require clients to present a certificate signed by a CA in --trusted-ca-file, or by a \
+         system CA if that is not set.",
     ),
     security(
         "trusted-ca-file",
         Text,
         "",
-        "Certificates that may sign those of clients, a PEM file. With it clients have to show one, as with --client-cert-auth.",
+        "PEM file with the CAs that sign client certificates. Implies --client-cert-auth.",
     ),
     security(
         "client-crl-file",
         Text,
         "",
-        "A list of revoked certificates (DER or PEM). Clients that have one of them in their chain are turned away, whoever has signed the list.",
+        "Certificate revocation list (DER or PEM). Clients with a revoked certificate in their \
+         chain are rejected. The list's signature is not checked.",
     ),
     security(
         "client-cert-allowed-hostname",
         Text,
         "",
-        "Host names and IP addresses, separated by commas: a client's certificate has to be valid for one of them.",
+        "Comma-separated host names and IP addresses. A client certificate must be valid for one \
+         of them.",
     ),
     security(
         "client-cert-allowed-cn",
         Text,
         "",
-        "Common names, separated by commas: a client's certificate has to have one of them. Not together with --client-cert-allowed-hostname. Instar's own flag: etcd has it in its configuration file only.",
+        "Comma-separated common names. A client certificate must have one of them. Cannot be \
+         combined with --client-cert-allowed-hostname. etcd has this setting only in its \
+         configuration file.",
     ),
     security(
         "auto-tls",
         Boolean,
         "false",
-        "Without --cert-file, serve clients with a certificate that the member makes for itself, in the data directory under fixtures/client. It secures the connection and proves nothing.",
+        "If --cert-file is not set, serve clients with a self-signed certificate, stored in \
+         fixtures/client in the data directory. Traffic is encrypted, but the server is not \
+         authenticated.",
     ),
     security(
         "peer-cert-file",
         Text,
         "",
-        "The certificate that this member serves other members with, and shows them where it connects to them: a PEM file, like --cert-file.",
+        "Certificate for peer connections, both incoming and outgoing: a PEM file, like \
+         --cert-file.",
     ),
     security("peer-key-file", Text, "", "The private key of --peer-cert-file, a PEM file."),
     security(
         "peer-client-cert-auth",
         Boolean,
         "false",
-        "Have members that connect to this one show a certificate. Who may sign it, --peer-trusted-ca-file says, or else the system.",
+        "Require connecting peers to present a certificate signed by a CA in \
+         --peer-trusted-ca-file, or by a system CA if that is not set.",
     ),
     security(
         "peer-client-cert-file",
         Text,
         "",
-        "What this member shows others where it connects to them, if it is not --peer-cert-file.",
+        "Certificate for outgoing peer connections, if it differs from --peer-cert-file.",
     ),
     security(
         "peer-client-key-file",
@@ -87,56 +98,64 @@ pub(super) static FLAGS: &[Flag] = &[
         "peer-trusted-ca-file",
         Text,
         "",
-        "Certificates that may sign those of other members, whoever has connected to whom: a PEM file. With it they have to show one, as with --peer-client-cert-auth.",
+        "PEM file with the CAs that sign peer certificates, for both incoming and outgoing \
+         connections. Implies --peer-client-cert-auth.",
     ),
     security(
         "peer-crl-file",
         Text,
         "",
-        "A list of revoked certificates, like --client-crl-file, for members that connect to this one.",
+        "Certificate revocation list for incoming peer connections, like --client-crl-file.",
     ),
     security(
         "peer-cert-allowed-cn",
         Text,
         "",
-        "Common names, separated by commas: another member's certificate has to have one of them, whoever has connected to whom.",
+        "Comma-separated common names. A peer's certificate must have one of them, on both \
+         incoming and outgoing connections.",
     ),
     security(
         "peer-cert-allowed-hostname",
         Text,
         "",
-        "Host names and IP addresses, separated by commas: another member's certificate has to be valid for one of them. Not together with --peer-cert-allowed-cn.",
+        "Comma-separated host names and IP addresses. A peer's certificate must be valid for one \
+         of them. Cannot be combined with --peer-cert-allowed-cn.",
     ),
     security(
         "peer-auto-tls",
         Boolean,
         "false",
-        "Without --peer-cert-file, serve other members with a certificate that the member makes for itself, in the data directory under fixtures/peer, and believe theirs. It keeps listeners out, and no impostors.",
+        "If --peer-cert-file is not set, use a self-signed certificate for peers, stored in \
+         fixtures/peer in the data directory, and do not verify theirs. Traffic is encrypted, \
+         but peers are not authenticated: this prevents eavesdropping, not impersonation.",
     ),
     security(
         "self-signed-cert-validity",
         Unsigned32,
         "1",
-        "For how many years the certificates of --auto-tls and --peer-auto-tls are valid. To have new ones made, remove them and start again.",
+        "Validity (in years) of the certificates of --auto-tls and --peer-auto-tls. To renew \
+         them, remove them and restart.",
     ),
     security(
         "cipher-suites",
         Text,
         "",
-        "Cipher suites for TLS1.2, separated by commas; all that there are if it is empty. Those of TLS1.3 are always on.",
+        "Comma-separated cipher suites for TLS1.2. Empty enables all supported suites. The \
+         TLS1.3 suites are always enabled.",
     ),
-    security("tls-min-version", Text, "TLS1.2", "The oldest TLS that is spoken: TLS1.2 or TLS1.3."),
+    security("tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
     security(
         "tls-max-version",
         Text,
         "",
-        "The newest TLS that is spoken: TLS1.2 or TLS1.3; the newest that there is if it is empty.",
+        "Maximum TLS version: TLS1.2 or TLS1.3. Empty selects the newest supported version.",
     ),
     flag(
         "peer-skip-client-san-verification",
         Features,
         Boolean,
         "false",
-        "Do not look whether the certificate of a member that connects to this one is for the address that it comes from. Without this flag it has to be, unless it names no hosts and addresses at all.",
+        "Do not check that a connecting peer's certificate matches its source address. By \
+         default it must match, unless the certificate lists no host names or IP addresses.",
     ),
 ];

@@ -1,20 +1,21 @@
-//! etcd's flags that do nothing here, each with the reason. They are accepted with a warning.
+//! etcd's flags that have no effect in Instar, each with the reason. They are accepted with a
+//! warning.
 
 use Kind::{Boolean, Choice, Duration, Signed64, Text, Unsigned64};
 use Section::{Clustering, Features, Member, Monitoring, Security};
 
 use super::{Effect, Flag, Kind, Section, flag};
 
-const OWN_STORAGE: &str = "it is about files and memory of etcd's storage, and this one has others";
-const OWN_RAFT: &str = "it is about etcd's raft, and this one has no such choice";
-const SOCKETS: &str = "addresses are always reused";
-const FALLBACK: &str = "there is nothing that a member could fall back to";
-const V2: &str = "it is deprecated and scheduled for removal, and there never was a v2 store here";
+const OWN_STORAGE: &str = "it tunes etcd's storage engine, which Instar does not use";
+const OWN_RAFT: &str = "it tunes etcd's Raft implementation, and Instar has no such setting";
+const SOCKETS: &str = "SO_REUSEADDR is always set";
+const FALLBACK: &str = "there is no fallback mode";
+const V2: &str = "it is deprecated and scheduled for removal, and Instar never had a v2 store";
 const OWN_CLIENT: &str =
-    "etcd's gateway shows it to etcd, and this one needs no connection to reach its own server";
-const PROFILES: &str = "profiles are taken from outside, with perf";
-const COMPACTION: &str = "the steps of a compaction are entries of the log, and of one size";
-const DOWNGRADE: &str = "there is nothing to downgrade to";
+    "etcd's gateway presents it to etcd, but Instar's gateway calls the server in-process";
+const PROFILES: &str = "use perf to profile Instar";
+const COMPACTION: &str = "compaction steps are log entries of a fixed size";
+const DOWNGRADE: &str = "etcd's downgrade procedure does not apply";
 const V2_PHASES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
 const fn without_effect(
@@ -54,7 +55,7 @@ pub(super) static FLAGS: &[Flag] = &[
     without_effect("downgrade-check-time", Features, Duration, "5s", DOWNGRADE),
 ];
 
-/// Flags of etcd 2, which etcd still takes and ignores. They need no value.
+/// etcd 2 flags that etcd still accepts and ignores. They take no value.
 pub(super) const IGNORED: [&str; 13] = [
     "cluster-active-size",
     "cluster-remove-delay",
