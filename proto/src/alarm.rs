@@ -1,4 +1,4 @@
-//! Alarms as the Maintenance service reports them: etcd's kinds, and Instar's own.
+//! Alarms of the Maintenance service: etcd's alarm types, plus Instar's own.
 
 use crate::etcdserverpb::AlarmType;
 
@@ -12,13 +12,13 @@ pub struct Alarm {
 pub enum AlarmKind {
     NoSpace,
     Corrupt,
-    /// A member cannot run what the cluster runs, and serves nothing. etcd has no such kind: the machine keeps it like any
-    /// other, and refuses nothing for its sake.
+    /// The member cannot run the cluster's state machine and serves no requests. etcd has no such
+    /// alarm. The state machine stores it like any other, but rejects no requests because of it.
     Stalled,
 }
 
 impl AlarmKind {
-    /// etcd's name, or ours.
+    /// The name shown to operators. Matches etcd for the types that etcd has.
     pub fn name(self) -> &'static str {
         match self {
             AlarmKind::NoSpace => "NOSPACE",
@@ -27,7 +27,7 @@ impl AlarmKind {
         }
     }
 
-    /// What stands for it in etcd's messages. Ours is far from what etcd may take next.
+    /// The `AlarmType` value on the wire. Instar's own is far above any that etcd is likely to add.
     pub fn number(self) -> i32 {
         match self {
             AlarmKind::NoSpace => AlarmType::Nospace as i32,
@@ -36,7 +36,7 @@ impl AlarmKind {
         }
     }
 
-    /// None if it is no kind, or one that this version does not know.
+    /// Returns `None` for `AlarmType::None` and for values that this version does not know.
     pub fn from_number(number: i32) -> Option<Self> {
         let kinds = [AlarmKind::NoSpace, AlarmKind::Corrupt, AlarmKind::Stalled];
         kinds.into_iter().find(|kind| kind.number() == number)

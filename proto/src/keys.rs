@@ -1,8 +1,9 @@
-//! Key ranges as etcd's API expresses them.
+//! Key ranges in etcd's API.
 
 use bytes::Bytes;
 
-/// The first key that no longer begins with the prefix; a zero byte, that is none, if there is no such key.
+/// Returns the range end for `prefix`: the smallest key greater than all keys with that prefix. If
+/// there is none, returns a zero byte, which means an unbounded range.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

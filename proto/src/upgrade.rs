@@ -1,8 +1,8 @@
-//! Describes members of an upgrade status, in the same words on the server and the client.
+//! Formats the members of an upgrade status, so that server and client use the same wording.
 
 use crate::instar::v1::{UpgradeMember, Uploads};
 
-/// A member as messages name it.
+/// Formats a member as `name (id)`, or as its ID if it has no name.
 pub fn member_label(member: &UpgradeMember) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),
@@ -10,7 +10,7 @@ pub fn member_label(member: &UpgradeMember) -> String {
     }
 }
 
-/// Names the members that accept uploads and those that deny them, if there are both.
+/// Lists the members that accept uploads and those that deny them. `None` if all agree.
 pub fn upload_disagreement(members: &[UpgradeMember]) -> Option<String> {
     let named = |settings: &[Uploads]| {
         let members = members.iter().filter(|member| settings.contains(&member.uploads()));

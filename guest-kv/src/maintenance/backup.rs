@@ -26,20 +26,20 @@ const REVISION_MAX: i64 = 1 << 62;
 pub fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<Option<i64>, &'static str> {
     match table {
         KEY => {
-            KeyValue::parse(row).ok_or("its value is no key-value")?;
+            KeyValue::parse(row).ok_or("invalid key-value encoding")?;
             check_revision(key).map(Some)
         }
         META if !state::is_compaction_key(key) => match auth::is_row(key, row) {
             Some(true) => Ok(Some(0)),
-            Some(false) => Err("it is no user, role or state of authentication"),
+            Some(false) => Err("invalid user, role or auth state"),
             None => Ok(None),
         },
         META => match Revision::parse(row) {
             Some((revision, false)) => below_limit(revision).map(Some),
-            _ => Err("its value is no revision"),
+            _ => Err("invalid revision value"),
         },
-        LEASE if !lease::is_row(key, row) => Err("it is no lease"),
-        ALARM if !alarm::is_row(key) => Err("it is no alarm"),
+        LEASE if !lease::is_row(key, row) => Err("invalid lease"),
+        ALARM if !alarm::is_row(key) => Err("invalid alarm"),
         _ => Ok(Some(0)),
     }
 }
@@ -50,14 +50,14 @@ pub fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<Option<i64>, &'
 /// # Errors
 /// Describes what is wrong with the key.
 pub fn check_revision(key: &[u8]) -> Result<i64, &'static str> {
-    let (revision, _) = Revision::parse(key).ok_or("its key is no revision")?;
+    let (revision, _) = Revision::parse(key).ok_or("invalid revision key")?;
     below_limit(revision)
 }
 
 fn below_limit(revision: Revision) -> Result<i64, &'static str> {
     match revision.main <= REVISION_MAX {
         true => Ok(revision.main),
-        false => Err("its revision is too high"),
+        false => Err("revision is too high"),
     }
 }
 
