@@ -1,8 +1,8 @@
-//! What the system's own resolver does not look up: where SRV records lead, and which names an address has.
+//! A minimal blocking DNS client for SRV and PTR lookups, which the standard library lacks.
 //!
-//! A question and its answer are a packet each, so the servers of `/etc/resolv.conf` are asked directly. A resolver's
-//! caches, pools and runtimes would serve nothing here: a process has two questions in its life, and some about peers
-//! whose certificates have an asterisk. It blocks its thread.
+//! It queries the servers in `/etc/resolv.conf` directly. A full resolver's caches, pools and
+//! runtime would not pay off: a process makes two SRV lookups at startup, and a few reverse lookups
+//! for peers with wildcard certificates.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -12,19 +12,19 @@ use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, TYPE};
 
 const CONFIGURATION: &str = "/etc/resolv.conf";
-/// The names of addresses that need no server.
+/// Consulted first for reverse lookups.
 const HOSTS: &str = "/etc/hosts";
 const PORT: u16 = 53;
-/// What the system's resolver does by default, too.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-const ROUNDS: usize = 2;
-/// An answer by UDP without extensions; a longer one is cut, and asked for by TCP.
+/// The system resolver's default timeout and number of attempts.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const ATTEMPTS: usize = 2;
+/// The size limit of a UDP response without EDNS. A truncated response is retried over TCP.
 pub const DATAGRAM_BYTES_MAX: usize = 512;
 
-/// Where a record leads.
+/// The target of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Without a dot at its end.
+    /// Without a trailing dot.
     pub host: String,
     pub port: u16,
 }
@@ -32,12 +32,12 @@ pub struct Place {
 #[derive(Debug)]
 pub struct Resolver {
     pub servers: Vec<SocketAddr>,
-    /// What short names may go on with.
+    /// The search domains.
     pub suffixes: Vec<String>,
 }
 
 impl Resolver {
-    /// As this machine is configured.
+    /// Reads this host's resolver configuration.
     pub fn of_system() -> Self {
         Self::read(&std::fs::read_to_string(CONFIGURATION).unwrap_or_default())
     }
@@ -61,21 +61,21 @@ impl Resolver {
         Self { servers, suffixes }
     }
 
-    /// Where the records of a name lead, the most wanted first. There is one at least.
+    /// Looks up SRV records, ordered by priority and weight. The result is never empty.
     ///
     /// # Errors
-    /// Which server said what of which name, as Go's resolver has it.
+    /// The last failed lookup, worded as by Go's resolver.
     pub fn places(&self, name: &str) -> Result<Vec<Place>, String> {
-        let mut places = self.ask(name);
+        let mut places = self.lookup_srv(name);
         for suffix in self.suffixes.iter().filter(|_| !name.ends_with('.')) {
             if places.is_err() {
-                places = self.ask(&format!("{name}.{suffix}"));
+                places = self.lookup_srv(&format!("{name}.{suffix}"));
             }
         }
         places
     }
 
-    fn ask(&self, name: &str) -> Result<Vec<Place>, String> {
+    fn lookup_srv(&self, name: &str) -> Result<Vec<Place>, String> {
         let mut found = self.records(name, TYPE::SRV, |record| match record {
             RData::SRV(record) => {
                 let host = record.target.to_string();
@@ -87,7 +87,7 @@ impl Resolver {
         Ok(found.into_iter().map(|(_, _, host, port)| Place { host, port }).collect())
     }
 
-    /// What `read` takes of the records of one kind. There is one at least.
+    /// Looks up records of one type, and maps them with `read`. The result is never empty.
     fn records<T>(
         &self,
         name: &str,
@@ -95,7 +95,7 @@ impl Resolver {
         read: fn(&RData<'_>) -> Option<T>,
     ) -> Result<Vec<T>, String> {
         let mut last = String::new();
-        for server in self.servers.iter().cycle().take(self.servers.len() * ROUNDS) {
+        for server in self.servers.iter().cycle().take(self.servers.len() * ATTEMPTS) {
             match exchange(*server, name, kind, read) {
                 Ok(found) if found.is_empty() => {
                     return Err(format!("lookup {name} on {server}: no such host"));
@@ -108,7 +108,7 @@ impl Resolver {
     }
 }
 
-/// The names that an address has, without dots at their ends; none if nobody knows any.
+/// The host names of an address, without trailing dots. Empty if the lookup fails.
 pub fn names(address: IpAddr) -> Vec<String> {
     let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
     let known = names_in(&hosts, address);
@@ -127,13 +127,13 @@ fn names_in(hosts: &str, address: IpAddr) -> Vec<String> {
     let lines = hosts.lines().map(|line| line.split('#').next().unwrap_or_default());
     let of_address = lines.filter_map(|line| {
         let mut words = line.split_whitespace();
-        let is_its = words.next()?.parse() == Ok(address);
-        is_its.then_some(words)
+        let matches = words.next()?.parse() == Ok(address);
+        matches.then_some(words)
     });
     of_address.flatten().map(str::to_owned).collect()
 }
 
-/// Under which name DNS has the names of an address.
+/// The name of an address's PTR record.
 fn reversed(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => {
@@ -148,7 +148,8 @@ fn reversed(address: IpAddr) -> String {
     }
 }
 
-/// In Go's words, which are the system's, without Rust's number behind them. musl has others for what cannot be reached.
+/// Formats an I/O error as Go does: in lower case, without the error number. The "unreachable"
+/// texts are fixed because musl words them differently.
 pub fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     match (error.kind(), text.split_once(" (os error")) {
@@ -168,10 +169,10 @@ fn exchange<T>(
 ) -> io::Result<Vec<T>> {
     let id = rand::random();
     let question = question(id, name, kind).map_err(io::Error::other)?;
-    let answer = by_datagram(server, &question)?;
-    match records(id, &answer, read)? {
+    let response = query_udp(server, &question)?;
+    match records(id, &response, read)? {
         Some(found) => Ok(found),
-        None => Ok(records(id, &by_stream(server, &question)?, read)?.unwrap_or_default()),
+        None => Ok(records(id, &query_tcp(server, &question)?, read)?.unwrap_or_default()),
     }
 }
 
@@ -183,15 +184,15 @@ fn question(id: u16, name: &str, kind: TYPE) -> Result<Vec<u8>, simple_dns::Simp
     packet.build_bytes_vec()
 }
 
-/// What is read of an answer; `None` if it was cut.
+/// Extracts the records of a response. Returns `None` if it is truncated.
 fn records<T>(
     id: u16,
-    answer: &[u8],
+    response: &[u8],
     read: fn(&RData<'_>) -> Option<T>,
 ) -> io::Result<Option<Vec<T>>> {
-    let packet = Packet::parse(answer).map_err(io::Error::other)?;
+    let packet = Packet::parse(response).map_err(io::Error::other)?;
     if packet.id() != id {
-        return Err(io::Error::other("the answer is to another question"));
+        return Err(io::Error::other("the response has the wrong ID"));
     }
     if packet.has_flags(PacketFlag::TRUNCATION) {
         return Ok(None);
@@ -199,29 +200,29 @@ fn records<T>(
     Ok(Some(packet.answers.iter().filter_map(|record| read(&record.rdata)).collect()))
 }
 
-fn by_datagram(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+fn query_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(question)?;
-    let mut answer = vec![0; DATAGRAM_BYTES_MAX];
-    let bytes = socket.recv(&mut answer)?;
-    answer.truncate(bytes);
-    Ok(answer)
+    let mut response = vec![0; DATAGRAM_BYTES_MAX];
+    let bytes = socket.recv(&mut response)?;
+    response.truncate(bytes);
+    Ok(response)
 }
 
-/// Each packet stands behind its length.
-fn by_stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&server, ANSWER_WITHIN)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+/// Queries over TCP, where each packet has a length prefix.
+fn query_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let length = u16::try_from(question.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], question].concat())?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; usize::from(u16::from_be_bytes(length))];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -229,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_names() {
+    fn reverse_lookup_parses_hosts_and_builds_ptr_names() {
         let hosts = "127.0.0.1 localhost # 127.0.0.1 not\n::1 localhost ip6\n10.0.0.1\ta.test a\n10.0.0.1 b\n";
         let names = |address: &str| names_in(hosts, address.parse().expect("an address"));
         assert_eq!(names("10.0.0.1"), ["a.test", "a", "b"]);

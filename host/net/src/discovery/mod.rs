@@ -1,10 +1,10 @@
-//! How a new member finds the others where no flag names them.
+//! Cluster discovery: how a new member finds the others without `--initial-cluster`.
 //!
-//! `records` asks DNS; `registry` is etcd's v3 discovery: a cluster that runs elsewhere, in whose
-//! keys the members enter themselves. Nothing of this member is written meanwhile. Whatever way is taken, each member has
-//! to come to the same cluster, because the cluster's id is made of all of them.
+//! `records` uses DNS SRV records. `registry` is etcd's v3 discovery, in which the members register
+//! in another, running cluster. Nothing is written to the data directory meanwhile. All members
+//! must discover the same membership, because the cluster ID is derived from it.
 //!
-//! `instarctl` finds servers in DNS, too, and secures its connections as this server does (`tls`).
+//! `instarctl` also uses the SRV lookup, and the client TLS setup in `tls`.
 
 mod records;
 mod registry;
@@ -23,21 +23,22 @@ use instar_config::{ClusterError, ClusterState, Config, Discovery, DnsDiscovery,
 
 use crate::dns::Resolver;
 
-/// How long a new member asks for records that are not there: where machines start together, the resolver may be the last.
-const RECORDS_WITHIN: Duration = Duration::from_secs(10);
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How long to retry a failed SRV lookup. When hosts start together, the DNS server may come up
+/// last.
+const DNS_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a new member has not found the others. The sentences begin as etcd's, and say what to do.
+/// Why discovery failed. The messages start like etcd's, and add what to do.
 #[derive(Debug, Error)]
 pub enum DiscoveryError {
     #[error(
-        "error setting up initial cluster: error querying DNS SRV records for _etcd-server {0}; --discovery-srv has to be \
-         a domain that has them"
+        "error setting up initial cluster: error querying DNS SRV records for _etcd-server {0}; \
+         --discovery-srv must be a domain with these records"
     )]
     Records(String),
     #[error(
-        "error setting up initial cluster: cannot find local etcd member {name:?} in SRV records ({found}); one of them \
-         has to lead to --initial-advertise-peer-urls"
+        "error setting up initial cluster: cannot find local etcd member {name:?} in SRV records \
+         ({found}); one of them must match --initial-advertise-peer-urls"
     )]
     NotInRecords { name: String, found: String },
     #[error(
@@ -45,50 +46,53 @@ pub enum DiscoveryError {
     )]
     NoSize { key: String },
     #[error(
-        "failed to join discovery cluster (discovery: size key is bad): {key} has to be the number of members"
+        "failed to join discovery cluster (discovery: size key is bad): {key} must be the number \
+         of members"
     )]
     BadSize { key: String },
     #[error(
-        "failed to join discovery cluster (discovery: cluster is full): {token:?} has all {size} members that it is for; \
-         use a new --discovery-token for a new cluster"
+        "failed to join discovery cluster (discovery: cluster is full): {token:?} already has \
+         {size} members; use a new --discovery-token for a new cluster"
     )]
     Full { token: String, size: usize },
     #[error(
-        "failed to join discovery cluster: the discovery service refuses ({0}); check --discovery-user and \
-         --discovery-password"
+        "failed to join discovery cluster: the discovery service rejected the request ({0}); \
+         check --discovery-user and --discovery-password"
     )]
     Refused(String),
     #[error("--discovery-endpoints has {endpoint:?}, which cannot be used: {reason}")]
     Endpoint { endpoint: String, reason: String },
     #[error(
-        "the discovery service cannot be reached as --discovery-cert, -key and -cacert say: {0}"
+        "invalid TLS settings for the discovery service (--discovery-cert, --discovery-key, \
+         --discovery-cacert): {0}"
     )]
     Tls(#[from] TlsError),
-    #[error("the members that discovery has found ({found}) make no cluster: {error}")]
+    #[error("the discovered members ({found}) are not a valid cluster: {error}")]
     Cluster { found: String, error: ClusterError },
     #[error(
-        "two members of the new cluster are called {0:?}; give each a --name of its own, and use a new --discovery-token"
+        "two members of the new cluster are called {0:?}; give each a unique --name, and use a \
+         new --discovery-token"
     )]
     SameName(String),
     #[error(
         "discovery URL should not be set when joining existing initial cluster: name its members with --initial-cluster"
     )]
     Existing,
-    #[error("cannot ask the discovery service: {0}")]
+    #[error("cannot query the discovery service: {0}")]
     System(#[from] io::Error),
 }
 
-/// The members of the new cluster, this one among them under its name. With a registry that takes until all of them have
-/// been started.
+/// Discovers the members of the new cluster, including this one. With a registry, this waits until
+/// all members have registered.
 ///
 /// # Errors
-/// What the operator has to change; what may pass, is waited for.
+/// A problem that the operator must fix. Transient errors are retried.
 pub async fn find(
     discovery: &Discovery,
     config: &Config,
 ) -> Result<InitialCluster, DiscoveryError> {
     let found = match discovery {
-        Discovery::Dns(domain) => ask_dns(domain, config).await?,
+        Discovery::Dns(domain) => query_dns(domain, config).await?,
         Discovery::Registry(_) if config.initial_cluster_state == ClusterState::Existing => {
             return Err(DiscoveryError::Existing);
         }
@@ -97,19 +101,19 @@ pub async fn find(
     cluster(discovery, config, found)
 }
 
-async fn ask_dns(domain: &DnsDiscovery, config: &Config) -> Result<String, DiscoveryError> {
-    let patient_until = Instant::now() + RECORDS_WITHIN;
+async fn query_dns(domain: &DnsDiscovery, config: &Config) -> Result<String, DiscoveryError> {
+    let deadline = Instant::now() + DNS_RETRY_TIMEOUT;
     loop {
         let (domain, name) = (domain.clone(), config.name.clone());
         let advertised = config.advertise_peer_urls.clone();
-        // The system's resolver blocks its thread.
+        // The lookup blocks.
         let members = tokio::task::spawn_blocking(move || {
             records::members(&Resolver::of_system(), &domain, &name, &advertised)
         });
         match members.await.map_err(io::Error::from)? {
-            Err(DiscoveryError::Records(reason)) if Instant::now() < patient_until => {
+            Err(DiscoveryError::Records(reason)) if Instant::now() < deadline => {
                 tracing::warn!(reason, "retry querying DNS SRV records");
-                tokio::time::sleep(ASK_AGAIN_AFTER).await;
+                tokio::time::sleep(DNS_RETRY_INTERVAL).await;
             }
             found => return found,
         }

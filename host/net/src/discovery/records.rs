@@ -1,5 +1,5 @@
-//! What SRV records say: who the members of a new cluster are, and where clients find one that runs. Their names are
-//! etcd's (client/pkg/srv).
+//! DNS SRV discovery of a new cluster's members and of client endpoints. The record names match
+//! etcd (client/pkg/srv).
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -8,11 +8,11 @@ use instar_config::{DnsDiscovery, Url};
 use super::DiscoveryError;
 use crate::dns::{Place, Resolver};
 
-/// The servers at a domain, as clients ask for them; `name` tells several clusters there apart, and may be empty. Those
-/// with TLS come first, and one of the two kinds is enough.
+/// Looks up a domain's client endpoints, those with TLS first. `name` distinguishes several
+/// clusters in the domain, and may be empty.
 ///
 /// # Errors
-/// Why there is no record of either kind.
+/// Both the TLS and the plaintext lookup fail.
 pub fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, String> {
     endpoints(&Resolver::of_system(), domain, name)
 }
@@ -24,21 +24,21 @@ pub(super) fn endpoints(
 ) -> Result<Vec<String>, String> {
     let find = |service: &str, scheme: &str| {
         let places = resolver.places(&record(service, name, domain))?;
-        // Go's client leaves the last dot of a name, and so endpoints are printed with it.
+        // Go's client keeps the trailing dot, and prints endpoints with it.
         let endpoint = |place: &Place| format!("{scheme}://{}.:{}", place.host, place.port);
         Ok::<Vec<String>, String>(places.iter().map(endpoint).collect())
     };
     match (find("etcd-client-ssl", "https"), find("etcd-client", "http")) {
-        (Err(secure), Err(open)) => Err(format!("dns lookup errors: {secure} and {open}")),
-        (secure, open) => Ok([secure.unwrap_or_default(), open.unwrap_or_default()].concat()),
+        (Err(secure), Err(plain)) => Err(format!("dns lookup errors: {secure} and {plain}")),
+        (secure, plain) => Ok([secure.unwrap_or_default(), plain.unwrap_or_default()].concat()),
     }
 }
 
-/// The members of a new cluster, as `--initial-cluster` has them. This one is whose record leads to where its flags say
-/// that it is; the others have numbers for names.
+/// Looks up the members of a new cluster, in `--initial-cluster` syntax. The record that matches an
+/// advertised URL gets this member's name; the others are numbered.
 ///
-/// etcd leaves out who has no address yet, and begins a smaller cluster. Here a name is enough: all members have to come
-/// to the same cluster, whoever is up first.
+/// etcd omits hosts that do not resolve yet, and bootstraps a smaller cluster. Instar keeps them,
+/// because all members must get the same cluster regardless of start order.
 pub(super) fn members(
     resolver: &Resolver,
     discovery: &DnsDiscovery,
@@ -51,10 +51,10 @@ pub(super) fn members(
         Ok::<Vec<_>, String>(places.into_iter().map(|place| (scheme, place)).collect())
     };
     let places = match (find("etcd-server-ssl", "https"), find("etcd-server", "http")) {
-        (Err(secure), Err(open)) => {
-            return Err(DiscoveryError::Records(format!("{secure}; {open}")));
+        (Err(secure), Err(plain)) => {
+            return Err(DiscoveryError::Records(format!("{secure}; {plain}")));
         }
-        (secure, open) => [secure.unwrap_or_default(), open.unwrap_or_default()].concat(),
+        (secure, plain) => [secure.unwrap_or_default(), plain.unwrap_or_default()].concat(),
     };
     let own: Vec<SocketAddr> =
         advertised.iter().filter_map(|url| address(url.host(), url.port())).collect();
@@ -83,7 +83,7 @@ fn record(service: &str, name: &str, domain: &str) -> String {
     format!("_{service}{name}._tcp.{domain}")
 }
 
-/// The one that Go takes of several: the first of IPv4, if there is one.
+/// Resolves a host as Go does, preferring the first IPv4 address.
 fn address(host: &str, port: u16) -> Option<SocketAddr> {
     let addresses: Vec<SocketAddr> = (host, port).to_socket_addrs().ok()?.collect();
     addresses.iter().find(|address| address.is_ipv4()).or(addresses.first()).copied()

@@ -1,12 +1,12 @@
-//! etcd's v3 discovery: a running cluster keeps a registry, in which the members of a new one enter themselves.
+//! etcd's v3 discovery: the members of a new cluster register in a running cluster.
 //!
 //! ```text
-//! /_etcd/registry/TOKEN/_config/size   how many members the cluster is to have; whoever makes the cluster puts it
+//! /_etcd/registry/TOKEN/_config/size   the cluster size, put by the operator
 //! /_etcd/registry/TOKEN/members/ID     name=peer-url of a member
 //! ```
 //!
-//! The members are those that entered first. Whoever loses the connection begins anew: to read changes nothing, and to
-//! enter twice neither.
+//! The first members to register form the cluster. After a lost connection a member starts over,
+//! which is safe because registration is idempotent.
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -28,13 +28,14 @@ use super::DiscoveryError;
 use super::tls::Tls;
 
 const REGISTRY: &str = "/_etcd/registry";
-/// gRPC's own clients never ask more often, and etcd hangs up on those that do.
-const PING_EVERY_LEAST: Duration = Duration::from_secs(10);
+/// gRPC clients never ping more often, and etcd disconnects those that do.
+const MIN_PING_INTERVAL: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: &str = "--discovery-request-timeout";
-/// The longest pause between two attempts is two to the power of this, in seconds; etcd's figure.
-const MOST_DOUBLINGS: usize = 8;
+/// The backoff is at most 2 to this power, in seconds, as in etcd.
+const MAX_BACKOFF_EXPONENT: usize = 8;
 
-/// Enters this member, and waits for the others. Returns all as `--initial-cluster` has them.
+/// Registers this member, and waits for the others. Returns all members in `--initial-cluster`
+/// syntax.
 pub(super) async fn join(
     registry: &RegistryDiscovery,
     config: &Config,
@@ -42,7 +43,7 @@ pub(super) async fn join(
     let tls = Tls::read(&registry.tls)?;
     let endpoints = registry.endpoints.iter().map(|it| endpoint(it, registry, tls.as_ref()));
     let endpoints = endpoints.collect::<Result<Vec<Endpoint>, DiscoveryError>>()?;
-    let entrant = Entrant::new(&registry.token, config);
+    let registration = Registration::new(&registry.token, config);
     tracing::info!(
         "discovery-token" = registry.token,
         "discovery-endpoints" = registry.endpoints.join(","),
@@ -51,58 +52,59 @@ pub(super) async fn join(
     let mut failures = 0;
     loop {
         let at = failures % endpoints.len();
-        let reason = match converse(&endpoints[at], registry, &entrant, &mut failures).await {
+        let reason = match attempt(&endpoints[at], registry, &registration, &mut failures).await {
             Ok(cluster) => return Ok(cluster),
-            Err(Interruption::Final(error)) => return Err(error),
-            Err(Interruption::Passing(reason)) => reason,
+            Err(AttemptError::Fatal(error)) => return Err(error),
+            Err(AttemptError::Transient(reason)) => reason,
         };
         failures += 1;
-        // The others are tried soon, and then all again after a while.
-        let pause = Duration::from_secs(1 << (failures / endpoints.len()).min(MOST_DOUBLINGS));
+        // Try each endpoint, and double the backoff after each full round.
+        let pause =
+            Duration::from_secs(1 << (failures / endpoints.len()).min(MAX_BACKOFF_EXPONENT));
         let endpoint = &registry.endpoints[at];
         tracing::warn!(endpoint, reason, ?pause, "retry connecting to discovery service");
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Why a conversation with the registry ended without a cluster.
-pub(super) enum Interruption {
-    /// Worth another try.
-    Passing(String),
-    Final(DiscoveryError),
+/// Why a discovery attempt failed.
+pub(super) enum AttemptError {
+    /// Retryable.
+    Transient(String),
+    Fatal(DiscoveryError),
 }
 
-impl Interruption {
-    fn silence(flag: &str) -> Self {
-        Self::Passing(format!("it does not answer within {flag}"))
+impl AttemptError {
+    fn timed_out(flag: &str) -> Self {
+        Self::Transient(format!("no response within {flag}"))
     }
 }
 
-impl From<DiscoveryError> for Interruption {
+impl From<DiscoveryError> for AttemptError {
     fn from(error: DiscoveryError) -> Self {
-        Self::Final(error)
+        Self::Fatal(error)
     }
 }
 
-impl From<Status> for Interruption {
+impl From<Status> for AttemptError {
     fn from(status: Status) -> Self {
         let message = status.message();
-        // A token ends while the member waits (`Unauthenticated`), or is too old once somebody has changed the users. The
-        // next conversation has another one. A wrong user or password is an invalid argument.
-        let is_final = match status.code() {
+        // A token can expire while the member waits (`Unauthenticated`), or become stale when users
+        // change. The next attempt gets a new one. A wrong user or password is `InvalidArgument`.
+        let is_fatal = match status.code() {
             Code::InvalidArgument => !message.ends_with("revision of auth store is old"),
             code => matches!(code, Code::PermissionDenied | Code::Unimplemented),
         };
         match status.source() {
-            _ if is_final => Self::Final(DiscoveryError::Refused(message.to_owned())),
-            Some(cause) => Self::Passing(innermost(cause)),
-            None => Self::Passing(message.to_owned()),
+            _ if is_fatal => Self::Fatal(DiscoveryError::Refused(message.to_owned())),
+            Some(cause) => Self::Transient(root_cause(cause)),
+            None => Self::Transient(message.to_owned()),
         }
     }
 }
 
-/// The cause behind the others, which names what happened.
-fn innermost(error: &dyn Error) -> String {
+/// The message of the root cause.
+fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
@@ -121,46 +123,47 @@ fn endpoint(
         None if tls.is_some() => ("https", address),
         None => ("http", address),
         Some((scheme @ ("http" | "https"), place)) => (scheme, place),
-        Some(_) => return Err(invalid("its scheme has to be http or https".to_owned())),
+        Some(_) => return Err(invalid("its scheme must be http or https".to_owned())),
     };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{place}"))
-        .map_err(|error| invalid(innermost(&error)))?
-        .http2_keep_alive_interval(registry.keepalive_time.max(PING_EVERY_LEAST))
+        .map_err(|error| invalid(root_cause(&error)))?
+        .http2_keep_alive_interval(registry.keepalive_time.max(MIN_PING_INTERVAL))
         .keep_alive_timeout(registry.keepalive_timeout);
     let secured = match (scheme, tls) {
         ("http", _) => Ok(endpoint),
         (_, Some(tls)) => tls.secure(endpoint),
         (_, None) => Tls::by_default()?.secure(endpoint),
     };
-    secured.map_err(|error| invalid(innermost(&error)))
+    secured.map_err(|error| invalid(root_cause(&error)))
 }
 
-/// Enters the member, and waits until the cluster is complete. What fails once the members have been read is the first of
-/// the `failures` again.
-async fn converse(
+/// Registers the member, and waits until the cluster is complete. Reading the members successfully
+/// resets `failures`, and with it the backoff.
+async fn attempt(
     endpoint: &Endpoint,
     registry: &RegistryDiscovery,
-    entrant: &Entrant,
+    registration: &Registration,
     failures: &mut usize,
-) -> Result<String, Interruption> {
+) -> Result<String, AttemptError> {
     let service = Service::connect(endpoint, registry).await?;
-    let size = entrant.size(service.range(&entrant.size_key, "").await?)?;
+    let size = registration.size(service.range(&registration.size_key, "").await?)?;
     loop {
-        let members = service.range(&entrant.members_prefix, &entrant.members_end).await?;
+        let members =
+            service.range(&registration.members_prefix, &registration.members_end).await?;
         *failures = 0;
         let revision = members.header.as_ref().map_or(0, |header| header.revision);
-        match entrant.step(size, members)? {
-            Step::Enter => service.put(&entrant.key, &entrant.entry).await?,
+        match registration.step(size, members)? {
+            Step::Register => service.put(&registration.key, &registration.entry).await?,
             Step::Wait { found } => {
                 tracing::info!(
                     "clusterSize" = size,
                     "found-peers" = found,
                     "waiting for peers from discovery service"
                 );
-                let (key, end) = (&entrant.members_prefix, &entrant.members_end);
+                let (key, end) = (&registration.members_prefix, &registration.members_end);
                 service.wait_for_change(key, end, revision + 1).await?;
             }
-            Step::Begin(cluster) => {
+            Step::Bootstrap(cluster) => {
                 tracing::info!(cluster, "discovery joined cluster successfully");
                 return Ok(cluster);
             }
@@ -168,8 +171,8 @@ async fn converse(
     }
 }
 
-/// This member, as the registry is to have it.
-pub(super) struct Entrant {
+/// This member's keys and value in the registry.
+pub(super) struct Registration {
     token: String,
     size_key: String,
     members_prefix: String,
@@ -179,18 +182,18 @@ pub(super) struct Entrant {
     pub(super) entry: String,
 }
 
-/// What the registry leads to.
+/// The next action, given the registry's content.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    Enter,
+    Register,
     Wait {
         found: usize,
     },
-    /// All are there: `--initial-cluster`.
-    Begin(String),
+    /// All members have registered. Holds the value for `--initial-cluster`.
+    Bootstrap(String),
 }
 
-impl Entrant {
+impl Registration {
     pub(super) fn new(token: &str, config: &Config) -> Self {
         let cluster = format!("{REGISTRY}/{}", token.trim_matches('/'));
         let (name, urls) = (&config.name, &config.advertise_peer_urls);
@@ -198,14 +201,14 @@ impl Entrant {
             token: token.to_owned(),
             size_key: format!("{cluster}/_config/size"),
             members_prefix: format!("{cluster}/members/"),
-            // What follows the slash.
+            // `0` is the byte after `/`.
             members_end: format!("{cluster}/members0"),
             key: format!("{cluster}/members/{:x}", config.member_id),
             entry: urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(","),
         }
     }
 
-    /// How many members the cluster is to have.
+    /// Parses the expected cluster size.
     pub(super) fn size(&self, found: pb::RangeResponse) -> Result<usize, DiscoveryError> {
         let key = self.size_key.clone();
         let Some(row) = found.kvs.first() else { return Err(DiscoveryError::NoSize { key }) };
@@ -213,23 +216,23 @@ impl Entrant {
         size.filter(|size| *size > 0).ok_or(DiscoveryError::BadSize { key })
     }
 
-    /// What to do, now that these have entered.
+    /// Decides the next step from the registered members.
     pub(super) fn step(
         &self,
         size: usize,
         found: pb::RangeResponse,
     ) -> Result<Step, DiscoveryError> {
         let mut members = found.kvs;
-        // What is no member's may stand there, too.
+        // Skip values that are not member entries.
         members.retain(|row| row.value.contains(&b'='));
         members.sort_by_key(|row| row.create_revision);
         let own = members.iter().position(|row| row.key == self.key);
         if own.unwrap_or(members.len()) >= size {
             return Err(DiscoveryError::Full { token: self.token.clone(), size });
         }
-        // It may have been given another name since.
+        // The member may have been renamed since it registered.
         if own.is_none_or(|own| members[own].value != self.entry) {
-            return Ok(Step::Enter);
+            return Ok(Step::Register);
         }
         if members.len() < size {
             return Ok(Step::Wait { found: members.len() });
@@ -239,12 +242,12 @@ impl Entrant {
         let entries: Vec<String> = members.iter().take(size).map(entry).collect();
         match shared_name(&entries) {
             Some(name) => Err(DiscoveryError::SameName(name.to_owned())),
-            None => Ok(Step::Begin(entries.join(","))),
+            None => Ok(Step::Bootstrap(entries.join(","))),
         }
     }
 }
 
-/// A name that two members have. Together they would be taken for one with several URLs.
+/// Finds a name that two members share. They would be parsed as one member with several URLs.
 fn shared_name(entries: &[String]) -> Option<&str> {
     let mut names = HashSet::new();
     let mut all = entries.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
@@ -262,11 +265,11 @@ impl Service {
     async fn connect(
         endpoint: &Endpoint,
         registry: &RegistryDiscovery,
-    ) -> Result<Self, Interruption> {
+    ) -> Result<Self, AttemptError> {
         let channel = match tokio::time::timeout(registry.dial_timeout, endpoint.connect()).await {
             Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Err(Interruption::Passing(innermost(&error))),
-            Err(_) => return Err(Interruption::silence("--discovery-dial-timeout")),
+            Ok(Err(error)) => return Err(AttemptError::Transient(root_cause(&error))),
+            Err(_) => return Err(AttemptError::timed_out("--discovery-dial-timeout")),
         };
         let request_timeout = registry.request_timeout;
         let mut service = Self { channel, request_timeout, auth_token: None };
@@ -274,10 +277,11 @@ impl Service {
             let (name, password) = (credentials.user.clone(), credentials.password.clone());
             let request = service.request(pb::AuthenticateRequest { name, password });
             let mut client = AuthClient::new(service.channel.clone());
-            let answer = tokio::time::timeout(request_timeout, client.authenticate(request)).await;
-            match answer.map_err(|_| Interruption::silence(REQUEST_TIMEOUT))? {
-                Ok(answer) => service.auth_token = answer.into_inner().token.parse().ok(),
-                // Then it does not matter who asks.
+            let response =
+                tokio::time::timeout(request_timeout, client.authenticate(request)).await;
+            match response.map_err(|_| AttemptError::timed_out(REQUEST_TIMEOUT))? {
+                Ok(response) => service.auth_token = response.into_inner().token.parse().ok(),
+                // No token is needed.
                 Err(status) if status.message().ends_with("authentication is not enabled") => {}
                 Err(status) => return Err(status.into()),
             }
@@ -288,7 +292,7 @@ impl Service {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
-        // A member that is cut off from its own cluster would have us wait for nothing.
+        // Fail instead of waiting on a registry member that has no leader.
         metadata.insert("hasleader", MetadataValue::from_static("true"));
         if let Some(token) = &self.auth_token {
             metadata.insert("token", token.clone());
@@ -296,50 +300,50 @@ impl Service {
         request
     }
 
-    async fn answer<T>(
+    async fn response<T>(
         &self,
-        answer: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, Interruption> {
-        let answer = tokio::time::timeout(self.request_timeout, answer).await;
-        Ok(answer.map_err(|_| Interruption::silence(REQUEST_TIMEOUT))??.into_inner())
+        response: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, AttemptError> {
+        let response = tokio::time::timeout(self.request_timeout, response).await;
+        Ok(response.map_err(|_| AttemptError::timed_out(REQUEST_TIMEOUT))??.into_inner())
     }
 
     /// One key, or all from `key` to before `range_end`.
-    async fn range(&self, key: &str, range_end: &str) -> Result<pb::RangeResponse, Interruption> {
+    async fn range(&self, key: &str, range_end: &str) -> Result<pb::RangeResponse, AttemptError> {
         let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
         let request = self.request(pb::RangeRequest { key, range_end, ..Default::default() });
-        self.answer(KvClient::new(self.channel.clone()).range(request)).await
+        self.response(KvClient::new(self.channel.clone()).range(request)).await
     }
 
-    async fn put(&self, key: &str, value: &str) -> Result<(), Interruption> {
+    async fn put(&self, key: &str, value: &str) -> Result<(), AttemptError> {
         let (key, value) = (key.to_owned().into(), value.to_owned().into());
         let request = self.request(pb::PutRequest { key, value, ..Default::default() });
-        self.answer(KvClient::new(self.channel.clone()).put(request)).await.map(drop)
+        self.response(KvClient::new(self.channel.clone()).put(request)).await.map(drop)
     }
 
-    /// Returns when something has changed in a range, from a revision on.
+    /// Waits for a change in a range, at or after `start_revision`.
     async fn wait_for_change(
         &self,
         key: &str,
         range_end: &str,
         start_revision: i64,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), AttemptError> {
         let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The watch ends with the stream of requests, so that one has no end.
+        // The watch ends when the request stream does, so keep that open.
         let requests = self.request(stream::iter([create]).chain(stream::pending()));
-        let answers = WatchClient::new(self.channel.clone()).watch(requests).await?;
-        let mut answers = answers.into_inner();
-        while let Some(answer) = answers.message().await? {
-            if answer.canceled {
-                return Err(Interruption::Passing(answer.cancel_reason));
+        let responses = WatchClient::new(self.channel.clone()).watch(requests).await?;
+        let mut responses = responses.into_inner();
+        while let Some(response) = responses.message().await? {
+            if response.canceled {
+                return Err(AttemptError::Transient(response.cancel_reason));
             }
-            if !answer.events.is_empty() {
+            if !response.events.is_empty() {
                 return Ok(());
             }
         }
-        Err(Interruption::Passing("the watch has ended".to_owned()))
+        Err(AttemptError::Transient("the watch stream ended".to_owned()))
     }
 }

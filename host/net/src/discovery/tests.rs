@@ -1,4 +1,4 @@
-//! DNS by a server of the test's own, and the registry's steps.
+//! Tests of SRV discovery against a local DNS server, and of the registry's steps.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -11,11 +11,11 @@ use simple_dns::rdata::{RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
 use tonic::Status;
 
-use super::registry::{Entrant, Interruption, Step};
+use super::registry::{AttemptError, Registration, Step};
 use super::*;
 use crate::dns::{self, DATAGRAM_BYTES_MAX};
 
-/// A record's priority, its port, and the host that it leads to.
+/// An SRV record's priority, port and target.
 type Record = (u16, u16, &'static str);
 
 const CLIENTS: (&str, &[Record]) = (
@@ -27,11 +27,11 @@ const MEMBERS: (&str, &[Record]) = (
     &[(0, 1, "127.0.0.1"), (1, 2, "127.0.0.1"), (2, 3, "127.0.0.1")],
 );
 
-fn answer(question: &[u8], is_cut: bool) -> Vec<u8> {
+fn answer(question: &[u8], is_truncated: bool) -> Vec<u8> {
     let question = Packet::parse(question).expect("a question");
     let mut packet = Packet::new_reply(question.id());
     let name = question.questions[0].qname.clone();
-    if is_cut {
+    if is_truncated {
         packet.set_flags(PacketFlag::TRUNCATION);
     } else if let Some((_, records)) =
         [CLIENTS, MEMBERS].iter().find(|(known, _)| *known == name.to_string())
@@ -46,20 +46,21 @@ fn answer(question: &[u8], is_cut: bool) -> Vec<u8> {
     packet.build_bytes_vec().expect("an answer")
 }
 
-/// A server that has every answer cut by UDP; it ends with the test's process.
+/// Starts a DNS server that truncates every UDP response, forcing TCP. It runs until the process
+/// exits.
 fn server() -> SocketAddr {
-    let by_stream = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = by_stream.local_addr().expect("its address");
-    let by_datagram = UdpSocket::bind(address).expect("the same port");
+    let tcp = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = tcp.local_addr().expect("its address");
+    let udp = UdpSocket::bind(address).expect("the same port");
     std::thread::spawn(move || {
         let mut question = [0; DATAGRAM_BYTES_MAX];
-        while let Ok((bytes, from)) = by_datagram.recv_from(&mut question) {
+        while let Ok((bytes, from)) = udp.recv_from(&mut question) {
             let cut = answer(&question[..bytes], true);
-            by_datagram.send_to(&cut, from).expect("an answer is sent");
+            udp.send_to(&cut, from).expect("an answer is sent");
         }
     });
     std::thread::spawn(move || {
-        for stream in by_stream.incoming() {
+        for stream in tcp.incoming() {
             let mut stream = stream.expect("a connection");
             let mut length = [0; 2];
             stream.read_exact(&mut length).expect("a length");
@@ -75,7 +76,7 @@ fn server() -> SocketAddr {
 }
 
 #[test]
-fn records_are_endpoints_by_their_priority() {
+fn endpoints_are_ordered_by_priority() {
     let server = server();
     let resolver = Resolver { servers: vec![server], suffixes: vec!["test".to_owned()] };
     let endpoints = |domain: &str, name: &str| records::endpoints(&resolver, domain, name);
@@ -91,17 +92,17 @@ fn records_are_endpoints_by_their_priority() {
 }
 
 #[test]
-fn the_networks_errors_are_told_in_gos_words() {
-    let told = |errno: rustix::io::Errno| dns::reason(&errno.into());
-    assert_eq!(told(rustix::io::Errno::NETUNREACH), "network is unreachable");
-    assert_eq!(told(rustix::io::Errno::HOSTUNREACH), "no route to host");
-    assert_eq!(told(rustix::io::Errno::CONNREFUSED), "connection refused");
-    assert_eq!(told(rustix::io::Errno::AGAIN), "i/o timeout");
+fn network_errors_match_go() {
+    let message = |errno: rustix::io::Errno| dns::reason(&errno.into());
+    assert_eq!(message(rustix::io::Errno::NETUNREACH), "network is unreachable");
+    assert_eq!(message(rustix::io::Errno::HOSTUNREACH), "no route to host");
+    assert_eq!(message(rustix::io::Errno::CONNREFUSED), "connection refused");
+    assert_eq!(message(rustix::io::Errno::AGAIN), "i/o timeout");
     assert_eq!(dns::reason(&io::Error::other("As it is")), "As it is");
 }
 
 #[test]
-fn the_systems_configuration_is_read() {
+fn resolv_conf_parses() {
     let resolver =
         Resolver::read("# comment\nnameserver ::1\nsearch a.test b.test\nnameserver 10.0.0.1\n");
     assert_eq!(resolver.servers.len(), 2);
@@ -116,7 +117,7 @@ fn config(flags: &[&str]) -> Config {
     }
 }
 
-/// The member at `port` of the cluster that DNS has.
+/// Discovers the cluster for the member with this peer port.
 fn member_by_dns(port: u16) -> Result<InitialCluster, DiscoveryError> {
     let config = config(&[
         "--name=0",
@@ -140,14 +141,14 @@ fn all_members_find_the_same_cluster_in_dns() {
     };
     assert_eq!(own_url(&second), "http://127.0.0.1:2");
     assert_eq!(own_url(&third), "http://127.0.0.1:3");
-    // The others' names are numbers, and never this member's.
+    // The other members are numbered, skipping this member's name.
     assert!(second.member("1").is_some() && second.member("2").is_some());
     let stranger = member_by_dns(4).expect_err("it is no member").to_string();
     assert!(stranger.contains("cannot find local etcd member \"0\" in SRV records"), "{stranger}");
 }
 
 #[test]
-fn a_domain_without_records_is_told_of() {
+fn missing_records_are_reported() {
     let resolver = Resolver { servers: vec![server()], suffixes: Vec::new() };
     let domain = DnsDiscovery {
         domain: "example.test".to_owned(),
@@ -160,14 +161,14 @@ fn a_domain_without_records_is_told_of() {
     assert!(missing.contains("no such host"), "{missing}");
 }
 
-fn entrant() -> (Entrant, Config) {
+fn registration() -> (Registration, Config) {
     let config = config(&[
         "--name=own",
         "--discovery-token=t",
         "--discovery-endpoints=http://127.0.0.1:1",
         "--initial-advertise-peer-urls=http://127.0.0.1:9",
     ]);
-    (Entrant::new("t", &config), config)
+    (Registration::new("t", &config), config)
 }
 
 fn rows(rows: &[(&str, &str)]) -> RangeResponse {
@@ -181,31 +182,34 @@ fn rows(rows: &[(&str, &str)]) -> RangeResponse {
 }
 
 #[test]
-fn a_member_enters_waits_and_begins() {
-    let (entrant, config) = entrant();
+fn member_registers_waits_and_bootstraps() {
+    let (registration, config) = registration();
     let key = format!("/_etcd/registry/t/members/{:x}", config.member_id);
-    assert_eq!((entrant.key.as_str(), entrant.entry.as_str()), (&*key, "own=http://127.0.0.1:9"));
+    assert_eq!(
+        (registration.key.as_str(), registration.entry.as_str()),
+        (&*key, "own=http://127.0.0.1:9")
+    );
     let own = (key.as_str(), "own=http://127.0.0.1:9");
     let (a, b) = (("m/a", "a=http://a:1"), ("m/b", "b=http://b:1"));
-    let step = |found: &[(&str, &str)]| entrant.step(2, rows(found)).expect("there is room");
-    assert_eq!(step(&[]), Step::Enter);
-    assert_eq!(step(&[a]), Step::Enter);
+    let step = |found: &[(&str, &str)]| registration.step(2, rows(found)).expect("there is room");
+    assert_eq!(step(&[]), Step::Register);
+    assert_eq!(step(&[a]), Step::Register);
     assert_eq!(step(&[own]), Step::Wait { found: 1 });
     assert_eq!(step(&[own, ("m/c", "no member")]), Step::Wait { found: 1 });
-    assert_eq!(step(&[(key.as_str(), "before=http://127.0.0.1:9")]), Step::Enter);
-    // Who entered too late is not in it.
-    let begun = Step::Begin("a=http://a:1,own=http://127.0.0.1:9".to_owned());
+    assert_eq!(step(&[(key.as_str(), "before=http://127.0.0.1:9")]), Step::Register);
+    // A member that registers too late is left out.
+    let begun = Step::Bootstrap("a=http://a:1,own=http://127.0.0.1:9".to_owned());
     assert_eq!(step(&[a, own, b]), begun);
     for found in [&[a, b][..], &[a, b, own]] {
-        let full = entrant.step(2, rows(found)).expect_err("it is full").to_string();
+        let full = registration.step(2, rows(found)).expect_err("it is full").to_string();
         assert!(full.contains("discovery: cluster is full"), "{full}");
     }
 }
 
 #[test]
-fn the_registry_has_to_say_how_many_there_are() {
-    let (entrant, _) = entrant();
-    let size = |found: &[(&str, &str)]| entrant.size(rows(found)).map_err(|it| it.to_string());
+fn missing_or_invalid_size_is_rejected() {
+    let (registration, _) = registration();
+    let size = |found: &[(&str, &str)]| registration.size(rows(found)).map_err(|it| it.to_string());
     assert_eq!(size(&[("size", "3")]), Ok(3));
     for bad in ["0", "-1", "x", ""] {
         let refused = size(&[("size", bad)]).expect_err(bad);
@@ -216,29 +220,31 @@ fn the_registry_has_to_say_how_many_there_are() {
     assert!(missing.contains("size key not found") && missing.contains(key), "{missing}");
 }
 
-/// Two members with one name would be one with two URLs. They noticed that, but a third one began with the wrong cluster.
+/// Two members with one name would be parsed as one member with two URLs, so every member must
+/// reject that cluster.
 #[test]
-fn names_are_their_own() {
-    let (entrant, _) = entrant();
-    let own = (entrant.key.as_str(), entrant.entry.as_str());
-    let step = |found: &[(&str, &str)]| entrant.step(3, rows(found)).map_err(|it| it.to_string());
+fn duplicate_names_are_rejected() {
+    let (registration, _) = registration();
+    let own = (registration.key.as_str(), registration.entry.as_str());
+    let step =
+        |found: &[(&str, &str)]| registration.step(3, rows(found)).map_err(|it| it.to_string());
     let two_urls = ("m/a", "a=http://a:1,a=http://a:2");
-    assert!(matches!(step(&[two_urls, own, ("m/b", "b=http://b:1")]), Ok(Step::Begin(_))));
+    assert!(matches!(step(&[two_urls, own, ("m/b", "b=http://b:1")]), Ok(Step::Bootstrap(_))));
     for (name, other) in [("a", "a=http://b:1"), ("own", "own=http://b:1")] {
         let refused = step(&[two_urls, own, ("m/b", other)]).expect_err("one name");
-        let told = format!("two members of the new cluster are called {name:?}");
-        assert!(refused.contains(&told), "{refused}");
+        let message = format!("two members of the new cluster are called {name:?}");
+        assert!(refused.contains(&message), "{refused}");
     }
 }
 
-/// etcd forgets a token that nobody uses for five minutes, and whoever waits does not use it. So a member ended when the
-/// next one entered.
+/// etcd expires a token after five idle minutes, which a waiting member can reach. That must not be
+/// fatal.
 #[test]
-fn who_has_waited_for_long_asks_for_a_new_token() {
-    let is_final = |status| matches!(Interruption::from(status), Interruption::Final(_));
-    assert!(!is_final(Status::unauthenticated("etcdserver: invalid auth token")));
-    assert!(!is_final(Status::invalid_argument("etcdserver: revision of auth store is old")));
+fn expired_token_is_retried() {
+    let is_fatal = |status| matches!(AttemptError::from(status), AttemptError::Fatal(_));
+    assert!(!is_fatal(Status::unauthenticated("etcdserver: invalid auth token")));
+    assert!(!is_fatal(Status::invalid_argument("etcdserver: revision of auth store is old")));
     let wrong = "etcdserver: authentication failed, invalid user ID or password";
-    assert!(is_final(Status::invalid_argument(wrong)));
-    assert!(is_final(Status::permission_denied("etcdserver: permission denied")));
+    assert!(is_fatal(Status::invalid_argument(wrong)));
+    assert!(is_fatal(Status::permission_denied("etcdserver: permission denied")));
 }

@@ -1,4 +1,4 @@
-//! TLS to servers: which certificates are believed, and the one that this client shows.
+//! Client TLS for gRPC connections: the trusted CAs, and the client certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
 use crate::tls::{Authorities, Servers};
 
-/// Why connections cannot be secured as the flags say.
+/// Why the client TLS flags are invalid.
 #[derive(Debug, Error)]
 pub enum TlsError {
     #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
@@ -22,31 +22,31 @@ pub enum TlsError {
     File { path: String, error: io::Error },
 }
 
-/// How connections are secured.
+/// A client's TLS configuration.
 #[derive(Clone, Debug)]
 pub struct Tls {
     config: ClientTlsConfig,
-    /// Whose certificates are believed; none if there is nobody who could sign them.
+    /// The server certificate verifier. `None` if there are no usable CAs.
     servers: Option<Arc<dyn ServerCertVerifier>>,
 }
 
 impl Tls {
-    /// What the flags ask for; `None` if they ask for nothing.
+    /// Builds the configuration from flags. Returns `None` for plaintext.
     pub fn read(flags: &ClientTls) -> Result<Option<Self>, TlsError> {
         let texts = [&flags.cert, &flags.key, &flags.cacert, &flags.server_name];
         let is_wanted = flags.skip_verify || texts.iter().any(|text| !text.is_empty());
         match flags.insecure_transport && !is_wanted {
             true => Ok(None),
-            false => Self::as_told(flags).map(Some),
+            false => Self::from_flags(flags).map(Some),
         }
     }
 
-    /// For servers that ask for it themselves, by `https://`.
+    /// The default configuration, for `https://` endpoints without TLS flags.
     pub fn by_default() -> Result<Self, TlsError> {
-        Self::as_told(&ClientTls::default())
+        Self::from_flags(&ClientTls::default())
     }
 
-    fn as_told(flags: &ClientTls) -> Result<Self, TlsError> {
+    fn from_flags(flags: &ClientTls) -> Result<Self, TlsError> {
         let mut config = ClientTlsConfig::new();
         match (flags.cert.as_str(), flags.key.as_str()) {
             ("", "") => {}
@@ -69,7 +69,7 @@ impl Tls {
             false => {
                 let trusted = match authorities {
                     None => Authorities::of_system(),
-                    // What cannot be read is left out.
+                    // Skip certificates that cannot be parsed.
                     Some(file) => CertificateDer::pem_slice_iter(&file).flatten().collect(),
                 };
                 Servers::known_to(trusted, provider.into()).ok()

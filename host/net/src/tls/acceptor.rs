@@ -1,4 +1,4 @@
-//! The server's side of TLS.
+//! The server side of TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{
-    CertificateError as Refusal, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    CertificateError as Rejection, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
     SignatureScheme,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -26,20 +26,20 @@ use super::trusted::{self, Purpose};
 use super::x509_v1::Version1;
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};
 
-/// Secures the connections that one side makes to this member.
+/// Accepts TLS connections from clients or from peers.
 #[derive(Debug)]
 pub struct Acceptor {
     config: Watched<Arc<ServerConfig>>,
-    /// Who connects, for the log: `client` or `peer`.
+    /// `client` or `peer`, for the log.
     endpoint: &'static str,
     checks_addresses: bool,
 }
 
 impl Acceptor {
-    /// None if there is no certificate to be served with.
+    /// Returns `None` if no certificate is configured.
     ///
     /// # Errors
-    /// Files that cannot be used.
+    /// A file is missing or invalid.
     pub fn new(
         security: &TransportSecurity,
         endpoint: &'static str,
@@ -59,7 +59,8 @@ impl Acceptor {
         Ok(Some(Arc::new(Acceptor { config, endpoint, checks_addresses })))
     }
 
-    /// Shakes hands with whoever has connected from `remote`. None if that fails, which the log is told.
+    /// Performs the handshake with a connection from `remote`. On failure, logs the error and
+    /// returns `None`.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -73,7 +74,7 @@ impl Acceptor {
         };
         let remote = remote.map_or_else(String::new, |remote| remote.to_string());
         let endpoint = self.endpoint;
-        // Whoever only looks whether somebody listens is no news.
+        // TCP health checks close the connection at once, so log those only at `debug`.
         if error.kind() == io::ErrorKind::UnexpectedEof {
             logging::debug!("remote-addr" = remote, %error, "rejected connection on {endpoint} endpoint");
         } else {
@@ -89,9 +90,9 @@ impl Acceptor {
     ) -> io::Result<Box<TlsStream<S>>> {
         let config = self.config.current().map_err(io::Error::other)?;
         let stream = Box::new(TlsAcceptor::from(config).accept(stream).await?);
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        if let (true, Some(shown), Some(remote)) = (self.checks_addresses, shown, remote) {
-            check_address(shown, remote.ip().to_canonical()).await.map_err(io::Error::other)?;
+        let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        if let (true, Some(presented), Some(remote)) = (self.checks_addresses, presented, remote) {
+            check_address(presented, remote.ip().to_canonical()).await.map_err(io::Error::other)?;
         }
         Ok(stream)
     }
@@ -115,7 +116,7 @@ fn server_config(
                     .build()
                     .map_err(|error| CertificateError::Authorities(error.to_string()))
             });
-            builder.with_client_cert_verifier(Arc::new(Clients {
+            builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                 subjects: authorities.trusted.subjects(),
                 authorities,
                 signatures: signatures.transpose()?,
@@ -131,25 +132,27 @@ fn server_config(
         CertificateError::Pair { cert, key, reason: error.to_string() }
     })?;
     config.alpn_protocols = protocol::HTTP.map(<[u8]>::to_vec).to_vec();
-    // Whoever comes again shows his certificate again: it may have been revoked. Go's clients do so anyway.
+    // Disable session resumption, so that every connection is checked for revocation. Go's clients
+    // do not resume anyway.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
-/// Lets in whose certificate is signed, or trusted itself, and by the rules.
+/// Accepts a client certificate that is signed by a CA or directly trusted, and that passes the
+/// `Rules`.
 #[derive(Debug)]
-struct Clients {
+struct ClientVerifier {
     authorities: Authorities,
     subjects: Vec<DistinguishedName>,
-    /// None if nobody may sign.
+    /// `None` if no trusted certificate is a CA.
     signatures: Option<Arc<dyn ClientCertVerifier>>,
     version1: Version1,
     rules: Rules,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
@@ -160,7 +163,7 @@ impl ClientCertVerifier for Clients {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // Version 1 comes first: it has to be signed even where it is trusted itself.
+        // Check version 1 first: such a certificate must be signed even if it is directly trusted.
         let checked = self
             .version1
             .check(certificate, now)
@@ -168,7 +171,7 @@ impl ClientCertVerifier for Clients {
         let verified = match (checked, &self.signatures) {
             (Some(checked), _) => checked.map(|()| ClientCertVerified::assertion())?,
             (None, Some(signatures)) => signatures.verify_client_cert(certificate, chain, now)?,
-            (None, None) => return Err(Refusal::UnknownIssuer.into()),
+            (None, None) => return Err(Rejection::UnknownIssuer.into()),
         };
         self.rules.check(certificate, chain)?;
         Ok(verified)

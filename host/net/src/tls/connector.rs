@@ -1,4 +1,4 @@
-//! The client's side of TLS: how this member reaches its peers.
+//! The client side of TLS, for connections to peers.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use super::reload::Watched;
 use super::trusted::Servers;
 use super::{CertificateError, files, protocol};
 
-/// Secures the connections that this member makes to its peers.
+/// Opens TLS connections to peers.
 #[derive(Debug)]
 pub struct Connector {
     config: Watched<Arc<ClientConfig>>,
@@ -25,11 +25,12 @@ pub struct Connector {
 
 impl Connector {
     /// # Errors
-    /// Files that cannot be used. Whom the system trusts is read when it is first needed, and mostly never.
+    /// A file is missing or invalid. The system's CAs are loaded lazily, because most members never
+    /// need them.
     pub fn new(security: &TransportSecurity) -> Result<Connector, CertificateError> {
         let own = security.client_certificate.clone().or_else(|| match &security.certificate {
             OwnCertificate::Files(files) => Some(files.clone()),
-            // One that the member has made for itself would prove nothing.
+            // A self-signed certificate would prove nothing.
             OwnCertificate::SelfSigned(_) | OwnCertificate::None => None,
         });
         let own_files = own.iter().flat_map(|own| [own.cert.clone(), own.key.clone()]);
@@ -44,10 +45,10 @@ impl Connector {
         Ok(Connector { config })
     }
 
-    /// Shakes hands with the peer at `host`, for which its certificate has to be.
+    /// Performs the handshake with a peer, whose certificate must be valid for `host`.
     ///
     /// # Errors
-    /// The peer is not who it should be, or does not take this member for one.
+    /// Either side rejects the other's certificate.
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
@@ -65,13 +66,15 @@ fn client_config(
 ) -> Result<ClientConfig, CertificateError> {
     let provider = protocol::provider(&security.protocol);
     let peers = match security.certificate {
-        // As in etcd: then the others' are of the same kind.
-        OwnCertificate::SelfSigned(_) => Peers { servers: Servers::all(&provider), rules: None },
+        // As in etcd, assume that the peers' certificates are self-signed too.
+        OwnCertificate::SelfSigned(_) => {
+            PeerVerifier { servers: Servers::all(&provider), rules: None }
+        }
         _ => {
             let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
             let servers = Servers::known_to(authorities, provider.clone())
                 .map_err(|error| CertificateError::Authorities(error.to_string()))?;
-            Peers { servers, rules: Some(Rules::names_only(security)) }
+            PeerVerifier { servers, rules: Some(Rules::names_only(security)) }
         }
     };
     let builder = ClientConfig::builder_with_provider(provider)
@@ -92,15 +95,15 @@ fn client_config(
     Ok(config)
 }
 
-/// Believes peers that are servers, and by the rules.
+/// Verifies a peer's server certificate, and then applies the `Rules`.
 #[derive(Debug)]
-struct Peers {
+struct PeerVerifier {
     servers: Servers,
-    /// None if members make their own certificates.
+    /// `None` with self-signed certificates.
     rules: Option<Rules>,
 }
 
-impl ServerCertVerifier for Peers {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

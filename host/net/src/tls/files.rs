@@ -1,4 +1,4 @@
-//! Certificates, keys and lists of revoked certificates, as their files have them.
+//! Reads certificate, key and certificate revocation list (CRL) files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,12 +12,14 @@ fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     std::fs::read(path).map_err(|error| CertificateError::File { path: path.to_owned(), error })
 }
 
-/// All certificates of a file; there is one at least.
+/// Reads all certificates in a file. The result is never empty.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let failed = |reason: String| CertificateError::Certificate { path: path.to_owned(), reason };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     match found {
-        Ok(certificates) if certificates.is_empty() => Err(failed("there is none".to_owned())),
+        Ok(certificates) if certificates.is_empty() => {
+            Err(failed("no certificate found".to_owned()))
+        }
         Ok(certificates) => Ok(certificates),
         Err(error) => Err(failed(error.to_string())),
     }
@@ -28,7 +30,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateErro
         .map_err(|error| CertificateError::Key { path: path.to_owned(), reason: error.to_string() })
 }
 
-/// Whom one trusts: those of the file, or else whom the system trusts.
+/// Reads the trusted certificates from the file, or from the system if there is no file.
 pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, CertificateError> {
     let Some(path) = path else { return Ok(Authorities::of_system()) };
     let mut authorities = Authorities::default();
@@ -41,8 +43,8 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, Certificat
     Ok(authorities)
 }
 
-/// The serial numbers of a list, without zeros in front. As in etcd, who has signed the list and until when it is valid
-/// does not matter: the operator has put it there.
+/// Reads the serial numbers of a CRL, without leading zeros. As in etcd, its signature and expiry
+/// are not checked, because the operator supplied it.
 pub(super) fn revoked(path: &Path) -> Result<BTreeSet<Vec<u8>>, CertificateError> {
     let failed =
         |reason: String| CertificateError::RevocationList { path: path.to_owned(), reason };
@@ -56,7 +58,7 @@ pub(super) fn revoked(path: &Path) -> Result<BTreeSet<Vec<u8>>, CertificateError
     Ok(list.iter_revoked_certificates().map(|revoked| serial(revoked.raw_serial())).collect())
 }
 
-/// A serial number without zeros in front.
+/// Strips the leading zeros of a serial number.
 pub(super) fn serial(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

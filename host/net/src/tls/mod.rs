@@ -1,9 +1,9 @@
-//! TLS as the flags want it: how this member is served by it (`Acceptor`), and how it reaches its peers (`Connector`).
+//! TLS for incoming connections (`Acceptor`) and for connections to peers (`Connector`).
 //!
-//! - Everything is made of files. Whoever replaces them need not restart the member: when a connection begins, it is
-//!   looked whether they have changed. What cannot be used then is told in the log, and what there was before stays.
-//! - Connections that are there already go on as they are.
-//! - A handshake has a limit of time, and is its own connection's affair: nobody else waits for it.
+//! - Certificate files can be replaced without a restart: each new connection checks them for
+//!   changes. If the new files are invalid, the error is logged and the previous ones stay in use.
+//! - Existing connections are not affected by a reload.
+//! - Each handshake has a timeout, and does not block other connections.
 
 mod acceptor;
 mod connector;
@@ -30,25 +30,25 @@ pub use public_key::PublicKey;
 pub use stream::ServerStream;
 pub use trusted::{Authorities, Servers};
 
-/// Why connections cannot be secured as the flags say. The sentences begin as Go's.
+/// Why TLS cannot be set up. The messages start like Go's.
 #[derive(Debug, Error)]
 pub enum CertificateError {
-    #[error("open {path}: {error}; the flags for TLS have to name files that this server may read")]
+    #[error("open {path}: {error}; the TLS flags must name files that this server can read")]
     File { path: PathBuf, error: io::Error },
-    #[error("{path} has no certificate that can be used ({reason}); it has to be a PEM file")]
+    #[error("{path} has no usable certificate ({reason}); it must be a PEM file")]
     Certificate { path: PathBuf, reason: String },
-    #[error("{path} has no private key that can be used ({reason}); it has to be a PEM file")]
+    #[error("{path} has no usable private key ({reason}); it must be a PEM file")]
     Key { path: PathBuf, reason: String },
-    #[error("{path} is no list of revoked certificates ({reason}); it has to be DER or PEM")]
+    #[error("{path} is not a certificate revocation list ({reason}); it must be DER or PEM")]
     RevocationList { path: PathBuf, reason: String },
     #[error(
         "the certificate {cert} and the key {key} cannot be used together ({reason}); renew them both"
     )]
     Pair { cert: PathBuf, key: PathBuf, reason: String },
-    #[error("there is nobody who could sign certificates ({0}); name their file as trusted CA")]
+    #[error("no usable CA certificates ({0}); set --trusted-ca-file or --peer-trusted-ca-file")]
     Authorities(String),
     #[error("cannot generate a certificate for this member in {directory}: {reason}")]
     SelfSigned { directory: PathBuf, reason: String },
-    #[error("TLS cannot be set up as the flags say: {0}")]
+    #[error("invalid TLS settings: {0}")]
     Protocol(#[from] rustls::Error),
 }

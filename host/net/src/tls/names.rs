@@ -1,4 +1,4 @@
-//! What a certificate has to be beside being signed by the right authority: not revoked, and for somebody who is let in.
+//! Certificate checks beyond the signature: revocation, allowed names, and the peer's address.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use instar_config::{AllowedNames, TransportSecurity};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError as Refusal, Error, OtherError};
+use rustls::{CertificateError as Rejection, Error, OtherError};
 use thiserror::Error;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -27,7 +27,7 @@ pub(super) struct Rules {
 #[error("client certificate authentication failed: it has none of the allowed names")]
 struct NotAllowed;
 
-/// In rustls's sentence for the log stands what this says.
+/// rustls formats this error with `Debug` in its own message.
 impl fmt::Debug for NotAllowed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -43,12 +43,12 @@ impl Rules {
         Ok(Rules { allowed: security.allowed_names.clone(), revoked })
     }
 
-    /// The same names, with nothing revoked: etcd asks its list about those who connect to it only.
+    /// The allowed names without the CRL: etcd applies the CRL only to incoming connections.
     pub(super) fn names_only(security: &TransportSecurity) -> Rules {
         Rules { allowed: security.allowed_names.clone(), revoked: BTreeSet::new() }
     }
 
-    /// Looks at a certificate whose signatures are in order, and at those that it came with.
+    /// Checks a certificate and its chain, after their signatures have been verified.
     pub(super) fn check(
         &self,
         certificate: &CertificateDer<'_>,
@@ -57,13 +57,13 @@ impl Rules {
         if !self.revoked.is_empty() {
             for each in std::iter::once(certificate).chain(chain) {
                 if self.revoked.contains(&files::serial(parse(each)?.raw_serial())) {
-                    return Err(Refusal::Revoked.into());
+                    return Err(Rejection::Revoked.into());
                 }
             }
         }
         match is_allowed(&self.allowed, certificate)? {
             true => Ok(()),
-            false => Err(Refusal::Other(OtherError(Arc::new(NotAllowed))).into()),
+            false => Err(Rejection::Other(OtherError(Arc::new(NotAllowed))).into()),
         }
     }
 }
@@ -71,7 +71,7 @@ impl Rules {
 pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
     match x509_parser::parse_x509_certificate(certificate) {
         Ok((_, parsed)) => Ok(parsed),
-        Err(_) => Err(Refusal::BadEncoding.into()),
+        Err(_) => Err(Rejection::BadEncoding.into()),
     }
 }
 
@@ -79,7 +79,7 @@ fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
     certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok())
 }
 
-/// The common name that a certificate is for, if it has one.
+/// The certificate's common name, if it has one.
 pub(super) fn common_name_of(certificate: &CertificateDer<'_>) -> Option<String> {
     common_name(&parse(certificate).ok()?).map(str::to_owned)
 }
@@ -97,7 +97,7 @@ fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Resul
             Ok(hosts.iter().any(|host| {
                 match ServerName::try_from(host.trim_matches(['[', ']'])) {
                     Ok(host) => verify_server_name(&parsed, &host).is_ok(),
-                    // As Go has it, a name with an asterisk stands for the very same one.
+                    // As in Go, an allowed wildcard name matches only the identical name.
                     Err(_) => names.hosts.iter().any(|name| name.eq_ignore_ascii_case(host)),
                 }
             }))
@@ -105,7 +105,7 @@ fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Resul
     }
 }
 
-/// What a certificate is for.
+/// A certificate's subject alternative names.
 #[derive(Debug, Default)]
 struct Names {
     hosts: Vec<String>,
@@ -135,8 +135,9 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Checks that a certificate is for the address that it is shown from, as etcd does with its peers: by the address itself,
-/// or by a name that leads to it or that it has. One that names nobody is for everybody.
+/// Checks that a certificate matches the connection's source address, as etcd does for peers: by IP
+/// address, forward lookup or reverse lookup. A certificate without alternative names matches any
+/// address.
 pub(super) async fn check_address(
     certificate: &CertificateDer<'_>,
     address: IpAddr,
@@ -152,25 +153,26 @@ pub(super) async fn check_address(
             return Ok(());
         }
     }
-    // The system's resolver blocks its thread.
+    // The reverse lookup blocks.
     let own = match names.hosts.is_empty() {
         true => Vec::new(),
         false => {
-            let asked = tokio::task::spawn_blocking(move || dns::names(address));
-            asked.await.unwrap_or_default()
+            let lookup = tokio::task::spawn_blocking(move || dns::names(address));
+            lookup.await.unwrap_or_default()
         }
     };
     match own.iter().any(|own| names.hosts.iter().any(|host| covers(host, own))) {
         true => Ok(()),
         false => Err(format!(
             "tls: \"{address}\" does not match any of DNSNames {:?} and addresses {:?}; \
-             --peer-skip-client-san-verification leaves that out",
+             --peer-skip-client-san-verification disables this check",
             names.hosts, names.addresses
         )),
     }
 }
 
-/// Whether a name of a certificate stands for this one. An asterisk is for anything here, as in etcd.
+/// Whether a certificate's name matches a host name. As in etcd, a wildcard matches any number of
+/// labels.
 fn covers(host: &str, own: &str) -> bool {
     match host.strip_prefix('*') {
         Some(rest) if rest.starts_with('.') => own.ends_with(rest),

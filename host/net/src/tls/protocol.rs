@@ -1,4 +1,4 @@
-//! Versions and cipher suites, as rustls has them.
+//! Maps the configured TLS versions and cipher suites to rustls.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use instar_config::{TlsProtocol, TlsVersion};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
-/// What is spoken over a connection, the most wanted first.
+/// The ALPN protocols, in order of preference.
 pub(super) const HTTP: [&[u8]; 2] = [HTTP2, b"http/1.1"];
 pub(super) const HTTP2: &[u8] = b"h2";
 
@@ -16,7 +16,8 @@ pub(super) fn versions(protocol: &TlsProtocol) -> Vec<&'static SupportedProtocol
     all.into_iter().filter(|(each, _)| wanted.contains(each)).map(|(_, version)| version).collect()
 }
 
-/// ring's cryptography, with those cipher suites only that the flags name. As in etcd, the ones of TLS 1.3 are no choice.
+/// The ring provider, limited to the configured cipher suites. As in etcd, the TLS 1.3 suites are
+/// always enabled.
 pub(super) fn provider(protocol: &TlsProtocol) -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     if !protocol.cipher_suites.is_empty() {
@@ -27,7 +28,7 @@ pub(super) fn provider(protocol: &TlsProtocol) -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// By Go's name: rustls says of those of TLS 1.3 that they are.
+/// Go's name for a suite. rustls prefixes the TLS 1.3 suites differently.
 pub(super) fn name(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }

@@ -1,19 +1,20 @@
-//! A public key as operators have it in a file.
+//! Reads a public key from a PEM file.
 
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use x509_parser::parse_x509_certificate;
 use x509_parser::pem::parse_x509_pem;
 
-/// The bytes of a key, and how much they say of it.
+/// A DER-encoded public key.
 pub enum PublicKey {
-    /// With its algorithm.
+    /// A `SubjectPublicKeyInfo`, which names its algorithm.
     Info(SubjectPublicKeyInfoDer<'static>),
-    /// A key for RSA without its algorithm, as PKCS #1 has it.
+    /// A PKCS #1 RSA key, without an algorithm identifier.
     Rsa(Vec<u8>),
 }
 
 impl PublicKey {
-    /// Reads one in PEM, also out of a certificate, whose signature and end do not matter: the operator has put it there.
+    /// Parses a PEM key or certificate. A certificate's signature and expiry are not checked,
+    /// because the operator supplied it.
     pub fn from_pem(text: &[u8]) -> Option<PublicKey> {
         let (_, block) = parse_x509_pem(text).ok()?;
         Some(match block.label.as_str() {

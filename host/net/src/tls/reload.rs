@@ -1,4 +1,4 @@
-//! What is made of files, and made again when they have changed.
+//! A value that is built from files, and rebuilt when they change.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
@@ -7,51 +7,53 @@ use std::sync::{Mutex, PoisonError};
 
 use super::CertificateError;
 
-/// What tells one content of a file from the next, also where a link leads to another file; none if there is no file.
+/// A file's modification time, size and inode, which also detects a changed symlink. `None` if it
+/// is missing.
 type Stamp = Option<(i64, i64, u64, u64)>;
 
-type Make<T> = Box<dyn Fn() -> Result<T, CertificateError> + Send + Sync>;
+type Build<T> = Box<dyn Fn() -> Result<T, CertificateError> + Send + Sync>;
 
 pub(super) struct Watched<T> {
     files: Vec<PathBuf>,
-    make: Make<T>,
-    /// None until it is first asked for.
-    made: Mutex<Option<(Vec<Stamp>, T)>>,
+    build: Build<T>,
+    /// `None` until first use.
+    cached: Mutex<Option<(Vec<Stamp>, T)>>,
 }
 
 impl<T: Clone> Watched<T> {
     pub(super) fn new(
         files: Vec<PathBuf>,
-        make: impl Fn() -> Result<T, CertificateError> + Send + Sync + 'static,
+        build: impl Fn() -> Result<T, CertificateError> + Send + Sync + 'static,
     ) -> Watched<T> {
-        Watched { files, make: Box::new(make), made: Mutex::new(None) }
+        Watched { files, build: Box::new(build), cached: Mutex::new(None) }
     }
 
-    /// What the files make now, or, if they are of no use any more, what they made last.
+    /// Returns the value, rebuilt if the files changed. If the rebuild fails, returns the previous
+    /// value.
     ///
     /// # Errors
-    /// They never were of any use.
+    /// The value has never been built successfully.
     pub(super) fn current(&self) -> Result<T, CertificateError> {
-        // Before they are read: whatever changes meanwhile is seen the next time.
+        // Take the stamps before reading, so that a concurrent change is seen next time.
         let stamps = self.stamps();
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        match &mut *made {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *cached {
             None => {
-                let value = (self.make)()?;
-                *made = Some((stamps, value.clone()));
+                let value = (self.build)()?;
+                *cached = Some((stamps, value.clone()));
                 Ok(value)
             }
             Some((known, value)) => {
                 if *known != stamps {
                     *known = stamps;
-                    match (self.make)() {
+                    match (self.build)() {
                         Ok(renewed) => {
-                            tracing::info!(files = ?self.files, "certificates were read again");
+                            tracing::info!(files = ?self.files, "reloaded TLS certificates");
                             *value = renewed;
                         }
                         Err(error) => tracing::error!(
                             %error,
-                            "the new certificates cannot be used, and those from before still are"
+                            "failed to reload TLS certificates; still using the previous ones"
                         ),
                     }
                 }

@@ -1,5 +1,5 @@
-//! The certificate that a member makes for itself (`--auto-tls`, `--peer-auto-tls`), once: `cert.pem` and `key.pem` are
-//! kept, and used again at the next start.
+//! The self-signed certificate for `--auto-tls` and `--peer-auto-tls`. `cert.pem` and `key.pem` are
+//! generated once, and reused at later starts.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -14,13 +14,13 @@ use time::{Duration, OffsetDateTime};
 
 use super::CertificateError;
 
-/// The files, which are made if they are missing.
+/// Returns the file paths, generating the files if they are missing.
 pub(super) fn files(wanted: &SelfSigned) -> Result<CertificateFiles, CertificateError> {
     let directory = &wanted.directory;
     let files =
         CertificateFiles { cert: directory.join("cert.pem"), key: directory.join("key.pem") };
     if !(files.cert.exists() && files.key.exists()) {
-        make(wanted, &files).map_err(|reason| CertificateError::SelfSigned {
+        generate(wanted, &files).map_err(|reason| CertificateError::SelfSigned {
             directory: directory.clone(),
             reason: reason.to_string(),
         })?;
@@ -28,7 +28,7 @@ pub(super) fn files(wanted: &SelfSigned) -> Result<CertificateFiles, Certificate
     Ok(files)
 }
 
-fn make(wanted: &SelfSigned, files: &CertificateFiles) -> io::Result<()> {
+fn generate(wanted: &SelfSigned, files: &CertificateFiles) -> io::Result<()> {
     let mut params = CertificateParams::new(wanted.hosts.clone()).map_err(io::Error::other)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
@@ -36,7 +36,7 @@ fn make(wanted: &SelfSigned, files: &CertificateFiles) -> io::Result<()> {
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.not_before = OffsetDateTime::now_utc();
     let validity = Duration::days(365 * i64::from(wanted.validity_years));
-    // Who wants it to be valid for ever has said no date.
+    // If the date overflows, keep rcgen's far-future default.
     let not_after = params.not_before.checked_add(validity);
     params.not_after = not_after.unwrap_or(params.not_after);
     tracing::warn!(
@@ -51,7 +51,7 @@ fn make(wanted: &SelfSigned, files: &CertificateFiles) -> io::Result<()> {
     write(&files.cert, &certificate.pem())
 }
 
-/// For the owner alone.
+/// Writes a file with mode 0600.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;

@@ -1,4 +1,4 @@
-//! A connection that was made to this member, with TLS or without it.
+//! An accepted connection, with or without TLS.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use super::names::common_name_of;
 #[derive(Debug)]
 pub enum ServerStream<S> {
     Plain(S),
-    /// In a box, so that those without TLS need no room for it.
+    /// Boxed, so that plaintext connections stay small.
     Secured(Box<TlsStream<S>>),
 }
 
@@ -21,7 +21,7 @@ impl<S> ServerStream<S> {
         matches!(self, ServerStream::Secured(_))
     }
 
-    /// Whom the certificate is for that the other side had to show; none if it had to show none.
+    /// The common name of the client's certificate, if it presented one.
     pub fn common_name(&self) -> Option<String> {
         let ServerStream::Secured(stream) = self else { return None };
         let (_, connection) = stream.get_ref();

@@ -1,4 +1,4 @@
-//! Handshakes in memory, with certificates that are made for them.
+//! In-memory TLS handshakes with generated certificates.
 
 mod x509_v1;
 
@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use super::names::check_address;
 use super::*;
 
-/// Signs certificates, all of them for localhost.
+/// A test CA that signs certificates for localhost.
 struct Authority {
     directory: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -45,7 +45,7 @@ impl Authority {
         self.directory.path().join(name)
     }
 
-    /// Signs for somebody, in place of the one before of that name.
+    /// Signs a certificate, replacing any earlier one with this name.
     fn sign(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertificateFiles {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).expect("names");
@@ -62,7 +62,7 @@ impl Authority {
         files
     }
 
-    /// One side whose authority is this one, with a certificate of its own.
+    /// Settings that trust this CA and present `own`.
     fn side(&self, own: CertificateFiles) -> TransportSecurity {
         TransportSecurity {
             certificate: OwnCertificate::Files(own),
@@ -81,7 +81,7 @@ impl Authority {
         };
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
-            // Over long ago, which etcd does not mind.
+            // Long expired, which etcd ignores.
             next_update: date_time_ymd(2020, 1, 2),
             crl_number: SerialNumber::from(1),
             issuing_distribution_point: None,
@@ -95,8 +95,11 @@ impl Authority {
     }
 }
 
-/// Whether a client gets through to a server and hears from it, and with which certificate.
-async fn meet(acceptor: &Acceptor, client: &TransportSecurity) -> Option<CertificateDer<'static>> {
+/// Connects a client to a server. Returns the server's certificate if both sides accept.
+async fn handshake(
+    acceptor: &Acceptor,
+    client: &TransportSecurity,
+) -> Option<CertificateDer<'static>> {
     let connector = Connector::new(client).expect("it can be used");
     let (near, far) = duplex(1 << 16);
     let serving = async {
@@ -109,8 +112,8 @@ async fn meet(acceptor: &Acceptor, client: &TransportSecurity) -> Option<Certifi
         stream.read_u8().await.ok()?;
         stream.get_ref().1.peer_certificates()?.first().cloned()
     };
-    let (served, shown) = tokio::join!(serving, asking);
-    served.and(shown)
+    let (served, presented) = tokio::join!(serving, asking);
+    served.and(presented)
 }
 
 fn acceptor(security: &TransportSecurity) -> Arc<Acceptor> {
@@ -122,12 +125,12 @@ fn certificate(path: &Path) -> CertificateDer<'static> {
 }
 
 #[tokio::test]
-async fn who_has_no_good_certificate_is_turned_away() {
+async fn invalid_client_certificate_is_rejected() {
     let (authority, other) = (Authority::new(), Authority::new());
     let server = authority.side(authority.sign("server", |_| {}));
     let acceptor = acceptor(&server);
     let good = authority.side(authority.sign("good", |_| {}));
-    assert!(meet(&acceptor, &good).await.is_some());
+    assert!(handshake(&acceptor, &good).await.is_some());
     let without = TransportSecurity { certificate: OwnCertificate::None, ..good.clone() };
     let stranger = TransportSecurity {
         certificate: OwnCertificate::Files(other.sign("good", |_| {})),
@@ -136,17 +139,17 @@ async fn who_has_no_good_certificate_is_turned_away() {
     let expired = authority.sign("old", |params| params.not_after = date_time_ymd(2020, 1, 1));
     for (who, client) in [
         ("without a certificate", &without),
-        ("with another authority's", &stranger),
-        ("with one that is over", &authority.side(expired)),
-        ("who trusts another authority", &other.side(other.sign("other", |_| {}))),
+        ("signed by another CA", &stranger),
+        ("expired", &authority.side(expired)),
+        ("trusting another CA", &other.side(other.sign("other", |_| {}))),
     ] {
-        assert!(meet(&acceptor, client).await.is_none(), "{who}");
+        assert!(handshake(&acceptor, client).await.is_none(), "{who}");
     }
 }
 
-/// As `openssl req -x509` does: the certificate is its own authority, for both sides.
+/// As with `openssl req -x509`, the certificate is its own CA, on both sides.
 #[tokio::test]
-async fn who_signs_for_himself_is_believed_by_whoever_trusts_him() {
+async fn trusted_self_signed_certificate_is_accepted() {
     let directory = tempfile::tempdir().expect("a directory");
     let alone = |name: &str, change: fn(&mut CertificateParams)| {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
@@ -168,15 +171,15 @@ async fn who_signs_for_himself_is_believed_by_whoever_trusts_him() {
         }
     };
     let (one, other) = (alone("one", |_| {}), alone("other", |_| {}));
-    assert!(meet(&acceptor(&one), &one).await.is_some());
+    assert!(handshake(&acceptor(&one), &one).await.is_some());
     for stranger in [
         TransportSecurity { certificate: other.certificate.clone(), ..one.clone() },
         TransportSecurity { trusted_ca_file: other.trusted_ca_file.clone(), ..one.clone() },
     ] {
-        assert!(meet(&acceptor(&one), &stranger).await.is_none(), "{stranger:?}");
+        assert!(handshake(&acceptor(&one), &stranger).await.is_none(), "{stranger:?}");
     }
     let refused: [(&str, fn(&mut CertificateParams)); 4] = [
-        ("over", |params| params.not_after = date_time_ymd(2020, 1, 1)),
+        ("expired", |params| params.not_after = date_time_ymd(2020, 1, 1)),
         ("early", |params| params.not_before = date_time_ymd(2900, 1, 1)),
         ("elsewhere", |params| {
             params.subject_alt_names = vec![SanType::DnsName("else".try_into().expect("a name"))];
@@ -187,14 +190,14 @@ async fn who_signs_for_himself_is_believed_by_whoever_trusts_him() {
     ];
     for (name, change) in refused {
         let side = alone(name, change);
-        assert!(meet(&acceptor(&side), &side).await.is_none(), "{name}");
+        assert!(handshake(&acceptor(&side), &side).await.is_none(), "{name}");
     }
 }
 
-/// A user whose own certificate was trusted could sign one that made him another user: webpki asks nobody who is trusted
-/// whether he may sign.
+/// webpki does not check whether a trust anchor may sign, so a directly trusted user could
+/// otherwise impersonate another.
 #[tokio::test]
-async fn who_is_trusted_and_no_authority_signs_for_nobody() {
+async fn trusted_non_ca_certificate_cannot_sign() {
     let authority = Authority::new();
     let server = authority.side(authority.sign("server", |_| {}));
     let path = |end: &str| authority.path(end);
@@ -207,42 +210,45 @@ async fn who_is_trusted_and_no_authority_signs_for_nobody() {
         std::fs::write(path(name), trusted).expect("a file");
         let acceptor =
             acceptor(&TransportSecurity { trusted_ca_file: Some(path(name)), ..server.clone() });
-        let shown = |name: &str, certificate: String, key: &KeyPair| {
+        let presented = |name: &str, certificate: String, key: &KeyPair| {
             let (cert, own) = (path(&format!("{name}.cert")), path(&format!("{name}.key")));
             std::fs::write(&cert, certificate).expect("a file");
             std::fs::write(&own, key.serialize_pem()).expect("a file");
             let certificate = OwnCertificate::Files(CertificateFiles { cert, key: own });
             TransportSecurity { certificate, ..server.clone() }
         };
-        assert!(meet(&acceptor, &shown("own", own.pem(), &key)).await.is_some(), "{name}");
+        assert!(handshake(&acceptor, &presented("own", own.pem(), &key)).await.is_some(), "{name}");
         let other = KeyPair::generate().expect("a key");
         let issuer = Issuer::from_params(&params, &key);
         let forged = CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
         let forged = forged.signed_by(&other, &issuer).expect("a certificate").pem();
-        assert!(meet(&acceptor, &shown("forged", forged, &other)).await.is_none(), "{name}");
+        assert!(
+            handshake(&acceptor, &presented("forged", forged, &other)).await.is_none(),
+            "{name}"
+        );
     }
 }
 
 #[tokio::test]
-async fn new_files_count_and_broken_ones_do_not() {
+async fn reload_uses_valid_files_and_ignores_invalid_ones() {
     let authority = Authority::new();
     let files = authority.sign("server", |_| {});
     let acceptor = acceptor(&authority.side(files.clone()));
     let client = authority.side(authority.sign("client", |_| {}));
     let first = certificate(&files.cert);
-    assert_eq!(meet(&acceptor, &client).await.as_ref(), Some(&first));
+    assert_eq!(handshake(&acceptor, &client).await.as_ref(), Some(&first));
     std::fs::write(&files.cert, "broken").expect("a file");
-    assert_eq!(meet(&acceptor, &client).await.as_ref(), Some(&first));
+    assert_eq!(handshake(&acceptor, &client).await.as_ref(), Some(&first));
     std::fs::remove_file(&files.cert).expect("it was there");
-    assert_eq!(meet(&acceptor, &client).await.as_ref(), Some(&first));
+    assert_eq!(handshake(&acceptor, &client).await.as_ref(), Some(&first));
     authority.sign("server", |_| {});
     let second = certificate(&files.cert);
     assert_ne!(first, second);
-    assert_eq!(meet(&acceptor, &client).await, Some(second));
+    assert_eq!(handshake(&acceptor, &client).await, Some(second));
 }
 
 #[tokio::test]
-async fn revoked_certificates_and_other_names_are_turned_away() {
+async fn revoked_or_disallowed_certificate_is_rejected() {
     let authority = Authority::new();
     let numbered = |name: &str, serial: u64| {
         authority.side(authority.sign(name, |params| params.serial_number = Some(serial.into())))
@@ -253,7 +259,7 @@ async fn revoked_certificates_and_other_names_are_turned_away() {
         let mut security = TransportSecurity { crl_file, ..server.clone() };
         change(&mut security);
         let acceptor = acceptor(&security);
-        (meet(&acceptor, &a).await.is_some(), meet(&acceptor, &b).await.is_some())
+        (handshake(&acceptor, &a).await.is_some(), handshake(&acceptor, &b).await.is_some())
     };
     assert_eq!(check(|_| {}, None).await, (true, true));
     assert_eq!(check(|_| {}, Some(authority.revoke(0xa1))).await, (false, true));
@@ -269,20 +275,20 @@ async fn revoked_certificates_and_other_names_are_turned_away() {
         security.allowed_names = AllowedNames::Hostnames(vec!["127.0.0.1".to_owned()]);
     };
     assert_eq!(check(here, None).await, (true, true));
-    // Whoever turns another one away says why.
+    // The rejecting side reports the reason.
     let mut picky = a.clone();
     elsewhere(&mut picky);
     let (near, far) = duplex(1 << 16);
     let (acceptor, connector) =
         (acceptor(&server), Connector::new(&picky).expect("it can be used"));
-    let (_, refusal) =
+    let (_, rejection) =
         tokio::join!(acceptor.accept(far, None), connector.connect("localhost", near));
-    let refusal = refusal.expect_err("it is turned away").to_string();
-    assert!(refusal.contains("client certificate authentication failed"), "{refusal}");
+    let rejection = rejection.expect_err("the handshake fails").to_string();
+    assert!(rejection.contains("client certificate authentication failed"), "{rejection}");
 }
 
 #[tokio::test]
-async fn a_certificate_is_for_an_address() {
+async fn certificate_must_match_the_source_address() {
     let authority = Authority::new();
     let names = |names: &[&str]| {
         let names = names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
@@ -293,18 +299,18 @@ async fn a_certificate_is_for_an_address() {
         certificate(&files.cert)
     };
     let (here, there): (IpAddr, IpAddr) = ([127, 0, 0, 1].into(), [127, 0, 0, 9].into());
-    for (certificate, address, is_its) in [
+    for (certificate, address, matches) in [
         (names(&[]), there, true),
         (names(&["127.0.0.1"]), here, true),
         (names(&["127.0.0.1"]), there, false),
         (names(&["localhost"]), here, true),
     ] {
-        assert_eq!(check_address(&certificate, address).await.is_ok(), is_its, "{address}");
+        assert_eq!(check_address(&certificate, address).await.is_ok(), matches, "{address}");
     }
 }
 
 #[tokio::test]
-async fn a_member_makes_its_own_certificate_once() {
+async fn self_signed_certificate_is_generated_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let wanted = SelfSigned {
         directory: directory.path().join("fixtures/peer"),
@@ -315,34 +321,35 @@ async fn a_member_makes_its_own_certificate_once() {
         certificate: OwnCertificate::SelfSigned(wanted.clone()),
         ..TransportSecurity::default()
     };
-    let first = meet(&acceptor(&security), &security).await.expect("members believe each other");
+    let first =
+        handshake(&acceptor(&security), &security).await.expect("members accept each other");
     assert_eq!(first, certificate(&wanted.directory.join("cert.pem")));
-    assert_eq!(meet(&acceptor(&security), &security).await, Some(first));
-    // Whoever is told of it need not believe everybody.
-    let told = TransportSecurity {
+    assert_eq!(handshake(&acceptor(&security), &security).await, Some(first));
+    // A client can pin the generated certificate instead of skipping verification.
+    let pinned = TransportSecurity {
         trusted_ca_file: Some(wanted.directory.join("cert.pem")),
         ..TransportSecurity::default()
     };
-    assert!(meet(&acceptor(&security), &told).await.is_some());
+    assert!(handshake(&acceptor(&security), &pinned).await.is_some());
 }
 
 #[test]
-fn files_that_cannot_be_used_are_told_of() {
+fn unusable_files_are_reported() {
     let authority = Authority::new();
     let (own, other) = (authority.sign("own", |_| {}), authority.sign("other", |_| {}));
-    let refusal = |own: CertificateFiles| {
+    let rejection = |own: CertificateFiles| {
         Acceptor::new(&authority.side(own), "client").expect_err("it is refused").to_string()
     };
     let missing = CertificateFiles { cert: "/missing".into(), key: own.key.clone() };
-    assert!(refusal(missing).starts_with("open /missing: No such file"));
+    assert!(rejection(missing).starts_with("open /missing: No such file"));
     let no_key = CertificateFiles { cert: own.cert.clone(), key: own.cert.clone() };
-    assert!(refusal(no_key).contains("has no private key that can be used"));
+    assert!(rejection(no_key).contains("has no usable private key"));
     let no_pair = CertificateFiles { cert: own.cert, key: other.key };
-    assert!(refusal(no_pair).contains("cannot be used together"));
+    assert!(rejection(no_pair).contains("cannot be used together"));
 }
 
 #[test]
-fn every_cipher_suite_has_its_name() {
+fn cipher_suite_names_match_the_provider() {
     let provider = protocol::provider(&TlsProtocol::default());
     let mut names: Vec<String> = provider.cipher_suites.iter().map(protocol::name).collect();
     let mut known = CIPHER_SUITES.to_vec();

@@ -1,7 +1,7 @@
-//! Whom one trusts, and certificates that need nobody's signature, for they are trusted themselves.
+//! Trusted certificates: CAs, and end-entity certificates that are trusted directly.
 //!
-//! Whoever signs for himself, with `openssl req -x509`, shows a certificate that may sign others as well. webpki takes such
-//! a one for nobody's own; etcd does, and so many servers have one.
+//! `openssl req -x509` produces a self-signed certificate with the CA flag. webpki rejects that as
+//! an end-entity certificate, but etcd accepts it, and many servers use one.
 
 use std::sync::Arc;
 
@@ -11,18 +11,19 @@ use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, VerifierBuilderError};
 use rustls::{
-    CertificateError as Refusal, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError as Rejection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
 use super::names::parse;
 
-/// The certificates of a file of authorities, or of the system's.
+/// The trusted certificates from a CA file or from the system.
 #[derive(Debug)]
 pub struct Authorities {
     pub(super) trusted: RootCertStore,
-    /// Those of them who may sign for others. webpki lets all do so: a user who is trusted himself could make others of his own.
+    /// The subset that may sign other certificates. webpki would let any trusted certificate sign,
+    /// so a directly trusted user could impersonate others.
     signers: RootCertStore,
 }
 
@@ -33,13 +34,13 @@ impl Default for Authorities {
 }
 
 impl Authorities {
-    /// Whom the system trusts. What cannot be read there is left out: it is nobody's fault here.
+    /// Loads the system's trusted certificates, skipping invalid ones.
     pub fn of_system() -> Self {
         rustls_native_certs::load_native_certs().certs.into_iter().collect()
     }
 
     /// # Errors
-    /// It is no certificate that could be trusted.
+    /// The certificate is not a valid trust anchor.
     pub fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         if parse(&certificate).is_ok_and(|parsed| may_sign(&parsed)) {
             self.signers.add(certificate.clone())?;
@@ -47,14 +48,14 @@ impl Authorities {
         self.trusted.add(certificate)
     }
 
-    /// None if there are only such as may not sign for others.
+    /// The CAs. Returns `None` if there are trusted certificates, but none of them may sign.
     pub(super) fn signers(&self) -> Option<Arc<RootCertStore>> {
-        let is_nobody = self.signers.is_empty() && !self.trusted.is_empty();
-        (!is_nobody).then(|| Arc::new(self.signers.clone()))
+        let has_no_signer = self.signers.is_empty() && !self.trusted.is_empty();
+        (!has_no_signer).then(|| Arc::new(self.signers.clone()))
     }
 }
 
-/// Leaves out what could not be trusted.
+/// Skips invalid certificates.
 impl FromIterator<CertificateDer<'static>> for Authorities {
     fn from_iter<I: IntoIterator<Item = CertificateDer<'static>>>(certificates: I) -> Self {
         let mut authorities = Self::default();
@@ -65,35 +66,36 @@ impl FromIterator<CertificateDer<'static>> for Authorities {
     }
 }
 
-/// By Go's rules. Version 1 has no room to say that one is an authority.
+/// Whether a certificate may sign, by Go's rules. Version 1 has no CA flag.
 pub(super) fn may_sign(authority: &X509Certificate<'_>) -> bool {
     let usage = authority.key_usage();
     (authority.version() == X509Version::V1 || authority.is_ca())
         && usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
-/// What a certificate is shown for.
+/// The role in which a certificate is presented.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
     Client,
     Server(&'a ServerName<'a>),
 }
 
-/// Whether a certificate that is one of the authorities' is good for this, now. None if it is not one of theirs.
+/// Validates a directly trusted certificate. Returns `None` if it is not directly trusted.
 pub(super) fn check(
     authorities: &Authorities,
     certificate: &CertificateDer<'_>,
     purpose: Purpose<'_>,
     now: UnixTime,
 ) -> Option<Result<(), Error>> {
-    let mut shown = RootCertStore::empty();
-    shown.add(certificate.clone().into_owned()).ok()?;
-    let is_trusted = shown.roots.iter().all(|shown| authorities.trusted.roots.contains(shown));
-    is_trusted.then(|| is_good(certificate, purpose, now))
+    let mut presented = RootCertStore::empty();
+    presented.add(certificate.clone().into_owned()).ok()?;
+    let is_trusted =
+        presented.roots.iter().all(|presented| authorities.trusted.roots.contains(presented));
+    is_trusted.then(|| check_validity(certificate, purpose, now))
 }
 
-/// Whether a certificate, whose signature is another question, is good for this, now.
-pub(super) fn is_good(
+/// Checks a certificate's validity period, purpose and server name, but not its signature.
+pub(super) fn check_validity(
     certificate: &CertificateDer<'_>,
     purpose: Purpose<'_>,
     now: UnixTime,
@@ -102,21 +104,21 @@ pub(super) fn is_good(
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let validity = parsed.validity();
     if now < validity.not_before.timestamp() {
-        return Err(Refusal::NotValidYet.into());
+        return Err(Rejection::NotValidYet.into());
     }
     if now > validity.not_after.timestamp() {
-        return Err(Refusal::Expired.into());
+        return Err(Rejection::Expired.into());
     }
-    let usage = parsed.extended_key_usage().map_err(|_| Refusal::BadEncoding)?;
-    let is_for_this = usage.is_none_or(|usage| {
+    let usage = parsed.extended_key_usage().map_err(|_| Rejection::BadEncoding)?;
+    let has_purpose = usage.is_none_or(|usage| {
         usage.value.any
             || match purpose {
                 Purpose::Client => usage.value.client_auth,
                 Purpose::Server(_) => usage.value.server_auth,
             }
     });
-    if !is_for_this {
-        return Err(Refusal::InvalidPurpose.into());
+    if !has_purpose {
+        return Err(Rejection::InvalidPurpose.into());
     }
     match purpose {
         Purpose::Client => Ok(()),
@@ -126,10 +128,10 @@ pub(super) fn is_good(
     }
 }
 
-/// Believes servers that have the key of the certificate that they show, if that is good enough.
+/// Verifies server certificates.
 #[derive(Debug)]
 pub struct Servers {
-    /// Who says so of a certificate; none where each is good.
+    /// `None` accepts any certificate.
     trusted: Option<Trusted>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -137,15 +139,16 @@ pub struct Servers {
 #[derive(Debug)]
 struct Trusted {
     authorities: Authorities,
-    /// None if nobody may sign.
+    /// `None` if no trusted certificate is a CA.
     signatures: Option<Arc<WebPkiServerVerifier>>,
 }
 
 impl Servers {
-    /// Those with a certificate for their name, signed by an authority, or trusted itself.
+    /// Accepts a certificate that matches the server name, and is signed by a CA or directly
+    /// trusted.
     ///
     /// # Errors
-    /// There is no authority.
+    /// There are no trusted certificates.
     pub fn known_to(
         authorities: Authorities,
         provider: Arc<CryptoProvider>,
@@ -158,7 +161,7 @@ impl Servers {
         Ok(Servers { trusted: Some(trusted), algorithms })
     }
 
-    /// Any at all, under any name.
+    /// Accepts any certificate for any name.
     pub fn all(provider: &CryptoProvider) -> Servers {
         Servers { trusted: None, algorithms: provider.signature_verification_algorithms }
     }
@@ -181,7 +184,7 @@ impl ServerCertVerifier for Servers {
             (None, Some(signatures)) => {
                 signatures.verify_server_cert(certificate, chain, name, ocsp, now)
             }
-            (None, None) => Err(Refusal::UnknownIssuer.into()),
+            (None, None) => Err(Rejection::UnknownIssuer.into()),
         }
     }
 

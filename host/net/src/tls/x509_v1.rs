@@ -1,24 +1,24 @@
-//! Clients' certificates of X.509 version 1, which webpki does not read.
+//! X.509 version 1 client certificates, which webpki does not parse.
 //!
-//! `openssl x509 -req` makes them up to OpenSSL 3.1 if it is given no extensions, and etcd takes them. They have no room to
-//! say what they are for. So one counts if an authority has signed it, with nobody in between, and signs nothing itself
-//! unless it is trusted.
+//! Up to OpenSSL 3.1, `openssl x509 -req` produces them if no extensions are given, and etcd
+//! accepts them. They cannot state a key usage. One is therefore accepted only if a trusted CA
+//! signed it directly, and it may sign others only if it is itself trusted.
 
 use std::path::Path;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
-use rustls::{CertificateError as Refusal, DigitallySignedStruct, Error, RootCertStore};
+use rustls::{CertificateError as Rejection, DigitallySignedStruct, Error, RootCertStore};
 use x509_parser::asn1_rs::{Any, FromDer, Oid};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
 use super::names::parse;
-use super::trusted::{self, Purpose, is_good};
+use super::trusted::{self, Purpose, check_validity};
 use super::{CertificateError, files};
 
-/// Believes clients that show such a certificate. Asked about one of another version, it says nothing.
+/// Verifies version 1 client certificates. Its methods return `None` for other versions.
 #[derive(Debug)]
 pub(super) struct Version1 {
     authorities: Vec<CertificateDer<'static>>,
@@ -26,7 +26,7 @@ pub(super) struct Version1 {
 }
 
 impl Version1 {
-    /// Without a file nobody is believed: whom the system trusts signs no such certificates.
+    /// Without a CA file every such certificate is rejected: public CAs do not issue them.
     pub(super) fn new(
         trusted_ca_file: Option<&Path>,
         algorithms: WebPkiSupportedAlgorithms,
@@ -35,7 +35,7 @@ impl Version1 {
         Ok(Version1 { authorities, algorithms })
     }
 
-    /// Whether a certificate is signed by an authority, and good for a client now.
+    /// Checks that a CA signed the certificate, and that it is currently valid for a client.
     pub(super) fn check(
         &self,
         certificate: &CertificateDer<'_>,
@@ -44,23 +44,24 @@ impl Version1 {
         let parsed = read(certificate)?;
         let mut authorities = self.authorities.iter().filter(|each| may_sign(each, now));
         Some(match authorities.any(|authority| self.has_signed(authority, &parsed)) {
-            true => is_good(certificate, Purpose::Client, now),
-            false => Err(Refusal::UnknownIssuer.into()),
+            true => check_validity(certificate, Purpose::Client, now),
+            false => Err(Rejection::UnknownIssuer.into()),
         })
     }
 
     fn has_signed(&self, authority: &CertificateDer<'_>, parsed: &X509Certificate<'_>) -> bool {
         let Ok(authority) = parse(authority) else { return false };
-        let (whole, algorithm) = (&parsed.tbs_certificate, &parsed.signature_algorithm);
+        let (tbs, algorithm) = (&parsed.tbs_certificate, &parsed.signature_algorithm);
         let named = self.algorithms.all.iter().filter(|each| {
             Oid::from_der(&each.signature_alg_id()).is_ok_and(|(_, id)| id == algorithm.algorithm)
         });
         authority.subject().as_raw() == parsed.issuer().as_raw()
-            && whole.signature == *algorithm
-            && is_signed(whole.as_ref(), &parsed.signature_value.data, &authority, named)
+            && tbs.signature == *algorithm
+            && is_signed(tbs.as_ref(), &parsed.signature_value.data, &authority, named)
     }
 
-    /// Whether the client has the certificate's key, by TLS 1.2, for which rustls wants a certificate that it can read.
+    /// Verifies the TLS 1.2 handshake signature. rustls's own function needs a certificate that it
+    /// can parse.
     pub(super) fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -72,11 +73,11 @@ impl Version1 {
         let named = named.flat_map(|(_, algorithms)| *algorithms);
         Some(match is_signed(message, signed.signature(), &parsed, named) {
             true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(Refusal::BadSignature.into()),
+            false => Err(Rejection::BadSignature.into()),
         })
     }
 
-    /// The same by TLS 1.3.
+    /// Verifies the TLS 1.3 handshake signature.
     pub(super) fn verify_tls13_signature(
         &self,
         message: &[u8],
@@ -89,23 +90,25 @@ impl Version1 {
     }
 }
 
-/// None if it is of another version.
+/// Parses a version 1 certificate. Returns `None` for other versions.
 fn read<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let parsed = parse(certificate).ok()?;
-    // webpki does read authorities of version 1, and strictly: nothing of later versions is in them, and nothing behind.
-    let is_whole = RootCertStore::empty().add(certificate.clone()).is_ok();
-    (parsed.version() == X509Version::V1 && is_whole).then_some(parsed)
+    // webpki parses version 1 trust anchors strictly: it rejects later fields and trailing data.
+    let is_well_formed = RootCertStore::empty().add(certificate.clone()).is_ok();
+    (parsed.version() == X509Version::V1 && is_well_formed).then_some(parsed)
 }
 
-/// Whether who is trusted may sign for clients now. Whoever may do so for some names only may not: these
-/// certificates have none that could be checked.
+/// Whether a trusted certificate may currently sign client certificates. A name-constrained CA may
+/// not, because version 1 certificates have no alternative names to check.
 fn may_sign(authority: &CertificateDer<'_>, now: UnixTime) -> bool {
     let Ok(parsed) = parse(authority) else { return false };
-    let is_free = parsed.name_constraints().is_ok_and(|names| names.is_none());
-    trusted::may_sign(&parsed) && is_free && is_good(authority, Purpose::Client, now).is_ok()
+    let is_unconstrained = parsed.name_constraints().is_ok_and(|names| names.is_none());
+    trusted::may_sign(&parsed)
+        && is_unconstrained
+        && check_validity(authority, Purpose::Client, now).is_ok()
 }
 
-/// Whether a message is signed with the key of this certificate, by one of these algorithms.
+/// Whether the signer's key signed the message with one of these algorithms.
 fn is_signed<'a>(
     message: &[u8],
     signature: &[u8],

@@ -1,4 +1,5 @@
-//! Clients with certificates of version 1. rcgen makes none, so what later versions have is taken out of its own.
+//! Version 1 client certificates. rcgen cannot produce them, so the tests strip the newer fields
+//! from its output.
 
 use rcgen::{GeneralSubtree, NameConstraints, SigningKey};
 use rustls::crypto::ring;
@@ -10,21 +11,21 @@ use x509_parser::asn1_rs::{Any, FromDer};
 
 use super::*;
 
-/// What a client shows, and the key that it has.
+/// A client's certificate chain and key.
 #[derive(Clone)]
-struct Shown {
+struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     key: PathBuf,
 }
 
 impl Authority {
-    fn version1(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Shown {
+    fn version1(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Credentials {
         let files = self.sign(name, change);
-        let chain = vec![first_version(&certificate(&files.cert), self.issuer.key(), is_old)];
-        Shown { chain, key: files.key }
+        let chain = vec![to_v1(&certificate(&files.cert), self.issuer.key(), is_v1_field)];
+        Credentials { chain, key: files.key }
     }
 
-    /// Another authority, with this key, that this one has signed.
+    /// An intermediate CA with this key, signed by this CA.
     fn below(&self, key: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -38,7 +39,7 @@ impl Authority {
     }
 }
 
-/// The parts of a sequence, each as it is written.
+/// The encoded elements of a DER sequence.
 fn parts(sequence: &[u8]) -> Vec<&[u8]> {
     let (_, sequence) = Any::from_der(sequence).expect("a sequence");
     let mut rest = sequence.data;
@@ -51,37 +52,39 @@ fn parts(sequence: &[u8]) -> Vec<&[u8]> {
     parts
 }
 
-/// Whether a part belongs to version 1: the version itself (0) and the extensions (3) have marks of their own.
-fn is_old(part: &[u8]) -> bool {
+/// Whether a field exists in version 1, that is, it is neither the version (tag 0) nor the
+/// extensions (tag 3).
+fn is_v1_field(part: &[u8]) -> bool {
     !matches!(part[0], 0xa0 | 0xa3)
 }
 
-/// A certificate of those parts only that are kept, signed anew.
-fn first_version(
+/// Re-signs a certificate with only the fields that `keeps` selects.
+fn to_v1(
     certificate: &[u8],
     issuer: &KeyPair,
     keeps: fn(&[u8]) -> bool,
 ) -> CertificateDer<'static> {
-    let [whole, algorithm, _] = parts(certificate)[..] else { panic!("it has three parts") };
-    let kept: Vec<&[u8]> = parts(whole).into_iter().filter(|part| keeps(part)).collect();
-    let whole = DistinguishedName::in_sequence(&kept.concat());
-    let signature = issuer.sign(whole.as_ref()).expect("a signature");
+    let [tbs, algorithm, _] = parts(certificate)[..] else { panic!("it has three parts") };
+    let kept: Vec<&[u8]> = parts(tbs).into_iter().filter(|part| keeps(part)).collect();
+    let tbs = DistinguishedName::in_sequence(&kept.concat());
+    let signature = issuer.sign(tbs.as_ref()).expect("a signature");
     let length = u8::try_from(signature.len() + 1).expect("it is short");
     let signature = [&[0x03, length, 0], &signature[..]].concat();
-    let signed = [whole.as_ref(), algorithm, &signature].concat();
+    let signed = [tbs.as_ref(), algorithm, &signature].concat();
     DistinguishedName::in_sequence(&signed).as_ref().to_vec().into()
 }
 
-/// Who a client is for a server that lets him in. rustls's own clients show no such certificate unless they are made to.
+/// The common name that the server authenticates, if it accepts the client. rustls needs a custom
+/// resolver to present such a certificate.
 async fn user(
     server: &TransportSecurity,
-    shown: &Shown,
+    credentials: &Credentials,
     version: &'static SupportedProtocolVersion,
 ) -> Option<String> {
     let provider = Arc::new(ring::default_provider());
-    let key = PrivateKeyDer::from_pem_file(&shown.key).expect("a key");
+    let key = PrivateKeyDer::from_pem_file(&credentials.key).expect("a key");
     let key = provider.key_provider.load_private_key(key).expect("it can be used");
-    let identity = SingleCertAndKey::from(CertifiedKey::new(shown.chain.clone(), key));
+    let identity = SingleCertAndKey::from(CertifiedKey::new(credentials.chain.clone(), key));
     let authorities = files::authorities(server.trusted_ca_file.as_deref()).expect("authorities");
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
@@ -96,19 +99,24 @@ async fn user(
     served.map(|stream| stream.common_name().expect("it has a name"))
 }
 
-async fn check(server: &TransportSecurity, shown: &Shown, expected: Option<&str>, what: &str) {
+async fn check(
+    server: &TransportSecurity,
+    credentials: &Credentials,
+    expected: Option<&str>,
+    what: &str,
+) {
     for version in [&version::TLS12, &version::TLS13] {
-        let user = user(server, shown, version).await;
+        let user = user(server, credentials, version).await;
         assert_eq!(user.as_deref(), expected, "{what}, {version:?}");
     }
 }
 
 #[tokio::test]
-async fn clients_may_have_certificates_of_version_1() {
+async fn v1_client_certificates_are_verified() {
     let authority = Authority::new();
     let server = authority.side(authority.sign("server", |_| {}));
     let good = authority.version1("good", |_| {});
-    check(&server, &good, Some("good"), "all is right").await;
+    check(&server, &good, Some("good"), "valid").await;
 
     let key = KeyPair::generate().expect("a key");
     let (below, renamed) =
@@ -122,30 +130,32 @@ async fn clients_may_have_certificates_of_version_1() {
     changed.chain = vec![bytes.into()];
     let mut longer = good.clone();
     longer.chain = vec![[&good.chain[0][..], &[0]].concat().into()];
-    // It would say what it is for where nobody looks.
+    // Extensions in a version 1 certificate would go unchecked.
     let files = authority.sign("extended", |_| {});
-    let extended =
-        first_version(&certificate(&files.cert), authority.issuer.key(), |part| part[0] != 0xa0);
-    for (what, shown) in [
+    let extended = to_v1(&certificate(&files.cert), authority.issuer.key(), |part| part[0] != 0xa0);
+    for (what, credentials) in [
         ("another authority of the same name", &Authority::new().version1("a", |_| {})),
         ("an authority's key with another name", &renamed.version1("a", |_| {})),
-        ("signed by whom an authority has signed", &indirect),
+        ("signed by an intermediate CA", &indirect),
         ("changed after it was signed", &changed),
-        ("more behind it", &longer),
-        ("extensions", &Shown { chain: vec![extended], key: files.key }),
-        ("over", &authority.version1("a", |params| params.not_after = date_time_ymd(2020, 1, 1))),
+        ("trailing data", &longer),
+        ("extensions", &Credentials { chain: vec![extended], key: files.key }),
+        (
+            "expired",
+            &authority.version1("a", |params| params.not_after = date_time_ymd(2020, 1, 1)),
+        ),
         (
             "not valid yet",
             &authority.version1("b", |params| params.not_before = date_time_ymd(2900, 1, 1)),
         ),
-        ("another's key", &Shown { key: authority.sign("c", |_| {}).key, ..good.clone() }),
+        ("another's key", &Credentials { key: authority.sign("c", |_| {}).key, ..good.clone() }),
     ] {
-        check(&server, shown, None, what).await;
+        check(&server, credentials, None, what).await;
     }
 }
 
 #[tokio::test]
-async fn who_is_trusted_but_may_not_sign_signs_nothing_of_version_1() {
+async fn restricted_ca_cannot_sign_v1_certificates() {
     let authority = Authority::new();
     let own = authority.sign("server", |_| {});
     let cases: [(&str, Option<&str>, fn(&mut CertificateParams)); 6] = [
@@ -163,7 +173,7 @@ async fn who_is_trusted_but_may_not_sign_signs_nothing_of_version_1() {
             params.name_constraints =
                 Some(NameConstraints { permitted_subtrees, excluded_subtrees });
         }),
-        ("over", None, |params| params.not_after = date_time_ymd(2020, 1, 1)),
+        ("expired", None, |params| params.not_after = date_time_ymd(2020, 1, 1)),
     ];
     for (what, expected, change) in cases {
         let trusted = authority.below(&KeyPair::generate().expect("a key"), change);
@@ -179,7 +189,7 @@ async fn who_is_trusted_but_may_not_sign_signs_nothing_of_version_1() {
 }
 
 #[tokio::test]
-async fn the_rules_hold_for_version_1() {
+async fn crl_and_allowed_names_apply_to_v1() {
     let authority = Authority::new();
     let server = authority.side(authority.sign("server", |_| {}));
     let [a, b] = [("a", 0xa1_u64), ("b", 0xb1)].map(|(name, serial)| {
@@ -192,18 +202,18 @@ async fn the_rules_hold_for_version_1() {
     let only_a = names(AllowedNames::CommonNames(vec!["a".to_owned()]));
     check(&only_a, &a, Some("a"), "allowed").await;
     check(&only_a, &b, None, "not allowed").await;
-    // It has no names but the common one, and that is no host's.
+    // The certificate has only a common name, which does not count as a host name.
     let hosts = names(AllowedNames::Hostnames(vec!["a".to_owned()]));
     check(&hosts, &a, None, "no host").await;
 }
 
-/// As `openssl x509 -req -signkey` makes them.
+/// `openssl x509 -req -signkey` produces such CAs.
 #[tokio::test]
-async fn authorities_may_have_certificates_of_version_1() {
+async fn v1_ca_is_accepted() {
     let authority = Authority::new();
     let server = authority.side(authority.sign("server", |_| {}));
     let path = authority.path("ca");
-    let own = first_version(&certificate(&path), authority.issuer.key(), is_old);
+    let own = to_v1(&certificate(&path), authority.issuer.key(), is_v1_field);
     let text = |der: &[u8]| {
         let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
         format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
@@ -211,14 +221,14 @@ async fn authorities_may_have_certificates_of_version_1() {
     std::fs::write(&path, text(&own)).expect("a file");
     check(&server, &authority.version1("old", |_| {}), Some("old"), "both of version 1").await;
     let files = authority.sign("new", |_| {});
-    let new = Shown { chain: vec![certificate(&files.cert)], key: files.key };
+    let new = Credentials { chain: vec![certificate(&files.cert)], key: files.key };
     check(&server, &new, Some("new"), "only the authority").await;
 
-    // It signs others only where it is trusted itself.
+    // A version 1 CA may sign only if it is directly trusted.
     let key = KeyPair::generate().expect("a key");
     let below = authority.below(&key, |_| {});
-    let between = first_version(&certificate(&below.path("ca")), authority.issuer.key(), is_old);
+    let between = to_v1(&certificate(&below.path("ca")), authority.issuer.key(), is_v1_field);
     let files = below.sign("indirect", |_| {});
-    let indirect = Shown { chain: vec![certificate(&files.cert), between], key: files.key };
+    let indirect = Credentials { chain: vec![certificate(&files.cert), between], key: files.key };
     check(&server, &indirect, None, "between").await;
 }
