@@ -1,4 +1,4 @@
-//! What the API needs from the rest of the server.
+//! The `Backend` trait: everything that the API needs from the rest of the server.
 
 use std::fs::File;
 use std::future::Future;
@@ -18,155 +18,159 @@ use crate::raft::{ChangeRefused, MembershipChange};
 use crate::runtime::{Admission, Rejection, Telemetry};
 use crate::watch::Hub;
 
-/// Serves requests. There is one coordinator for each client runtime (a single thread), and everything that it is
-/// asked, it is asked on that runtime.
+/// Serves requests. Each client runtime (a single thread) has its own backend, and calls it only on
+/// that runtime.
 ///
-/// Requests are `instar.kv.Request` messages. A call that is cancelled drops its future: that must be safe at any
-/// time, and leaves open what becomes of a proposal. Time limits are the coordinator's: no future may stay unready
-/// for good.
+/// Requests are `instar.kv.Request` messages. A cancelled call drops its future. That must be safe
+/// at any point, and leaves the outcome of a proposal unknown. The backend enforces timeouts: no
+/// future may stay pending forever.
 pub trait Backend: Send + Sync + 'static {
-    /// Says how a request is to be served, or refuses it. It must not wait.
+    /// Decides how to route a request, or rejects it. Must not block.
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError>;
 
-    /// Takes a request through the log.
+    /// Replicates a request through the Raft log and applies it.
     fn propose(
         &self,
         request: Bytes,
     ) -> impl Future<Output = Result<WriteResponse, RequestError>> + Send;
 
-    /// Returns once this member's state is as new as the cluster's was when it was asked.
+    /// Waits until this member has applied everything that was committed when the call began.
     fn read_index(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Answers a request that does not write from this member's own state. Where that has to be as new as the
-    /// cluster's, `read_index` has been waited for. A `heavy` one may touch many rows, and is to be answered where it
-    /// holds up nobody; any other should be answered at once, before the future is unready.
+    /// Serves a read from this member's state. For a linearizable read, the caller has already
+    /// awaited `read_index`. A `heavy` query may touch many rows and must run where it blocks no
+    /// other call. Any other query should complete on the first poll.
     fn query(
         &self,
         request: Bytes,
         heavy: bool,
     ) -> impl Future<Output = Result<ReadResponse, RequestError>> + Send;
 
-    /// Renews a lease, on the leader: the seconds that it has from now on; none if there is no such lease.
+    /// Renews a lease on the leader. Returns its new TTL in seconds, or `None` if the lease does
+    /// not exist.
     fn renew_lease(
         &self,
         id: i64,
     ) -> impl Future<Output = Result<Option<i64>, RequestError>> + Send;
 
-    /// The seconds that a lease has left, as the leader knows; none if there is no such lease. This member's state is
-    /// as new as the leader's was.
+    /// Returns a lease's remaining TTL in seconds according to the leader, or `None` if the lease
+    /// does not exist. Also catches this member up with the leader's state.
     fn lease_remaining(
         &self,
         id: i64,
     ) -> impl Future<Output = Result<Option<i64>, RequestError>> + Send;
 
-    /// Returns once nothing is left in this member's storage of what the compaction up to `revision` removes.
+    /// Waits until the compaction up to `revision` is physically complete on this member.
     fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// What this member's database takes on its disk. Asked for every write, so it has to be cheap.
+    /// The size of this member's database on disk. Called for every write, so it must be cheap.
     fn db_size_bytes(&self) -> u64;
 
-    /// What is free on its disk; none if that is not known.
+    /// Free space on the database's disk, if known.
     fn disk_free_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// Returns once this member has given disk space that it no longer needs back to the file system.
+    /// Returns unused database space to the file system.
     fn defragment(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Writes this member's state to a database file of etcd's.
+    /// Writes this member's state to a file in etcd's database format.
     fn snapshot(&self) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
 
-    /// Where this member stands in its cluster. Asked for every call, so it has to be cheap.
+    /// This member's term, leader and role. Called for every call, so it must be cheap.
     fn standing(&self) -> RaftStatus;
 
-    /// That of `standing`, which looks at a clock for the rest: it is in every response.
+    /// The term alone, for every response header. Cheaper than `raft_status`, which reads a clock.
     fn raft_term(&self) -> u64 {
         self.standing().raft_term
     }
 
-    /// Returns when this member serves nothing any more, at once if it is so already: with what clients are told whose
-    /// streams end by it, so that they go to another member.
+    /// Waits until this member is out of service. Returns the error that ends client streams, so
+    /// that the clients fail over to another member.
     fn out_of_service(&self) -> impl Future<Output = RequestError> + Send {
         std::future::pending()
     }
 
-    /// Returns when this member serves, at once if it does.
+    /// Waits until this member is in service.
     fn in_service(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
     fn status(&self) -> NodeStatus;
 
-    /// The revision of the latest view: of what `status` tells, the part that costs nothing.
+    /// The revision of the latest view. Cheaper than `status`.
     fn revision(&self) -> u64 {
         self.status().revision
     }
 
-    /// What the machine tells of its state in numbers.
+    /// The metrics that the state machine reports.
     fn machine_figures(&self) -> Vec<MachineFigure> {
         Vec::new()
     }
 
-    /// The watches of this runtime.
+    /// The watch hub of this runtime.
     fn watches(&self) -> &Hub;
 
-    /// The KeyValue of an event's key before the event. None if there was none, or it is compacted.
+    /// The key's KeyValue before the event. `None` if there was none or it has been compacted.
     fn previous(&self, event: &WatchEvent) -> Option<Bytes>;
 
-    /// Whether clients have to show who they are, as of this member's state. Asked for every watcher and keep-alive, so it
-    /// has to be cheap.
+    /// Whether authentication is enabled in this member's state. Called for every watcher and
+    /// keep-alive, so it must be cheap.
     fn is_authentication_on(&self) -> Result<bool, RequestError>;
 
-    /// Answers a brief query from this member's state at once, even if it is out of service: with the body.
+    /// Runs a short query on this member's state synchronously, even if the member is out of
+    /// service. Returns the response body.
     fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError>;
 
-    /// What the cluster's simple tokens are signed with; none if none was ever given out.
+    /// The cluster's key for signing simple tokens. `None` until the first token is issued.
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
         Ok(None)
     }
 
-    /// Returns once there is a `token_key`, be it another one's.
+    /// Proposes a `token_key` and waits until one exists. Another member's proposal may win.
     fn make_token_key(&self) -> impl Future<Output = Result<(), RequestError>> + Send {
-        std::future::ready(Err(RequestError::Unavailable("there are no tokens".to_owned())))
+        std::future::ready(Err(RequestError::Unavailable("tokens are not supported".to_owned())))
     }
 
-    /// The time that all members have, more or less, in milliseconds. Nothing but differences mean anything.
+    /// Approximate cluster time in milliseconds. Only differences are meaningful.
     fn time_ms(&self) -> u64 {
         0
     }
 
-    /// Refuses to turn authentication on where the cluster could come to be without it by itself.
+    /// Refuses to enable authentication if an automatic rollback could disable it again.
     fn check_way_back(&self) -> Result<(), RequestError> {
         Ok(())
     }
 
-    /// Requests of all clients of this member that wait for their outcome.
+    /// The number of this member's proposals that await their outcome.
     fn pending_proposals(&self) -> u64 {
         0
     }
-    /// The members of the cluster, in the order of their ids.
+    /// The members of the cluster, sorted by ID.
     fn members(&self) -> Vec<MemberInfo>;
 
-    /// Changes the membership, and returns all members once the change is made.
+    /// Changes the membership and returns the resulting members.
     fn change_membership(
         &self,
         change: MembershipChange,
     ) -> impl Future<Output = Result<Vec<MemberInfo>, RequestError>> + Send;
 
-    /// What is asked of machines.
+    /// Serves a request of the Machine service.
     fn machine(
         &self,
         request: MachineRequest,
     ) -> impl Future<Output = Result<Machines, RequestError>> + Send;
 
-    /// The machine that a rollback would make active; none unless the active one is on probation.
+    /// The state machine that a rollback would activate. `None` unless the active one is on
+    /// probation.
     fn previous_machine(
         &self,
     ) -> impl Future<Output = Result<Option<Standby>, RequestError>> + Send {
         std::future::ready(Ok(None))
     }
 
-    /// A machine that is to be activated while authentication is on; none if the log will refuse it anyway.
+    /// A state machine that is about to be activated while authentication is enabled. `None` if the
+    /// activation will be rejected anyway.
     fn candidate_machine(
         &self,
         _digest: &[u8],
@@ -174,56 +178,59 @@ pub trait Backend: Send + Sync + 'static {
         std::future::ready(Ok(None))
     }
 
-    /// The cluster's execution environment, and what its members run.
+    /// The cluster's execution environment, and the one that each member runs.
     fn upgrade_status(&self) -> impl Future<Output = Result<UpgradeStatus, RequestError>> + Send {
-        std::future::ready(Err(RequestError::Unavailable("there are no upgrades".to_owned())))
+        std::future::ready(Err(RequestError::Unavailable("upgrades are not supported".to_owned())))
     }
 
     /// Moves the cluster to the newest execution environment.
     fn finalise_upgrade(&self) -> impl Future<Output = Result<UpgradeStatus, RequestError>> + Send {
-        std::future::ready(Err(RequestError::Unavailable("there are no upgrades".to_owned())))
+        std::future::ready(Err(RequestError::Unavailable("upgrades are not supported".to_owned())))
     }
 
-    /// Rehearses a machine. It ends when nobody takes its reports any more.
+    /// Starts a shadow run of a state machine. It stops when the receiver is dropped.
     fn shadow(
         &self,
         _request: ShadowRequest,
     ) -> impl Future<Output = Result<mpsc::Receiver<ShadowReport>, RequestError>> + Send {
-        std::future::ready(Err(RequestError::Unavailable("there is no rehearsal".to_owned())))
+        std::future::ready(Err(RequestError::Unavailable(
+            "shadow runs are not supported".to_owned(),
+        )))
     }
 
-    /// What is asked of modules, but calls.
+    /// Serves a request of the Module service, other than Call.
     fn module(
         &self,
         _request: ModuleRequest,
     ) -> impl Future<Output = Result<Modules, RequestError>> + Send {
-        std::future::ready(Err(RequestError::Unavailable("there are no modules".to_owned())))
+        std::future::ready(Err(RequestError::Unavailable("modules are not supported".to_owned())))
     }
 
-    /// A call of a module.
+    /// Calls a module's procedure.
     fn call_module(
         &self,
         _call: CallModuleRequest,
     ) -> impl Future<Output = Result<CallModuleResponse, RequestError>> + Send {
-        std::future::ready(Err(RequestError::Unavailable("there are no modules".to_owned())))
+        std::future::ready(Err(RequestError::Unavailable("modules are not supported".to_owned())))
     }
 
-    /// What modules have done on this member.
+    /// Logs and usage of modules on this member.
     fn module_journal(&self) -> Option<Arc<Telemetry>> {
         None
     }
 
-    /// Makes another member the leader, if this one is.
+    /// Transfers leadership to another member. Only the leader can.
     fn move_leader(&self, to: u64) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Runs on this coordinator's runtime as long as that serves clients: the place where a batch of answers that
-    /// another thread handed over is given to the calls that wait for them.
+    /// Runs on this backend's runtime for as long as it serves clients. Delivers batches of
+    /// responses from other threads to the waiting calls.
     fn run(self: Arc<Self>) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }
 
-/// The requests of the Machine service. An empty `expected_active` stands for whichever is.
+/// The requests of the Machine service. An empty `expected_active` matches any active state
+/// machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MachineRequest {
     List,
@@ -234,8 +241,8 @@ pub enum MachineRequest {
     Finalise { expected_active: Bytes },
 }
 
-/// The requests of the Module service, without its calls. An empty digest stands for the component that came last, and
-/// no grants for those that are on record.
+/// The requests of the Module service, other than Call. An empty digest means the most recently
+/// uploaded component. Empty grants mean the stored ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ModuleRequest {
     List,
@@ -245,14 +252,14 @@ pub enum ModuleRequest {
     Remove { name: String },
 }
 
-/// A file that is whole, from its beginning. It is gone when this value is.
+/// A complete snapshot, positioned at its start. The file is deleted when this is dropped.
 #[derive(Debug)]
 pub struct SnapshotFile {
     pub file: File,
     pub size_bytes: u64,
 }
 
-/// The answer to a proposal that was applied.
+/// The response to an applied proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteResponse {
     pub revision: u64,
@@ -272,51 +279,51 @@ pub struct ReadResponse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftStatus {
     pub raft_term: u64,
-    /// 0 if none is known.
+    /// 0 if no leader is known.
     pub leader: u64,
     pub is_learner: bool,
 }
 
-/// What `Maintenance.Status` and the health checks tell.
+/// The data behind `Maintenance.Status` and the health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
     pub standing: RaftStatus,
-    /// The state's revision.
+    /// The key-value store's revision.
     pub revision: u64,
-    /// The index of the last entry that is known to be committed.
+    /// The commit index.
     pub raft_index: u64,
     pub raft_applied_index: u64,
     pub db_size_bytes: u64,
     pub db_size_in_use_bytes: u64,
     pub alarms: Vec<Alarm>,
-    /// What else is wrong with this member, in words for the operator.
+    /// Other problems of this member, as messages for the operator.
     pub errors: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
     pub id: u64,
-    /// Empty until the member has told it.
+    /// Empty until the member has published it.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Empty until the member has told them.
+    /// Empty until the member has published them.
     pub client_urls: Vec<String>,
     pub is_learner: bool,
 }
 
-/// Why a request was not served. The texts and codes are etcd's (api/v3rpc/rpctypes/error.go).
+/// Why a request failed. Texts and codes match etcd (api/v3rpc/rpctypes/error.go).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The state machine's own answer.
+    /// The state machine rejected the request.
     #[error("{}", .0.message)]
     Rejected(Rejection),
     #[error("etcdserver: no leader")]
     NoLeader,
-    /// Before it was known whether the request was committed.
+    /// The leader changed before the outcome was known.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// No log has it, and none will: there was no leader. etcd's clients know this error from one of their own deadlines, and
-    /// try again as long as their callers wait.
+    /// There was no leader, so the request is in no log and never will be. etcd's clients treat
+    /// this error like a timeout of one attempt, and retry for as long as their callers wait.
     #[error("context deadline exceeded")]
     NotProposed,
     #[error("etcdserver: request timed out")]
@@ -331,7 +338,7 @@ pub enum RequestError {
     TooManyRequests,
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// This member's state is not that of its peers.
+    /// This member's state has diverged from its peers'.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
     #[error(transparent)]
@@ -342,7 +349,7 @@ pub enum RequestError {
     BadLeaderTransferee,
     #[error("etcdserver: request timed out, leader transfer took too long")]
     TimeoutLeaderTransfer,
-    /// This member cannot serve it, although the request is right; another one may.
+    /// The request is valid, but this member cannot serve it. Another member may.
     #[error("instar: this member cannot serve the request: {0}")]
     Unavailable(String),
 }

@@ -1,22 +1,31 @@
-//! What clients reach: etcd's gRPC services and HTTP paths, on the same ports.
+//! The client API: etcd's gRPC services and HTTP endpoints, on the same ports.
 //!
 //! ```text
-//! listener -> serve (threads) -> connection -> grpc -> call (HTTP/2 stream) -> kv | watch | … -> Coordinator
-//!                                          \-> http1 -> health | debug | gateway -> grpc, in this process
+//! workers > connection > router | http > services > identity > context > auth > grpc | net
 //! ```
 //!
-//! - It holds no replicated state. Everything it knows it asks its `Backend` for.
-//! - It does not decode requests that the state machine answers; it wraps them, and puts a header before responses.
-//! - Whatever bytes a client sends: an error or back-pressure, never a panic, never memory without a limit.
+//! Each module uses only those to its right, and `backend` and `settings`. A connection passes each
+//! request to `http`, or to `router`, which runs a gRPC method of `services`.
+//!
+//! - The API holds no replicated state. It gets everything from its `Backend`.
+//! - It does not decode requests that the state machine serves. It wraps them, and prepends a
+//!   header to the responses.
+//! - Any client input leads to an error or back-pressure, never to a panic or unbounded memory use.
 
-pub(crate) mod auth;
+mod auth;
 mod backend;
+mod connection;
+mod context;
 mod grpc;
 mod http;
-pub(crate) mod net;
-pub(crate) mod services;
+mod identity;
+mod net;
+mod router;
+mod services;
+mod settings;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
 pub use backend::{
@@ -24,28 +33,5 @@ pub use backend::{
     RequestError, SnapshotFile, WriteResponse,
 };
 pub use net::listener::{BindError, Listeners, Protocols};
-pub use net::workers::{ServeError, Server, serve};
-
-use std::time::Duration;
-
-use instar_config::{AuthConfig, GrpcConfig, HttpConfig};
-
-/// What the API has to know of this member beside what its coordinator tells.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
-    pub cluster_id: u64,
-    pub member_id: u64,
-    /// The most bytes of a log entry that a client's request makes.
-    pub max_request_bytes: u32,
-    /// As the flag has it: 0 is etcd's default.
-    pub quota_backend_bytes: i64,
-    /// How often it is looked whether a stream that wants a leader still has one.
-    pub election_timeout: Duration,
-    pub http: HttpConfig,
-    pub grpc: GrpcConfig,
-    pub auth: AuthConfig,
-    /// Shorter leases are granted this time.
-    pub minimum_lease_ttl_s: i64,
-    /// Whether clients may replace the machine.
-    pub machine_upgrades: bool,
-}
+pub use settings::Settings;
+pub use workers::{ServeError, Server, serve};

@@ -1,6 +1,5 @@
-//! HEADER
+//! Credentials: password hashing and auth tokens. Users, roles and permissions live in the state
+//! machine, and `identity` connects the two.
 
-pub(crate) mod cors;
-pub(crate) mod identity;
 pub(crate) mod passwords;
 pub(crate) mod tokens;

@@ -1,98 +1,101 @@
-//! What a client that does not read is owed: the answers of one connection that wait, and who may add to them.
+//! Back-pressure per connection: counts the response bytes that a client has not read, and delays
+//! new calls while there are too many.
 //!
-//! All calls of a connection run on its thread: nothing happens between a look at the count and the wait that follows.
+//! All calls of a connection run on one thread, so the count cannot change between a check and the
+//! wait that follows it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use instar_config::limits;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-/// What the calls of one connection share.
+/// State shared by the calls of one connection.
 #[derive(Debug)]
-pub(crate) struct Unread {
-    /// Of answers that wait for the client to read.
+pub(crate) struct SendBacklog {
+    /// Response bytes that wait for the client to read them.
     bytes: AtomicUsize,
-    /// Wakes one call at a time: whoever was woken wakes the next, once its own answer is counted.
-    bearable: Notify,
-    /// For queries whose answers may be large.
+    /// Wakes one call at a time. That call wakes the next after its own response is counted.
+    below_limit: Notify,
+    /// Limits concurrent queries that may have large responses.
     heavy: Semaphore,
     /// Notifies the connection of each chunk of a large request, so that it widens its windows.
     pub(crate) large_request: Notify,
 }
 
-impl Unread {
-    pub(crate) fn new() -> Unread {
-        Unread {
+impl SendBacklog {
+    pub(crate) fn new() -> SendBacklog {
+        SendBacklog {
             bytes: AtomicUsize::new(0),
-            bearable: Notify::new(),
+            below_limit: Notify::new(),
             heavy: Semaphore::new(limits::HEAVY_QUERIES),
             large_request: Notify::new(),
         }
     }
 
-    fn is_bearable(&self) -> bool {
+    fn is_below_limit(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) <= limits::UNREAD_ANSWERS_BYTES
     }
 
     fn wake_next(&self) {
-        if self.is_bearable() {
-            self.bearable.notify_one();
+        if self.is_below_limit() {
+            self.below_limit.notify_one();
         }
     }
 
-    /// Waits until the client has read enough for another call to be begun.
-    pub(crate) async fn turn(&self) -> Turn<'_> {
-        let mut turn = Turn { unread: self, heavy: None };
-        turn.bearable().await;
-        turn
+    /// Waits until the backlog is small enough to start another call.
+    pub(crate) async fn permit(&self) -> SendPermit<'_> {
+        let mut permit = SendPermit { backlog: self, heavy: None };
+        permit.below_limit().await;
+        permit
     }
 
-    /// Counts bytes as unread until the result is dropped.
-    pub(crate) fn add(&self, bytes: usize) -> Waiting<'_> {
+    /// Adds bytes to the backlog until the guard is dropped.
+    pub(crate) fn add(&self, bytes: usize) -> BacklogGuard<'_> {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Waiting { unread: self, bytes }
+        BacklogGuard { backlog: self, bytes }
     }
 }
 
-/// A call that is served.
-pub(crate) struct Turn<'a> {
-    unread: &'a Unread,
+/// Held by a call while it is served.
+pub(crate) struct SendPermit<'a> {
+    backlog: &'a SendBacklog,
     heavy: Option<SemaphorePermit<'a>>,
 }
 
-impl Turn<'_> {
-    async fn bearable(&mut self) {
-        while !self.unread.is_bearable() {
-            self.unread.bearable.notified().await;
+impl SendPermit<'_> {
+    async fn below_limit(&mut self) {
+        while !self.backlog.is_below_limit() {
+            self.backlog.below_limit.notified().await;
         }
     }
 
-    /// Waits until an answer may be made, which it has to be at once.
-    pub(crate) async fn may_answer(&mut self, is_heavy: bool) {
+    /// Waits until the backlog has room for a response. The caller must then produce it without
+    /// delay.
+    pub(crate) async fn wait_for_room(&mut self, is_heavy: bool) {
         if is_heavy && self.heavy.is_none() {
-            // It fails only for a semaphore that is closed, and this one never is.
-            self.heavy = self.unread.heavy.acquire().await.ok();
+            // Fails only if the semaphore is closed, which never happens.
+            self.heavy = self.backlog.heavy.acquire().await.ok();
         }
-        self.bearable().await;
+        self.below_limit().await;
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SendPermit<'_> {
     fn drop(&mut self) {
-        self.unread.wake_next();
+        self.backlog.wake_next();
     }
 }
 
-/// Bytes that count as unread until this is dropped.
-pub(crate) struct Waiting<'a> {
-    unread: &'a Unread,
+/// Counts bytes in the backlog until it is dropped.
+pub(crate) struct BacklogGuard<'a> {
+    backlog: &'a SendBacklog,
     bytes: usize,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for BacklogGuard<'_> {
     fn drop(&mut self) {
-        self.unread.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.unread.wake_next();
+        self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.backlog.wake_next();
     }
 }
 
@@ -104,25 +107,25 @@ mod tests {
 
     use super::*;
 
-    /// When room comes, one call after the other is let in, and not all that wait at once.
+    /// When the backlog drains, waiting calls resume one at a time.
     #[tokio::test]
-    async fn calls_are_let_in_one_by_one() {
-        let unread = Unread::new();
-        let much = unread.add(limits::UNREAD_ANSWERS_BYTES + 1);
-        let (mut first, mut second) = (pin!(unread.turn()), pin!(unread.turn()));
+    async fn waiting_calls_resume_one_at_a_time() {
+        let backlog = SendBacklog::new();
+        let excess = backlog.add(limits::UNREAD_ANSWERS_BYTES + 1);
+        let (mut first, mut second) = (pin!(backlog.permit()), pin!(backlog.permit()));
         let none = poll_fn(|cx| {
             let waits =
                 first.as_mut().poll(cx).is_pending() && second.as_mut().poll(cx).is_pending();
             Poll::Ready(waits)
         });
         assert!(none.await);
-        drop(much);
-        let turn = first.await;
-        let answer = unread.add(limits::UNREAD_ANSWERS_BYTES + 1);
-        drop(turn);
+        drop(excess);
+        let permit = first.await;
+        let response = backlog.add(limits::UNREAD_ANSWERS_BYTES + 1);
+        drop(permit);
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
-        drop(answer);
+        drop(response);
         drop(second.await);
-        drop(unread.turn().await);
+        drop(backlog.permit().await);
     }
 }

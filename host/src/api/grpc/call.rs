@@ -1,12 +1,13 @@
-//! One gRPC call on an HTTP/2 stream: reads the request message, sends response messages and the status.
+//! One gRPC call on an HTTP/2 stream: reads the request message, and sends response messages and
+//! the status.
 //!
-//! It works on the `h2` crate itself, without hyper and tonic: for calls that do next to nothing those layers cost
-//! half of the processor time. What it does beside the protocol is to keep memory bounded, whatever a client does:
-//! a call's window is the most that is taken from a client unread, larger messages share a budget, and a client that
-//! does not read is not served further.
+//! It uses the `h2` crate directly, because hyper and tonic would take half of the CPU time of a
+//! cheap call. Memory stays bounded whatever a client does: a call buffers at most its flow-control
+//! window, larger messages share a budget, and a client that does not read is not served further.
 
 use std::future::poll_fn;
 use std::io::Read;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,21 +20,22 @@ use instar_config::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::backpressure::Unread;
-use super::direct_send::{Lent, Loan};
+use super::backpressure::SendBacklog;
+use super::direct_send::{DirectSender, SharedSendStream};
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
 use crate::metrics::Call;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-/// The h2 crate copies DATA frames below 256 bytes into its output buffer, and writes each longer one with a system call
-/// of its own. Up to a kilobyte, several short frames are cheaper than that by a third of the call.
-const PIECE_BYTES: usize = 255;
-const IN_PIECES_BYTES: usize = 1024;
+/// h2 copies DATA frames under 256 bytes into its output buffer, and writes each longer one with
+/// its own system call. Up to 1 KiB, splitting a message into short frames saves a third of the
+/// call's cost.
+const SHORT_FRAME_BYTES: usize = 255;
+const SPLIT_UP_TO_BYTES: usize = 1024;
 const GRPC_STATUS: &str = "grpc-status";
 const GRPC_MESSAGE: &str = "grpc-message";
 
-/// A request message, and the part of the budget for large ones that it takes up.
+/// A request message, with its share of the budget for large messages.
 pub(crate) struct Message<'a> {
     pub(crate) bytes: Bytes,
     _budget: Option<SemaphorePermit<'a>>,
@@ -45,44 +47,45 @@ impl<'a> Message<'a> {
     }
 }
 
-/// What a call needs for a request message that does not fit the first window.
+/// The resources for receiving a message that exceeds the initial window.
 #[derive(Clone, Copy)]
 pub(crate) struct LargeMessages<'a> {
-    /// Of the whole server, in KiB.
+    /// Shared by the whole server, in KiB.
     pub(crate) budget: &'a Semaphore,
-    /// Of the call's connection.
-    pub(crate) unread: &'a Unread,
+    /// The backlog of the call's connection.
+    pub(crate) backlog: &'a SendBacklog,
 }
 
 impl LargeMessages<'_> {
-    /// Lets the client send more of a message that has its budget, and asks the connection for wider windows.
+    /// Lets the client send more of a message that has reserved its budget, and asks the connection
+    /// to widen its windows.
     pub(crate) fn release(self, body: &mut RecvStream, bytes: usize) {
         release(body, bytes);
-        self.unread.large_request.notify_one();
+        self.backlog.large_request.notify_one();
     }
 }
 
-/// Reads the one message of a request.
+/// Reads the single message of a request.
 ///
 /// # Errors
-/// In the words of grpc-go: a message that is too long, compressed or cut short.
+/// The message is too long, wrongly compressed or truncated. The texts match grpc-go.
 pub(crate) async fn receive<'a>(
     body: &mut RecvStream,
-    most_bytes: usize,
+    max_bytes: usize,
     large_messages: LargeMessages<'a>,
     encoding: Encoding,
 ) -> Result<Message<'a>, Status> {
     let (mut first, held) = first_chunk(body).await?;
     let format = first.get_u8();
     let length = first.get_u32() as usize;
-    if check_prefix(format, length, most_bytes, encoding)? {
+    if check_prefix(format, length, max_bytes, encoding)? {
         let compressed = receive_rest(body, first, held, length, large_messages).await?.bytes;
-        return inflate(&compressed, most_bytes, large_messages.budget).await;
+        return inflate(&compressed, max_bytes, large_messages.budget).await;
     }
     receive_rest(body, first, held, length, large_messages).await
 }
 
-/// Reads a message of which the prefix is read, and `held` bytes in all.
+/// Reads the rest of a message after its prefix. `held` is the number of bytes received so far.
 async fn receive_rest<'a>(
     body: &mut RecvStream,
     mut first: Bytes,
@@ -101,7 +104,7 @@ async fn receive_rest<'a>(
         large_messages.release(body, held);
         held = 0;
     }
-    // Grows as the bytes arrive: what a client claims to send is not yet worth memory.
+    // Grow as bytes arrive, so that a claimed length alone allocates nothing.
     let mut message = BytesMut::from(first.as_ref());
     while message.len() < length {
         let chunk = next_chunk(body).await?.ok_or_else(unexpected_end)?;
@@ -117,7 +120,7 @@ async fn receive_rest<'a>(
     Ok(Message { bytes: message.freeze(), _budget: budget })
 }
 
-/// The beginning of a message with at least its prefix, and how many bytes that is.
+/// Reads at least the prefix of a message. Returns the bytes and their count.
 async fn first_chunk(body: &mut RecvStream) -> Result<(Bytes, usize), Status> {
     let end = || Status::new(Code::Unknown, "EOF");
     let first = next_chunk(body).await?.ok_or_else(end)?;
@@ -134,15 +137,15 @@ async fn first_chunk(body: &mut RecvStream) -> Result<(Bytes, usize), Status> {
     Ok((joined.freeze(), bytes))
 }
 
-/// Checks the prefix of a message, and says whether the message is compressed.
+/// Validates a message prefix. Returns whether the message is compressed.
 pub(crate) fn check_prefix(
     format: u8,
     length: usize,
-    most_bytes: usize,
+    max_bytes: usize,
     encoding: Encoding,
 ) -> Result<bool, Status> {
-    if length > most_bytes {
-        let message = format!("grpc: received message larger than max ({length} vs. {most_bytes})");
+    if length > max_bytes {
+        let message = format!("grpc: received message larger than max ({length} vs. {max_bytes})");
         return Err(Status::new(Code::ResourceExhausted, message));
     }
     match (format, encoding) {
@@ -159,7 +162,7 @@ pub(crate) fn check_prefix(
     }
 }
 
-/// How a client's messages are compressed, where they are.
+/// The compression of a client's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Identity,
@@ -168,7 +171,7 @@ pub(crate) enum Encoding {
 
 impl Encoding {
     /// # Errors
-    /// An encoding that etcd does not know either.
+    /// The encoding is one that etcd does not support either.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Encoding, Status> {
         match headers.get("grpc-encoding").map(|encoding| encoding.as_bytes()) {
             None | Some(b"" | b"identity") => Ok(Encoding::Identity),
@@ -183,25 +186,25 @@ impl Encoding {
     }
 }
 
-/// A message that was compressed with gzip. A few bytes may become very many, so that it takes up budget as if it were
-/// as large as it may be.
+/// Decompresses a gzip message. The output size is unknown in advance, so this reserves budget for
+/// the maximum.
 pub(crate) async fn inflate<'a>(
     compressed: &[u8],
-    most_bytes: usize,
+    max_bytes: usize,
     large_messages: &'a Semaphore,
 ) -> Result<Message<'a>, Status> {
-    let budget = large_message_budget(most_bytes, large_messages).await?;
+    let budget = large_message_budget(max_bytes, large_messages).await?;
     let mut bytes = Vec::new();
-    let most = most_bytes as u64 + 1;
-    flate2::read::GzDecoder::new(compressed).take(most).read_to_end(&mut bytes).map_err(
+    let max = max_bytes as u64 + 1;
+    flate2::read::GzDecoder::new(compressed).take(max).read_to_end(&mut bytes).map_err(
         |error| {
             let message = format!("grpc: failed to decompress the received message: {error}");
             Status::new(Code::Internal, message)
         },
     )?;
-    if bytes.len() > most_bytes {
+    if bytes.len() > max_bytes {
         let message =
-            format!("grpc: received message after decompression larger than max {most_bytes}");
+            format!("grpc: received message after decompression larger than max {max_bytes}");
         return Err(Status::new(Code::ResourceExhausted, message));
     }
     Ok(Message { bytes: bytes.into(), _budget: Some(budget) })
@@ -225,12 +228,12 @@ fn unexpected_end() -> Status {
     Status::new(Code::Unknown, "unexpected EOF")
 }
 
-/// The next bytes of a request, if it has more. Most of the time they are there already.
+/// The next chunk of a request, if there is one. Usually it has already arrived.
 async fn next_chunk(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
     let polled = body.poll_data(&mut Context::from_waker(std::task::Waker::noop()));
     let ready = match polled {
         Poll::Ready(ready) => ready,
-        // A timer is only worth its price where there is something to wait for.
+        // Create a timer only if there is something to wait for.
         Poll::Pending => timeout(limits::RECEIVE_STALL, body.data()).await.map_err(|_| {
             Status::new(Code::Unknown, "instar: the request did not arrive in time")
         })?,
@@ -243,114 +246,116 @@ async fn next_chunk(body: &mut RecvStream) -> Result<Option<Bytes>, Status> {
 }
 
 pub(crate) fn release(body: &mut RecvStream, bytes: usize) {
-    // It fails for a stream that is gone, which the next use of it says more clearly.
+    // Fails if the stream is closed. The next use of the stream reports that.
     let _ = body.flow_control().release_capacity(bytes);
 }
 
-/// The client has gone away, or does not read: there is nobody to tell.
+/// The client has disconnected or stopped reading, so no status can be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Gone;
+pub(crate) struct Disconnected;
 
-impl From<h2::Error> for Gone {
-    fn from(_: h2::Error) -> Gone {
-        Gone
+impl From<h2::Error> for Disconnected {
+    fn from(_: h2::Error) -> Disconnected {
+        Disconnected
     }
 }
 
 /// The sending half of a call.
 pub(crate) struct Responder<'a> {
-    /// The client's own, subtype included.
+    /// Echoes the client's content subtype.
     content_type: HeaderValue,
     response: SendResponse<Bytes>,
-    /// There once the headers are sent, unless it is lent.
+    /// Set once the headers are sent, except while a `DirectSender` has it.
     stream: Option<SendStream<Bytes>>,
-    lent: Option<Lent>,
-    /// Whether a message has been sent in part.
+    shared: Option<SharedSendStream>,
+    /// Whether a message has been partly sent.
     is_mid_message: bool,
-    unread: &'a Unread,
-    /// Counts what is sent.
+    backlog: &'a SendBacklog,
+    /// Counts sent messages.
     meter: Call<'a>,
 }
 
 impl<'a> Responder<'a> {
     pub(crate) fn new(
         response: SendResponse<Bytes>,
-        unread: &'a Unread,
+        backlog: &'a SendBacklog,
         meter: Call<'a>,
     ) -> Responder<'a> {
         Responder {
             content_type: GRPC,
             response,
             stream: None,
-            lent: None,
+            shared: None,
             is_mid_message: false,
-            unread,
+            backlog,
             meter,
         }
     }
 
-    /// Answers with the client's subtype of `application/grpc`.
+    /// Responds with the client's subtype of `application/grpc`.
     pub(crate) fn set_subtype(&mut self, subtype: &[u8]) {
         let content_type = [GRPC.as_bytes(), b"+", subtype].concat();
         self.content_type = HeaderValue::from_bytes(&content_type).unwrap_or(GRPC);
     }
 
-    pub(crate) fn unread(&self) -> &'a Unread {
-        self.unread
+    pub(crate) fn backlog(&self) -> &'a SendBacklog {
+        self.backlog
     }
 
-    /// Ready when the client has given the call up.
-    pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut lent = self.lent.as_ref().map(Lent::stream);
-        let polled = match lent.as_deref_mut().unwrap_or(&mut self.stream) {
+    /// Ready when the client has cancelled the call.
+    pub(crate) fn poll_disconnected(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut shared = self.shared.as_ref().map(SharedSendStream::stream);
+        let polled = match shared.as_deref_mut().unwrap_or(&mut self.stream) {
             Some(stream) => stream.poll_reset(cx),
             None => self.response.poll_reset(cx),
         };
         polled.map(|_| ())
     }
 
-    /// Lets somebody else send, until anything is sent here. None if nothing was, since the call began or the last loan.
-    pub(crate) fn lend(&mut self) -> Option<Loan> {
-        let (loan, lent) = Loan::new(self.stream.take()?, self.meter.sent_messages());
-        self.lent = Some(lent);
-        Some(loan)
+    /// Shares the stream with a `DirectSender` until the next send on this responder. Returns
+    /// `None` if nothing has been sent since the call began or the stream was last shared.
+    pub(crate) fn direct_sender(&mut self) -> Option<DirectSender> {
+        let (sender, shared) = DirectSender::new(self.stream.take()?, self.meter.sent_messages());
+        self.shared = Some(shared);
+        Some(sender)
     }
 
-    fn take_back(&mut self) {
-        if let Some(lent) = self.lent.take() {
-            self.stream = lent.stream().take();
+    fn reclaim_stream(&mut self) {
+        if let Some(shared) = self.shared.take() {
+            self.stream = shared.stream().take();
         }
     }
 
-    /// What messages go out on. The headers go before the first one.
-    fn stream(&mut self) -> Result<&mut SendStream<Bytes>, Gone> {
-        self.take_back();
+    /// The send stream. Sends the response headers on first use.
+    fn stream(&mut self) -> Result<&mut SendStream<Bytes>, Disconnected> {
+        self.reclaim_stream();
         if self.stream.is_none() {
             let headers = HeaderMap::with_capacity(1);
             let response = response_with(StatusCode::OK, &self.content_type, headers);
             self.stream = Some(self.response.send_response(response, false)?);
         }
-        self.stream.as_mut().ok_or(Gone)
+        self.stream.as_mut().ok_or(Disconnected)
     }
 
-    /// Sends one message of the response, as soon as the client has room for it.
-    pub(crate) async fn message(&mut self, frame: Frame) -> Result<(), Gone> {
+    /// Sends one response message, waiting for flow-control capacity.
+    pub(crate) async fn message(&mut self, frame: Frame) -> Result<(), Disconnected> {
         self.meter.sent(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
             let stream = self.stream()?;
             let mut rest = frame.head;
-            let piece_bytes = if rest.len() <= IN_PIECES_BYTES { PIECE_BYTES } else { rest.len() };
-            while rest.len() > piece_bytes {
-                stream.send_data(rest.split_to(piece_bytes), false)?;
+            let frame_bytes =
+                if rest.len() <= SPLIT_UP_TO_BYTES { SHORT_FRAME_BYTES } else { rest.len() };
+            while rest.len() > frame_bytes {
+                stream.send_data(rest.split_to(frame_bytes), false)?;
             }
             stream.send_data(rest, false)?;
             return Ok(());
         }
-        let _waiting = self.unread.add(frame.bytes());
+        let _waiting = self.backlog.add(frame.bytes());
         self.is_mid_message = true;
         let stream = self.stream()?;
         for part in [frame.head, frame.body] {
-            let sent = send_when_there_is_room(stream, part).await;
+            let sent = send_with_flow_control(stream, part).await;
             if sent.is_err() {
                 stream.send_reset(Reason::CANCEL);
                 return sent;
@@ -360,22 +365,23 @@ impl<'a> Responder<'a> {
         Ok(())
     }
 
-    /// Sends a message, as far as there is room for it. Not ready: what is left in the frame is to be sent.
+    /// Sends as much of a message as flow control allows. If pending, `frame` holds the unsent
+    /// rest.
     pub(crate) fn poll_send(
         &mut self,
         cx: &mut Context<'_>,
         frame: &mut Frame,
-    ) -> Poll<Result<(), Gone>> {
+    ) -> Poll<Result<(), Disconnected>> {
         for part in [&mut frame.head, &mut frame.body] {
             while !part.is_empty() {
                 let stream = self.stream()?;
                 stream.reserve_capacity(part.len().min(limits::SEND_BUFFER_BYTES));
-                let room = match stream.capacity() {
-                    0 => ready!(stream.poll_capacity(cx)).ok_or(Gone)??,
-                    room => room,
+                let capacity = match stream.capacity() {
+                    0 => ready!(stream.poll_capacity(cx)).ok_or(Disconnected)??,
+                    capacity => capacity,
                 };
-                if room > 0 {
-                    stream.send_data(part.split_to(room.min(part.len())), false)?;
+                if capacity > 0 {
+                    stream.send_data(part.split_to(capacity.min(part.len())), false)?;
                     self.is_mid_message = true;
                 }
             }
@@ -384,7 +390,7 @@ impl<'a> Responder<'a> {
         Poll::Ready(Ok(()))
     }
 
-    /// To be told of each message that goes by `poll_send`, before it does.
+    /// Counts a message. Call it before passing the message to `poll_send`.
     pub(crate) fn count(&self, bytes: usize) {
         self.meter.sent(bytes);
     }
@@ -397,12 +403,12 @@ impl<'a> Responder<'a> {
         if self.is_mid_message {
             return self.reset();
         }
-        self.take_back();
+        self.reclaim_stream();
         let trailers = match &result {
             Ok(()) => ok_trailers(),
             Err(status) => status_headers(status),
         };
-        // What fails here fails because the client is gone.
+        // A failure here means that the client has disconnected.
         let _ = match self.stream {
             Some(mut stream) => stream.send_trailers(trailers),
             None => {
@@ -412,20 +418,32 @@ impl<'a> Responder<'a> {
         };
     }
 
-    /// Refuses a request that is no gRPC, or not right as such: with an HTTP status, before it is looked at further.
+    /// Rejects a request that is not valid gRPC, with an HTTP status.
     pub(crate) fn refuse(mut self, code: StatusCode, status: &Status) {
         let response = response_with(code, &self.content_type, status_headers(status));
         let _ = self.response.send_response(response, true);
     }
 
-    /// Breaks the call off.
+    /// Aborts the call.
     pub(crate) fn reset(mut self) {
-        self.take_back();
+        self.reclaim_stream();
         match &mut self.stream {
             Some(stream) => stream.send_reset(Reason::CANCEL),
             None => self.response.send_reset(Reason::CANCEL),
         }
     }
+}
+
+/// Runs `work` unless the client cancels the call first.
+pub(crate) async fn unless_disconnected<T>(
+    responder: &mut Responder<'_>,
+    mut work: Pin<&mut impl Future<Output = T>>,
+) -> Result<T, Disconnected> {
+    poll_fn(|cx| match work.as_mut().poll(cx) {
+        Poll::Ready(done) => Poll::Ready(Ok(done)),
+        Poll::Pending => responder.poll_disconnected(cx).map(|()| Err(Disconnected)),
+    })
+    .await
 }
 
 fn response_with(
@@ -455,37 +473,50 @@ fn status_headers(status: &Status) -> HeaderMap {
     headers
 }
 
-/// Hands bytes to HTTP/2 only as far as the client's window goes, so that they wait here, where they are counted.
-pub(crate) async fn send_when_there_is_room(
+/// Passes bytes to h2 only as the client's window allows. The rest waits here, where it is counted.
+pub(crate) async fn send_with_flow_control(
     stream: &mut SendStream<Bytes>,
     mut bytes: Bytes,
-) -> Result<(), Gone> {
+) -> Result<(), Disconnected> {
     while !bytes.is_empty() {
         stream.reserve_capacity(bytes.len().min(limits::SEND_BUFFER_BYTES));
-        let room = match stream.capacity() {
+        let capacity = match stream.capacity() {
             0 => timeout(limits::SEND_STALL, poll_fn(|cx| stream.poll_capacity(cx)))
                 .await
-                .map_err(|_| Gone)?
-                .ok_or(Gone)??,
-            room => room,
+                .map_err(|_| Disconnected)?
+                .ok_or(Disconnected)??,
+            capacity => capacity,
         };
-        stream.send_data(bytes.split_to(room.min(bytes.len())), false)?;
+        stream.send_data(bytes.split_to(capacity.min(bytes.len())), false)?;
     }
     Ok(())
 }
 
-/// Reads `grpc-timeout`.
+/// Why a `grpc-timeout` is malformed. The texts match grpc-go.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TimeoutError {
+    #[error("transport: timeout string is too short: {0:?}")]
+    TooShort(String),
+    #[error("transport: timeout string is too long: {0:?}")]
+    TooLong(String),
+    #[error("transport: timeout unit is not recognized: {0:?}")]
+    Unit(String),
+    #[error("strconv.ParseUint: parsing {0:?}: invalid syntax")]
+    Number(String),
+}
+
+/// Parses `grpc-timeout`.
 ///
 /// # Errors
-/// What is wrong with it, in the words of grpc-go.
-pub(crate) fn parse_timeout(value: &HeaderValue) -> Result<Duration, String> {
+/// The value is malformed.
+pub(crate) fn parse_timeout(value: &HeaderValue) -> Result<Duration, TimeoutError> {
     let text = String::from_utf8_lossy(value.as_bytes());
     let size = text.len();
     if size < 2 {
-        return Err(format!("transport: timeout string is too short: {text:?}"));
+        return Err(TimeoutError::TooShort(text.into()));
     }
     if size > 9 {
-        return Err(format!("transport: timeout string is too long: {text:?}"));
+        return Err(TimeoutError::TooLong(text.into()));
     }
     let unit: fn(u64) -> Duration = match text.as_bytes()[size - 1] {
         b'H' => |hours| Duration::from_secs(hours * 3600),
@@ -494,12 +525,12 @@ pub(crate) fn parse_timeout(value: &HeaderValue) -> Result<Duration, String> {
         b'm' => Duration::from_millis,
         b'u' => Duration::from_micros,
         b'n' => Duration::from_nanos,
-        _ => return Err(format!("transport: timeout unit is not recognized: {text:?}")),
+        _ => return Err(TimeoutError::Unit(text.into())),
     };
     let digits = text.get(..size - 1).unwrap_or_default();
     match digits.parse::<u64>() {
         Ok(amount) if digits.bytes().all(|byte| byte.is_ascii_digit()) => Ok(unit(amount)),
-        _ => Err(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")),
+        _ => Err(TimeoutError::Number(digits.to_owned())),
     }
 }
 
@@ -508,7 +539,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_as_grpc_go_reads_them() {
+    fn timeout_parsing_matches_grpc_go() {
         let read = |text: &'static str| parse_timeout(&HeaderValue::from_static(text));
         assert_eq!(read("5S"), Ok(Duration::from_secs(5)));
         assert_eq!(read("99999999H"), Ok(Duration::from_secs(99_999_999 * 3600)));
@@ -522,7 +553,7 @@ mod tests {
             ("xS", "strconv.ParseUint: parsing \"x\": invalid syntax"),
             ("+1S", "strconv.ParseUint: parsing \"+1\": invalid syntax"),
         ] {
-            assert_eq!(read(text), Err(message.to_owned()));
+            assert_eq!(read(text).unwrap_err().to_string(), message);
         }
         assert!(parse_timeout(&HeaderValue::from_bytes(b"\xff\xff").unwrap()).is_err());
     }

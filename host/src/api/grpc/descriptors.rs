@@ -1,4 +1,5 @@
-//! etcd's services as their .proto files describe them: the methods that metrics count and the gateway leads to.
+//! Protobuf descriptors of etcd's services, from which the metrics and the gateway get their
+//! methods.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,7 +10,8 @@ use crate::metrics::{Method, MethodKind, MethodTable};
 /// The packages whose services clients may call.
 const PACKAGES: [&str; 4] = ["etcdserverpb", "v3lockpb", "v3electionpb", "grpc.health.v1"];
 
-/// All that `proto` knows. It is this program's own, and a test reads it: it cannot be wrong.
+/// All descriptors of `proto`. They are compiled in and a test decodes them, so decoding cannot
+/// fail.
 pub(crate) fn pool() -> &'static DescriptorPool {
     static POOL: LazyLock<DescriptorPool> =
         LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).unwrap_or_default());
@@ -23,7 +25,7 @@ pub(crate) fn all() -> impl Iterator<Item = MethodDescriptor> {
     ours.flat_map(|service| service.methods().collect::<Vec<_>>())
 }
 
-/// The methods as the metrics name them.
+/// The method table for the metrics.
 pub(crate) fn methods() -> Arc<MethodTable> {
     static TABLE: LazyLock<Arc<MethodTable>> = LazyLock::new(|| {
         let method = |method: MethodDescriptor| Method {
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_services_are_etcds() {
+    fn descriptors_cover_etcd_services_only() {
         let names: Vec<String> = all().map(|method| method.full_name().to_owned()).collect();
         for name in [
             "etcdserverpb.KV.Put",

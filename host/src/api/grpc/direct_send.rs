@@ -1,7 +1,8 @@
-//! The sending half of a stream, lent to somebody who has small messages for it while the call's own task sleeps.
+//! Lets another task send small messages on a stream without waking the call's own task.
 //!
-//! What is sent so does not wait for the client's window, so a loan is for `limits::LOAN_BYTES` only. The lender takes the
-//! stream back whenever it has something to send itself, and the borrower sends nothing after that.
+//! Direct sends ignore the client's window, so each `DirectSender` is limited to
+//! `limits::LOAN_BYTES`. The call reclaims the stream whenever it sends something itself; after
+//! that the `DirectSender` sends nothing.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,42 +13,46 @@ use instar_config::limits;
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
 use crate::metrics::SentMessages;
 
-/// Where a stream lies while it is lent; empty once it is taken back.
+/// Holds the stream while it is shared. Empty once the call has reclaimed it.
 #[derive(Clone)]
-pub(crate) struct Lent(Arc<Mutex<Option<SendStream<Bytes>>>>);
+pub(crate) struct SharedSendStream(Arc<Mutex<Option<SendStream<Bytes>>>>);
 
-impl Lent {
+impl SharedSendStream {
     pub(crate) fn stream(&self) -> MutexGuard<'_, Option<SendStream<Bytes>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What the borrower has. To be used on the call's own thread, for which it counts.
-pub(crate) struct Loan {
-    lent: Lent,
+/// Sends on a shared stream. Use it only on the call's thread, whose metrics it updates.
+pub(crate) struct DirectSender {
+    shared: SharedSendStream,
     left_bytes: usize,
     meter: SentMessages,
 }
 
-impl Loan {
-    /// The loan, and what the lender keeps of it.
-    pub(crate) fn new(stream: SendStream<Bytes>, meter: SentMessages) -> (Loan, Lent) {
-        let lent = Lent(Arc::new(Mutex::new(Some(stream))));
-        (Loan { lent: lent.clone(), left_bytes: limits::LOAN_BYTES, meter }, lent)
+impl DirectSender {
+    /// Returns the sender, and the handle through which the call reclaims the stream.
+    pub(crate) fn new(
+        stream: SendStream<Bytes>,
+        meter: SentMessages,
+    ) -> (DirectSender, SharedSendStream) {
+        let shared = SharedSendStream(Arc::new(Mutex::new(Some(stream))));
+        (DirectSender { shared: shared.clone(), left_bytes: limits::LOAN_BYTES, meter }, shared)
     }
 
-    /// The most that can still be sent.
+    /// The number of bytes that can still be sent.
     pub(crate) fn left_bytes(&self) -> usize {
         self.left_bytes
     }
 
-    /// False if nothing was sent: the message is too much, the stream was taken back, or its client is gone.
+    /// Returns false if nothing was sent: the message is too large, the stream was reclaimed, or
+    /// the client has disconnected.
     pub(crate) fn send(&mut self, frame: Frame) -> bool {
         let bytes = frame.bytes();
         if bytes > self.left_bytes || !frame.body.is_empty() {
             return false;
         }
-        let mut stream = self.lent.stream();
+        let mut stream = self.shared.stream();
         let is_sent = stream.as_mut().is_some_and(|it| it.send_data(frame.head, false).is_ok());
         if is_sent {
             self.left_bytes -= bytes;

@@ -1,8 +1,9 @@
-//! Clients' calls as spans of OpenTelemetry's: what `--enable-distributed-tracing` asks for. Names and attributes are those
-//! that etcd's calls have (otelgrpc 0.68).
+//! OpenTelemetry spans for client calls (`--enable-distributed-tracing`). Names and attributes
+//! match etcd (otelgrpc 0.68).
 //!
-//! A span is made when its call is over, so that a call keeps nothing of it. It waits in a queue; what the collector does not
-//! take in time is dropped. Exporting has threads of its own.
+//! A span is created after its call ends, so calls in flight carry no tracing state. Spans are
+//! queued and exported on separate threads. Those that the collector does not accept in time are
+//! dropped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -12,7 +13,7 @@ use instar_config::{DistributedTracing, limits};
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{Span, SpanKind, Status, Tracer, TracerProvider};
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
@@ -21,10 +22,9 @@ use opentelemetry_sdk::trace::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::api::net::workers::ServeError;
 use crate::panics;
 
-/// gRPC's codes by their numbers, as its specification has them.
+/// The names of the gRPC status codes, indexed by number.
 const CODES: [&str; 17] = [
     "OK",
     "CANCELLED",
@@ -45,18 +45,18 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// Those that are the server's fault.
-const FAULTS: [&str; 6] =
+/// The codes that indicate a server error.
+const SERVER_ERRORS: [&str; 6] =
     ["UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
 
-/// Makes the spans.
+/// Records spans.
 #[derive(Clone)]
 pub(crate) struct Spans {
     tracer: SdkTracer,
 }
 
 impl Spans {
-    /// A call is over, after so long, with a status.
+    /// Records a finished call.
     pub(crate) fn record(&self, head: &request::Parts, took: Duration, code: u32, message: &str) {
         let name = head.uri.path().trim_start_matches('/').to_owned();
         let builder = self.tracer.span_builder(name.clone()).with_kind(SpanKind::Server);
@@ -69,7 +69,7 @@ impl Spans {
         }
         let code =
             CODES.get(code as usize).map_or_else(|| format!("CODE({code})"), |it| (*it).into());
-        if FAULTS.contains(&code.as_str()) {
+        if SERVER_ERRORS.contains(&code.as_str()) {
             span.set_status(Status::error(message.to_owned()));
         }
         span.set_attribute(KeyValue::new("rpc.system.name", "grpc"));
@@ -79,7 +79,7 @@ impl Spans {
     }
 }
 
-/// Where a client's headers say what trace its call belongs to.
+/// Reads the trace context from a client's headers.
 struct Headers<'a>(&'a HeaderMap);
 
 impl Extractor for Headers<'_> {
@@ -92,20 +92,29 @@ impl Extractor for Headers<'_> {
     }
 }
 
+/// Why span export cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ExportError {
+    #[error("failed to start the trace exporter's thread: {0}; check the system's limits")]
+    Thread(#[from] std::io::Error),
+    #[error("failed to set up the trace exporter: {0}; check --distributed-tracing-address")]
+    Exporter(#[from] ExporterBuildError),
+}
+
 /// Sends spans to the collector.
 #[derive(Debug)]
 pub(crate) struct Export {
     provider: SdkTracerProvider,
-    /// The connection's.
+    /// Drives the connection to the collector.
     runtime: Runtime,
 }
 
 impl Export {
-    /// The collector need not be there yet.
+    /// The collector need not be reachable yet.
     ///
     /// # Errors
-    /// An address that is none, or a thread that cannot be started.
-    pub(crate) fn start(config: &DistributedTracing) -> Result<Export, ServeError> {
+    /// The address is invalid, or a thread cannot be started.
+    pub(crate) fn start(config: &DistributedTracing) -> Result<Export, ExportError> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("spans")
@@ -116,7 +125,7 @@ impl Export {
             let _in_runtime = runtime.enter();
             let address = format!("http://{}", config.address);
             let exporter = SpanExporter::builder().with_tonic().with_endpoint(address).build();
-            exporter.map_err(|error| ServeError::Collector(error.to_string()))?
+            exporter?
         };
         let mut resource = Resource::builder().with_service_name(config.service_name.clone());
         if !config.instance_id.is_empty() {
@@ -125,7 +134,7 @@ impl Export {
         }
         let ratio = f64::from(config.samples_per_million) / 1e6;
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(Told { exporter, is_failing: AtomicBool::new(false) })
+            .with_batch_exporter(LoggingExporter { exporter, is_failing: AtomicBool::new(false) })
             .with_resource(resource.build())
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))))
             .build();
@@ -136,31 +145,31 @@ impl Export {
         Spans { tracer: self.provider.tracer("instar") }
     }
 
-    /// Exports what is left, if the collector takes it at once.
+    /// Exports the remaining spans, with a short timeout.
     pub(crate) fn stop(self) {
         if let Err(error) = self.provider.shutdown_with_timeout(limits::STOP_SPANS) {
-            tracing::warn!(%error, "the last traces are lost");
+            tracing::warn!(%error, "failed to export the remaining traces");
         }
         self.runtime.shutdown_background();
     }
 }
 
-/// Tells the log when exporting begins to fail, and when it works again.
+/// Logs when exporting starts to fail and when it recovers.
 #[derive(Debug)]
-struct Told {
+struct LoggingExporter {
     exporter: SpanExporter,
     is_failing: AtomicBool,
 }
 
-impl ExportSpans for Told {
+impl ExportSpans for LoggingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let result = self.exporter.export(batch).await;
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         match &result {
             Err(error) if !was_failing => {
-                tracing::warn!(%error, "traces are lost until the collector takes them");
+                tracing::warn!(%error, "failed to export traces; dropping them until the collector recovers");
             }
-            Ok(()) if was_failing => tracing::info!("the collector takes traces again"),
+            Ok(()) if was_failing => tracing::info!("trace export recovered"),
             _ => {}
         }
         result

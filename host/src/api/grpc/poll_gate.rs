@@ -1,11 +1,11 @@
-//! A bell for what comes rarely.
+//! Polls a rarely ready event source only after its waker has fired.
 //!
-//! Whoever waits for several things looks at all of them whenever one has woken it. Where one put wakes a thousand streams, and
-//! the caches have forgotten them since the last one, every look costs more than it says: most of what an event took was to find
-//! out again that no request had come and that the server did not stop. What has a bell is looked at when it has rung.
+//! A task that waits for several sources polls all of them on every wake-up. When one put wakes a
+//! thousand watch streams with cold caches, most of the cost per event was checking again that no
+//! request had arrived and that the server was not stopping. A `PollGate` skips those polls.
 //!
-//! Invariant: what is looked at leaves no waker anywhere but the bell's. Two bells for one thing would each miss what the other
-//! hears.
+//! Invariant: a gated source is polled only through its one gate. With two gates, each would miss
+//! the wake-ups that go to the other.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,63 +13,63 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 #[derive(Default)]
-pub(crate) struct Doorbell(Option<Arc<Bell>>);
+pub(crate) struct PollGate(Option<Arc<FlagWaker>>);
 
-struct Bell {
-    has_rung: AtomicBool,
+struct FlagWaker {
+    is_woken: AtomicBool,
     task: Waker,
 }
 
-impl Bell {
-    /// Whoever has not waited before may have missed it.
-    fn may_have_rung(&self, cx: &Context<'_>) -> bool {
-        self.has_rung.load(Ordering::Acquire) || !self.task.will_wake(cx.waker())
+impl FlagWaker {
+    /// Also true for a different task, which may have missed the wake-up.
+    fn needs_poll(&self, cx: &Context<'_>) -> bool {
+        self.is_woken.load(Ordering::Acquire) || !self.task.will_wake(cx.waker())
     }
 }
 
-impl Wake for Bell {
+impl Wake for FlagWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.has_rung.store(true, Ordering::Release);
+        self.is_woken.store(true, Ordering::Release);
         self.task.wake_by_ref();
     }
 }
 
-impl Doorbell {
-    /// Returns when it is time for another look.
-    pub(crate) async fn rung(&self) {
+impl PollGate {
+    /// Waits until the source needs polling again.
+    pub(crate) async fn woken(&self) {
         poll_fn(|cx| match &self.0 {
-            Some(bell) if !bell.may_have_rung(cx) => Poll::Pending,
+            Some(gate) if !gate.needs_poll(cx) => Poll::Pending,
             _ => Poll::Ready(()),
         })
         .await;
     }
 
-    /// Looks, unless the last look found nothing, and the bell has not rung since.
+    /// Polls the source, unless the last poll was pending and no wake-up has arrived since.
     pub(crate) fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,
-        look: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+        poll_source: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        let bell = match &self.0 {
-            Some(bell) if !bell.may_have_rung(cx) => return Poll::Pending,
-            Some(bell) if bell.task.will_wake(cx.waker()) => {
-                // What it has rung for is to be seen by the look.
-                bell.has_rung.swap(false, Ordering::AcqRel);
-                bell
+        let gate = match &self.0 {
+            Some(gate) if !gate.needs_poll(cx) => return Poll::Pending,
+            Some(gate) if gate.task.will_wake(cx.waker()) => {
+                // Acquire, so that the poll sees whatever caused the wake-up.
+                gate.is_woken.swap(false, Ordering::AcqRel);
+                gate
             }
             _ => {
-                let bell = Bell { has_rung: AtomicBool::new(false), task: cx.waker().clone() };
-                self.0.insert(Arc::new(bell))
+                let gate = FlagWaker { is_woken: AtomicBool::new(false), task: cx.waker().clone() };
+                self.0.insert(Arc::new(gate))
             }
         };
-        let found = look(&mut Context::from_waker(&Waker::from(bell.clone())));
+        let found = poll_source(&mut Context::from_waker(&Waker::from(gate.clone())));
         if found.is_ready() {
-            // There may be more.
-            bell.has_rung.store(true, Ordering::Release);
+            // More may be ready.
+            gate.is_woken.store(true, Ordering::Release);
         }
         found
     }
@@ -85,35 +85,35 @@ mod tests {
 
     use super::*;
 
-    /// In a task, as where it is used: whether two wakers are one is not always found out elsewhere.
+    /// Runs in a task, as in production. Elsewhere `will_wake` may not recognise equal wakers.
     #[tokio::test]
-    async fn only_what_has_rung_is_looked_at() {
+    async fn source_is_polled_only_after_a_wake_up() {
         let (sender, mut receiver) = mpsc::channel(2);
-        let (mut bell, mut looks) = (Doorbell::default(), 0);
-        let mut look = move |cx: &mut Context<'_>| {
-            let found = bell.poll(cx, |cx| {
-                looks += 1;
+        let (mut gate, mut polls) = (PollGate::default(), 0);
+        let mut poll_source = move |cx: &mut Context<'_>| {
+            let found = gate.poll(cx, |cx| {
+                polls += 1;
                 receiver.poll_recv(cx)
             });
-            (found, looks)
+            (found, polls)
         };
         let task = async move {
-            let mut next = async || poll_fn(|cx| Poll::Ready(look(cx))).await;
+            let mut next = async || poll_fn(|cx| Poll::Ready(poll_source(cx))).await;
             assert_eq!(next().await, (Poll::Pending, 1));
-            assert_eq!(next().await, (Poll::Pending, 1), "nothing has rung");
+            assert_eq!(next().await, (Poll::Pending, 1), "no wake-up");
             sender.send(1).await.unwrap();
             sender.send(2).await.unwrap();
             assert_eq!(next().await, (Poll::Ready(Some(1)), 2));
             assert_eq!(next().await, (Poll::Ready(Some(2)), 3));
-            assert_eq!(next().await, (Poll::Pending, 4), "there might have been more");
+            assert_eq!(next().await, (Poll::Pending, 4), "polled again after a ready result");
             assert_eq!(next().await, (Poll::Pending, 4));
         };
         tokio::spawn(task).await.unwrap();
     }
 
-    /// A future may be polled by one task first, and by another one after that.
+    /// A future may move from one task to another.
     #[test]
-    fn whoever_waits_last_is_woken() {
+    fn latest_waker_is_woken() {
         struct Counted(AtomicUsize);
         impl Wake for Counted {
             fn wake(self: Arc<Self>) {
@@ -121,12 +121,12 @@ mod tests {
             }
         }
         let (sender, mut receiver) = mpsc::channel(1);
-        let mut bell = Doorbell::default();
+        let mut gate = PollGate::default();
         let first = noop_waker();
         let woken = Arc::new(Counted(AtomicUsize::new(0)));
         let second = Waker::from(woken.clone());
         for waker in [&first, &second] {
-            let found = bell.poll(&mut Context::from_waker(waker), |cx| receiver.poll_recv(cx));
+            let found = gate.poll(&mut Context::from_waker(waker), |cx| receiver.poll_recv(cx));
             assert_eq!(found, Poll::Pending);
         }
         sender.send(()).now_or_never().unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! gRPC statuses, and what they look like in trailers.
+//! gRPC statuses and their encoding in trailers.
 
 use http::HeaderValue;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -6,10 +6,10 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use crate::api::backend::RequestError;
 use crate::raft::ChangeRefused;
 
-/// What stands encoded in `grpc-message`, beside all that is not ASCII.
+/// The ASCII characters that are percent-encoded in `grpc-message`. Non-ASCII always is.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// The codes that this server gives of its own accord. The state machine may give others.
+/// The codes that the host produces. The state machine may return others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
     Cancelled = 1,
@@ -27,7 +27,7 @@ pub(crate) enum Code {
     Unauthenticated = 16,
 }
 
-/// How a call failed.
+/// The error of a failed call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) code: u32,
@@ -39,7 +39,8 @@ impl Status {
         Status { code: code as u32, message: message.into() }
     }
 
-    /// What etcd says to whoever shows no password of a user's. It does not tell which of both was wrong.
+    /// etcd's error for a failed login. It does not reveal whether the name or the password was
+    /// wrong.
     pub(crate) fn wrong_password() -> Status {
         let message = "etcdserver: authentication failed, invalid user ID or password";
         Status::new(Code::InvalidArgument, message)
@@ -64,7 +65,8 @@ impl From<RequestError> for Status {
                 return Status { code: rejection.code, message: rejection.message };
             }
             RequestError::NotProposed => Code::DeadlineExceeded,
-            // etcd's server takes the client's form of this error, which gRPC does not recognise.
+            // etcd's server returns the client-side form of this error, which gRPC does not
+            // recognise.
             RequestError::Corrupt => Code::DataLoss,
             RequestError::TooManyRequests
             | RequestError::Membership(ChangeRefused::NotEnoughStarted)
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_those_of_etcd() {
+    fn codes_match_etcd() {
         for (error, code, message) in [
             (RequestError::NoLeader, 14, "etcdserver: no leader"),
             (RequestError::LeaderChanged, 14, "etcdserver: leader changed"),

@@ -1,6 +1,7 @@
-//! The two directions of a call that streams: request messages as they come, response messages as the client takes them.
+//! The two directions of a streaming call: `Requests` yields messages as they arrive, and
+//! `Responses` sends them as the client reads.
 //!
-//! Services see messages and nothing of HTTP/2. Both directions can be waited for at the same time:
+//! Services deal only with messages, not with HTTP/2. They can wait on both directions at once:
 //!
 //! ```text
 //! loop {
@@ -12,9 +13,9 @@
 //! }
 //! ```
 //!
-//! - All futures here may be dropped at any point, and lose nothing.
-//! - What waits for a client that does not read is bounded for each stream, and holds up no other stream.
-//! - The call ends with the server: whoever runs the service drops it then. A service need not look for that.
+//! - All futures here are cancel-safe.
+//! - Each stream's queue is bounded, so a client that does not read blocks no other stream.
+//! - The router drops a service's future at shutdown. A service need not watch for that.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -28,66 +29,69 @@ use prost::Message;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::call::{self, Encoding, Gone, LargeMessages, Responder};
-use super::direct_send::Loan;
-use super::poll_gate::Doorbell;
+use super::call::{self, Disconnected, Encoding, LargeMessages, Responder};
+use super::decode::decode_streamed;
+use super::direct_send::DirectSender;
+use super::poll_gate::PollGate;
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
-use crate::api::services::kv::decode_streamed;
 use crate::metrics::Call;
 
-/// What messages are joined to: the largest frame that every HTTP/2 client takes.
-const JOINED_BYTES: usize = 16 << 10;
+/// The size up to which messages are coalesced: the largest frame that every HTTP/2 client accepts.
+const COALESCED_BYTES: usize = 16 << 10;
 
 /// The request messages of one call.
 pub(crate) struct Requests<'a> {
     body: RecvStream,
     encoding: Encoding,
-    most_bytes: usize,
+    max_bytes: usize,
     large_messages: LargeMessages<'a>,
     meter: Call<'a>,
-    /// What has arrived and was not given out.
+    /// Bytes that were received but not yet returned.
     buffer: BytesMut,
-    /// What of it counts against the call's window: the client can send that much less.
+    /// The part of `buffer` that still counts against the call's window.
     held_bytes: usize,
-    /// A message that waits to be inflated.
+    /// A message that awaits decompression.
     compressed: Option<Bytes>,
-    /// For a message that does not fit the window, until the next one is asked for.
+    /// Budget for a message that exceeds the window. Held until the next message is requested.
     budget: Option<SemaphorePermit<'a>>,
-    /// When the rest of such a message has to have come on.
-    stalled_at: Option<Instant>,
-    /// Rings when there is something to go on with: it is by no message that a watch is woken most often.
-    bell: Doorbell,
+    /// The deadline for the next chunk of such a message.
+    stall_deadline: Option<Instant>,
+    /// Skips polling the body until data arrives. Most wake-ups of a watch are for events, not
+    /// requests.
+    gate: PollGate,
 }
 
 impl<'a> Requests<'a> {
     pub(crate) fn new(
         (body, encoding): (RecvStream, Encoding),
-        most_bytes: usize,
+        max_bytes: usize,
         large_messages: LargeMessages<'a>,
         meter: Call<'a>,
     ) -> Requests<'a> {
         Requests {
             body,
             encoding,
-            most_bytes,
+            max_bytes,
             large_messages,
             meter,
             buffer: BytesMut::new(),
             held_bytes: 0,
             compressed: None,
             budget: None,
-            stalled_at: None,
-            bell: Doorbell::default(),
+            stall_deadline: None,
+            gate: PollGate::default(),
         }
     }
 
-    /// The next message. None once the client has ended its side, which is not yet the end of the call.
+    /// Returns the next message, or `None` once the client has half-closed. That does not end the
+    /// call.
     ///
     /// # Errors
-    /// In the words of grpc-go: a message that is too long, compressed or cut short. The call is to end with it.
+    /// The message is too long, wrongly compressed or truncated. The call must end with this
+    /// status, whose text matches grpc-go.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        self.bell.rung().await;
+        self.gate.woken().await;
         loop {
             if let Some(compressed) = self.compressed.clone() {
                 return self.inflate(&compressed).await.map(Some);
@@ -97,7 +101,7 @@ impl<'a> Requests<'a> {
                 Some([format, length @ ..]) => {
                     let length = u32::from_be_bytes(*length) as usize;
                     let is_compressed =
-                        call::check_prefix(*format, length, self.most_bytes, self.encoding)?;
+                        call::check_prefix(*format, length, self.max_bytes, self.encoding)?;
                     Some((length, is_compressed))
                 }
             };
@@ -123,7 +127,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// The request of a call that streams responses only.
+    /// Reads the single request of a server-streaming call.
     pub(crate) async fn only<M: Message + Default>(&mut self) -> Result<M, Status> {
         match self.next().await? {
             Some(message) => decode_streamed(&message),
@@ -135,7 +139,7 @@ impl<'a> Requests<'a> {
         self.meter.received(length);
         self.buffer.advance(FRAME_PREFIX_BYTES);
         let message = self.buffer.split_to(length).freeze();
-        if self.stalled_at.take().is_none() {
+        if self.stall_deadline.take().is_none() {
             self.budget = None;
         }
         self.release(self.held_bytes.saturating_sub(self.buffer.len()));
@@ -144,38 +148,37 @@ impl<'a> Requests<'a> {
 
     async fn inflate(&mut self, compressed: &[u8]) -> Result<Bytes, Status> {
         self.budget = None;
-        let message =
-            call::inflate(compressed, self.most_bytes, self.large_messages.budget).await?;
+        let message = call::inflate(compressed, self.max_bytes, self.large_messages.budget).await?;
         let (bytes, budget) = message.into_parts();
         self.budget = budget;
         self.compressed = None;
         Ok(bytes)
     }
 
-    /// Lets the client send on if the message is larger than the window; the budget holds it then.
+    /// If the message exceeds the window, reserves budget for it and lets the client continue.
     async fn make_room_for(&mut self, length: usize) -> Result<(), Status> {
         if FRAME_PREFIX_BYTES + length <= limits::CALL_WINDOW_BYTES as usize {
             return Ok(());
         }
-        if self.stalled_at.is_none() {
+        if self.stall_deadline.is_none() {
             self.budget = None;
             self.budget =
                 Some(call::large_message_budget(length, self.large_messages.budget).await?);
-            self.stalled_at = Some(Instant::now() + limits::RECEIVE_STALL);
+            self.stall_deadline = Some(Instant::now() + limits::RECEIVE_STALL);
         }
         self.large_messages.release(&mut self.body, std::mem::take(&mut self.held_bytes));
         Ok(())
     }
 
     async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
-        let chunk = match self.stalled_at {
-            None => poll_fn(|cx| self.bell.poll(cx, |cx| self.body.poll_data(cx))).await,
-            // Not by the bell, which has rung for what is there already, and is to let the deadline be looked at.
+        let chunk = match self.stall_deadline {
+            None => poll_fn(|cx| self.gate.poll(cx, |cx| self.body.poll_data(cx))).await,
+            // Bypass the gate: it would hide the expiry of the deadline.
             Some(deadline) => timeout_at(deadline, self.body.data()).await.map_err(|_| {
                 Status::new(Code::Unknown, "instar: the request did not arrive in time")
             })?,
         };
-        if let Some(deadline) = &mut self.stalled_at {
+        if let Some(deadline) = &mut self.stall_deadline {
             *deadline = Instant::now() + limits::RECEIVE_STALL;
         }
         chunk.transpose().map_err(|error| Status::new(Code::Cancelled, error.to_string()))
@@ -187,7 +190,7 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// What a call that streams responses only is told if it has no request.
+/// The status of a server-streaming call that has no request.
 pub(crate) fn no_request() -> Status {
     let message =
         "cardinality violation: received no request message from non-client-streaming RPC";
@@ -197,71 +200,71 @@ pub(crate) fn no_request() -> Status {
 /// The response messages of one call.
 pub(crate) struct Responses<'r, 'c> {
     responder: &'r mut Responder<'c>,
-    /// What the client has no room for yet. The first one may have been sent in part.
+    /// Messages that wait for flow-control capacity. The first may be partly sent.
     queue: VecDeque<Frame>,
     queued_bytes: usize,
-    is_gone: bool,
+    is_disconnected: bool,
 }
 
 impl<'r, 'c> Responses<'r, 'c> {
     pub(crate) fn new(responder: &'r mut Responder<'c>) -> Responses<'r, 'c> {
-        Responses { responder, queue: VecDeque::new(), queued_bytes: 0, is_gone: false }
+        Responses { responder, queue: VecDeque::new(), queued_bytes: 0, is_disconnected: false }
     }
 
-    /// Whether more may be pushed. Only what goes beyond the client's own window counts.
+    /// Whether more messages may be pushed. Only bytes beyond the client's window count.
     pub(crate) fn has_room(&self) -> bool {
         self.queued_bytes < limits::STREAM_QUEUE_BYTES
     }
 
-    /// What waits for the client to read.
+    /// The bytes that wait for the client to read.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    /// Sends a message, at once or when the client has room for it (`drive`). To be called when there is room here.
+    /// Sends a message now if flow control allows, otherwise in `drive`. Check `has_room` first.
     pub(crate) fn push(&mut self, frame: Frame) {
         self.push_later(frame);
         if self.queue.len() == 1 {
-            // Who is gone is found out by the next `drive`.
+            // The next `drive` reports a disconnect.
             let _ = self.poll_queue(&mut Context::from_waker(Waker::noop()));
         }
     }
 
-    /// Leaves a message for the next `drive`, which sends small messages that wait together as one.
+    /// Queues a message for the next `drive`, which coalesces small messages.
     pub(crate) fn push_later(&mut self, frame: Frame) {
         self.responder.count(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
         self.queued_bytes += frame.bytes();
         self.queue.push_back(frame);
     }
 
-    /// Sends what waits, and lends the stream if the client had room for all of it. Whoever pushes a message has to see to it
-    /// that the loan is not used any more. To be followed by `drive`.
-    pub(crate) fn lend(&mut self) -> Option<Loan> {
+    /// Sends the queued messages and, if all fit the client's window, returns a `DirectSender`. The
+    /// caller must stop using it before pushing another message, and must call `drive` next.
+    pub(crate) fn direct_sender(&mut self) -> Option<DirectSender> {
         match self.poll_queue(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Ok(())) => self.responder.lend(),
-            Poll::Ready(Err(Gone)) | Poll::Pending => None,
+            Poll::Ready(Ok(())) => self.responder.direct_sender(),
+            Poll::Ready(Err(Disconnected)) | Poll::Pending => None,
         }
     }
 
-    /// Sends what waits. Returns only when there is room again after there was none.
+    /// Sends queued messages. Returns only when a full queue has room again.
     ///
     /// # Errors
-    /// The client is gone, whether something waited or not.
-    pub(crate) async fn drive(&mut self) -> Result<(), Gone> {
+    /// The client has disconnected, whether or not messages were queued.
+    pub(crate) async fn drive(&mut self) -> Result<(), Disconnected> {
         let was_full = !self.has_room();
         poll_fn(|cx| match self.poll_queue(cx) {
-            Poll::Ready(Err(gone)) => Poll::Ready(Err(gone)),
+            Poll::Ready(Err(disconnected)) => Poll::Ready(Err(disconnected)),
             _ if was_full && self.has_room() => Poll::Ready(Ok(())),
-            _ => self.responder.poll_gone(cx).map(|()| Err(Gone)),
+            _ => self.responder.poll_disconnected(cx).map(|()| Err(Disconnected)),
         })
         .await
     }
 
-    /// Sends what waits until `work` is done.
+    /// Sends queued messages until `work` completes.
     pub(crate) async fn drive_until<T>(
         &mut self,
         work: impl Future<Output = T>,
-    ) -> Result<T, Gone> {
+    ) -> Result<T, Disconnected> {
         let mut work = pin!(work);
         loop {
             tokio::select! {
@@ -271,8 +274,8 @@ impl<'r, 'c> Responses<'r, 'c> {
         }
     }
 
-    /// Sends a message, and waits until there is room for another one.
-    pub(crate) async fn send(&mut self, frame: Frame) -> Result<(), Gone> {
+    /// Sends a message and waits until there is room for another.
+    pub(crate) async fn send(&mut self, frame: Frame) -> Result<(), Disconnected> {
         self.push(frame);
         match self.has_room() {
             true => Ok(()),
@@ -280,22 +283,23 @@ impl<'r, 'c> Responses<'r, 'c> {
         }
     }
 
-    /// Sends all that waits, if the client reads it within a time.
-    pub(crate) async fn flush(&mut self) -> Result<(), Gone> {
+    /// Sends all queued messages, with a timeout.
+    pub(crate) async fn flush(&mut self) -> Result<(), Disconnected> {
         let sent = timeout(limits::SEND_STALL, poll_fn(|cx| self.poll_queue(cx))).await;
-        sent.unwrap_or(Err(Gone))
+        sent.unwrap_or(Err(Disconnected))
     }
 
-    /// Makes one frame of small ones that follow each other: each frame that HTTP/2 sends has its price.
-    fn join_small(&mut self) {
+    /// Coalesces consecutive small messages, because each HTTP/2 frame has a fixed cost.
+    fn coalesce_small(&mut self) {
         if self.queue.len() < 2 {
             return;
         }
         let mut joined = VecDeque::new();
         let mut small = BytesMut::new();
         for frame in self.queue.drain(..) {
-            let is_small = frame.body.is_empty() && frame.head.len() < JOINED_BYTES;
-            if !small.is_empty() && (!is_small || small.len() + frame.head.len() > JOINED_BYTES) {
+            let is_small = frame.body.is_empty() && frame.head.len() < COALESCED_BYTES;
+            if !small.is_empty() && (!is_small || small.len() + frame.head.len() > COALESCED_BYTES)
+            {
                 joined.push_back(Frame { head: small.split().freeze(), body: Bytes::new() });
             }
             match is_small {
@@ -309,11 +313,11 @@ impl<'r, 'c> Responses<'r, 'c> {
         self.queue = joined;
     }
 
-    fn poll_queue(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Gone>> {
-        if self.is_gone {
-            return Poll::Ready(Err(Gone));
+    fn poll_queue(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
+        if self.is_disconnected {
+            return Poll::Ready(Err(Disconnected));
         }
-        self.join_small();
+        self.coalesce_small();
         while let Some(frame) = self.queue.front_mut() {
             let before = frame.bytes();
             let polled = self.responder.poll_send(cx, frame);
@@ -322,9 +326,9 @@ impl<'r, 'c> Responses<'r, 'c> {
                     self.queued_bytes -= before;
                     self.queue.pop_front();
                 }
-                Poll::Ready(Err(gone)) => {
-                    self.is_gone = true;
-                    return Poll::Ready(Err(gone));
+                Poll::Ready(Err(disconnected)) => {
+                    self.is_disconnected = true;
+                    return Poll::Ready(Err(disconnected));
                 }
                 Poll::Pending => {
                     self.queued_bytes -= before - frame.bytes();

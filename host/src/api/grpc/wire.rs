@@ -1,5 +1,5 @@
-//! Protobuf by hand, for the messages that pass through unread: requests are wrapped and responses are given their
-//! header by writing tags and lengths around bytes that stay as they are.
+//! Hand-written protobuf encoding for messages that pass through undecoded. It wraps requests and
+//! adds response headers by writing tags and lengths around the original bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -7,10 +7,10 @@ use prost::encoding::{
     WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint, key_len,
 };
 
-/// gRPC's prefix of a message: whether it is compressed, and its length.
+/// The size of gRPC's message prefix: a compression flag and the length.
 pub(crate) const FRAME_PREFIX_BYTES: usize = 5;
 
-/// The requests of `instar.kv.Request` that are etcd's, by their field numbers in InternalRaftRequest.
+/// etcd's request kinds, by their field numbers in InternalRaftRequest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EtcdRequest {
     Range = 3,
@@ -39,9 +39,9 @@ pub(crate) enum EtcdRequest {
     AuthRoleRevokePermission = 1204,
 }
 
-/// The other requests, by their field numbers in `instar.kv.Request`.
+/// The other request kinds, by their field numbers in `instar.kv.Request`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OwnRequest {
+pub(crate) enum InternalRequest {
     HashKv = 4,
     Hash = 5,
     LeaseTimeToLive = 7,
@@ -65,7 +65,7 @@ pub(crate) fn etcd_request(kind: EtcdRequest, message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Whether a PutRequest has a key, and beside it a value and a lease at most. Nearly all do.
+/// Whether a PutRequest has a key and, at most, a value and a lease. Nearly all do.
 pub(crate) fn is_plain_put(mut message: &[u8]) -> bool {
     const KEY: u32 = 1;
     const VALUE: u32 = 2;
@@ -91,7 +91,7 @@ pub(crate) fn is_plain_put(mut message: &[u8]) -> bool {
 }
 
 /// `instar.kv.Request{<kind>: message}`.
-pub(crate) fn own_request(kind: OwnRequest, message: &[u8]) -> Bytes {
+pub(crate) fn internal_request(kind: InternalRequest, message: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(field_bytes(kind as u32, message.len()));
     put_prefix(&mut out, kind as u32, message.len());
     out.put_slice(message);
@@ -110,9 +110,11 @@ pub(crate) fn range_stream_request(message: &[u8], target_bytes: u64) -> Bytes {
     out.freeze()
 }
 
-/// How many bytes etcd's log entry has for that request: InternalRaftRequest{header: {ID}, <kind>: message}.
+/// The size of etcd's log entry for this request: `InternalRaftRequest{header: {ID}, <kind>:
+/// message}`.
 ///
-/// etcd's request ids have the low 16 bits of the member's id on top, and the time below, which is never 0.
+/// etcd's request IDs have the low 16 bits of the member ID at the top, and a non-zero timestamp
+/// below.
 pub(crate) fn raft_request_bytes(kind: EtcdRequest, message_bytes: usize, member_id: u64) -> usize {
     const HEADER: u32 = 100;
     const ID: u32 = 1;
@@ -120,7 +122,7 @@ pub(crate) fn raft_request_bytes(kind: EtcdRequest, message_bytes: usize, member
     field_bytes(HEADER, number_bytes(ID, request_id)) + field_bytes(kind as u32, message_bytes)
 }
 
-/// The header of a response; fields that are 0 are left out, as protobuf does.
+/// A response header. Zero fields are omitted, as protobuf specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ResponseHeader {
     pub(crate) cluster_id: u64,
@@ -138,7 +140,7 @@ impl ResponseHeader {
         (1..).zip(self.numbers()).map(|(field, number)| number_bytes(field, number)).sum()
     }
 
-    /// Including the tag and length of the field that it is.
+    /// The encoded size, including the field's tag and length.
     pub(crate) fn bytes(&self) -> usize {
         field_bytes(RESPONSE_HEADER, self.content_bytes())
     }
@@ -155,11 +157,11 @@ impl ResponseHeader {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) head: Bytes,
-    /// Empty if all is in `head`.
+    /// Empty if `head` holds the whole message.
     pub(crate) body: Bytes,
 }
 
-/// Up to this size a copy is cheaper than a second frame.
+/// Up to this size, a copy is cheaper than a second frame.
 const COPY_BYTES: usize = 8 << 10;
 
 impl Frame {
@@ -167,13 +169,13 @@ impl Frame {
         self.head.len() + self.body.len()
     }
 
-    /// A message of `before_bytes` that `write` writes, and `body`.
+    /// A message made of `before_bytes` written by `write`, followed by `body`.
     fn new(before_bytes: usize, write: impl FnOnce(&mut BytesMut), body: Bytes) -> Frame {
         let copied = if body.len() <= COPY_BYTES { body.len() } else { 0 };
-        // Just as large as it has to be: what has room left over is allocated twice by `freeze`.
+        // Exact capacity: with spare capacity, `freeze` allocates a second time.
         let mut head = BytesMut::with_capacity(FRAME_PREFIX_BYTES + before_bytes + copied);
         head.put_u8(0);
-        // Whoever sends it has checked that it fits.
+        // The sender checks that the size fits.
         head.put_u32((before_bytes + body.len()) as u32);
         write(&mut head);
         debug_assert_eq!(head.len(), FRAME_PREFIX_BYTES + before_bytes);
@@ -184,22 +186,22 @@ impl Frame {
         Frame { head: head.freeze(), body: Bytes::new() }
     }
 
-    /// A message that is written already.
+    /// Frames an encoded message.
     pub(crate) fn plain(message: Bytes) -> Frame {
         Frame::new(0, |_| {}, message)
     }
 
-    /// A message that has no header, or has it already.
+    /// Frames a message without adding a header.
     pub(crate) fn message(message: &impl Message) -> Frame {
         Frame::plain(message.encode_to_vec().into())
     }
 
-    /// A response message: its header and the rest of it.
+    /// Frames a header followed by the rest of a response.
     pub(crate) fn response(header: &ResponseHeader, body: Bytes) -> Frame {
         Frame::new(header.bytes(), |out| header.put(out), body)
     }
 
-    /// A response message: its header, and `rest_bytes` that `write_rest` writes.
+    /// Frames a header followed by `rest_bytes` written by `write_rest`.
     pub(crate) fn written(
         header: &ResponseHeader,
         rest_bytes: usize,
@@ -226,7 +228,7 @@ impl Frame {
     }
 }
 
-/// Tag and length of a field with `content_bytes`.
+/// Writes the tag and length of a length-delimited field.
 pub(crate) fn put_prefix(out: &mut BytesMut, field: u32, content_bytes: usize) {
     encode_key(field, WireType::LengthDelimited, out);
     encode_varint(content_bytes as u64, out);
@@ -239,12 +241,12 @@ pub(crate) fn put_number(out: &mut BytesMut, field: u32, number: u64) {
     }
 }
 
-/// What `put_number` writes, in bytes.
+/// The number of bytes that `put_number` writes.
 pub(crate) fn number_bytes(field: u32, number: u64) -> usize {
     if number == 0 { 0 } else { key_len(field) + encoded_len_varint(number) }
 }
 
-/// A length-delimited field with tag and length, in bytes.
+/// The size of a length-delimited field, including its tag and length.
 pub(crate) fn field_bytes(field: u32, content_bytes: usize) -> usize {
     key_len(field) + encoded_len_varint(content_bytes as u64) + content_bytes
 }
@@ -257,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_put_has_nothing_to_refuse() {
+    fn plain_puts_are_recognised() {
         let put = pb::PutRequest { key: "k".into(), lease: -1, ..Default::default() };
         let with_value = pb::PutRequest { value: vec![7; 300].into(), ..put.clone() };
         for plain in [&put, &with_value] {
@@ -269,13 +271,13 @@ mod tests {
             assert!(!is_plain_put(&other.encode_to_vec()));
         }
         let bytes = with_value.encode_to_vec();
-        assert!(!is_plain_put(&bytes[..20]), "it is cut short");
+        assert!(!is_plain_put(&bytes[..20]), "truncated");
         assert!(!is_plain_put(&[&bytes[..], &[0x0a, 0]].concat()), "the last key counts");
         assert!(!is_plain_put(b""));
     }
 
     #[test]
-    fn requests_are_what_prost_would_write() {
+    fn request_encoding_matches_prost() {
         let put =
             pb::PutRequest { key: "k".into(), value: vec![7; 300].into(), ..Default::default() };
         let raw = put.encode_to_vec();
@@ -287,7 +289,7 @@ mod tests {
         };
         assert_eq!(etcd_request(EtcdRequest::Put, &raw), expected.encode_to_vec());
 
-        // Numbers that take two bytes.
+        // A field number whose tag takes two bytes.
         let user = pb::AuthUserGetRequest { name: "alice".into() };
         let raw = user.encode_to_vec();
         let etcd = pb::InternalRaftRequest { auth_user_get: Some(user), ..Default::default() };
@@ -309,15 +311,15 @@ mod tests {
         let hash = pb::HashKvRequest { revision: 9 };
         let expected = kv::Request { kind: Some(kv::request::Kind::HashKv(hash)) };
         assert_eq!(
-            own_request(OwnRequest::HashKv, &hash.encode_to_vec()),
+            internal_request(InternalRequest::HashKv, &hash.encode_to_vec()),
             expected.encode_to_vec()
         );
         let expected = kv::Request { kind: Some(kv::request::Kind::Hash(pb::HashRequest {})) };
-        assert_eq!(own_request(OwnRequest::Hash, &[]), expected.encode_to_vec());
+        assert_eq!(internal_request(InternalRequest::Hash, &[]), expected.encode_to_vec());
     }
 
     #[test]
-    fn the_size_in_the_log_is_etcds() {
+    fn log_entry_size_matches_etcd() {
         for member_id in [0, 1, 0x7f, 0x8e9e_05c5_2164_694d, u64::MAX] {
             let put = pb::PutRequest { value: vec![1; 1000].into(), ..Default::default() };
             let request = pb::InternalRaftRequest {
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_are_what_prost_would_write() {
+    fn response_encoding_matches_prost() {
         for (revision, count) in [(0, 0), (7, 1), (u64::MAX >> 1, 20_000)] {
             let header =
                 ResponseHeader { cluster_id: u64::MAX, member_id: 3, revision, raft_term: 0 };

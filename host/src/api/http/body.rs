@@ -1,4 +1,4 @@
-//! The body of an HTTP request, whichever version of HTTP it came by.
+//! The body of an HTTP/1.1 or HTTP/2 request.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -28,7 +28,7 @@ impl Body for RequestBody {
             RequestBody::Http1(body) => {
                 Pin::new(body).poll_frame(cx).map(|frame| frame.map(|frame| Ok(frame?)))
             }
-            // Trailers mean nothing to anybody here.
+            // Trailers are ignored.
             RequestBody::Http2(body) => {
                 let data = ready!(body.poll_data(cx));
                 Poll::Ready(data.map(|data| {

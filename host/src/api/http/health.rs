@@ -6,18 +6,21 @@ use prost::Message;
 use proto::AlarmKind;
 use proto::etcdserverpb::RangeRequest;
 
-use super::{Answer, Query, TEXT, answer, error, text_without_sniffing};
-use crate::api::auth::identity::Asker;
+use super::query::Query;
+use super::response::{HttpResponse, TEXT, error, reply, text_without_sniffing};
 use crate::api::backend::{Backend, RequestError};
-use crate::api::grpc::Service;
+use crate::api::context::Service;
 use crate::api::grpc::wire::{self, EtcdRequest};
+use crate::api::identity::Asker;
 use crate::metrics::metrics;
 
-/// `/health`: no alarm, a leader, and a read that works. `?serializable=true` asks for this member only.
-pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> Answer {
+/// `/health`: requires no alarm, a leader and a successful read. `?serializable=true` checks only
+/// this member.
+pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> HttpResponse {
     let serializable = query.first("serializable") == Some("true");
-    let status = service.coordinator.status();
-    // That another member serves nothing is nothing against this one; and if it is this one, the read says why.
+    let status = service.backend.status();
+    // Another member's stall does not make this one unhealthy. If this one is stalled, the read
+    // reports why.
     let alarms = status.alarms.iter().filter(|alarm| alarm.kind != AlarmKind::Stalled);
     let alarm = { alarms }.find(|alarm| !query.has("exclude", alarm.kind.name()));
     let reason = if let Some(alarm) = alarm {
@@ -37,14 +40,14 @@ pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> A
     );
     if is_healthy {
         metrics().health.success.inc();
-        return answer(StatusCode::OK, TEXT, body);
+        return reply(StatusCode::OK, TEXT, body);
     }
     metrics().health.failures.inc();
     tracing::warn!(output = body, "status-code" = 503, "/health error");
     error(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
-/// Reads one key that is not there.
+/// Reads a key that does not exist.
 async fn read<C: Backend>(service: &Service<C>, serializable: bool) -> Result<(), RequestError> {
     let range = RangeRequest {
         key: Bytes::from_static(b"\0"),
@@ -54,20 +57,34 @@ async fn read<C: Backend>(service: &Service<C>, serializable: bool) -> Result<()
         ..Default::default()
     };
     let request = wire::etcd_request(EtcdRequest::Range, &range.encode_to_vec());
-    let request = Asker::host().ask(request);
+    let request = Principal::host().attach(request);
     if !serializable {
-        service.coordinator.read_index().await?;
+        service.backend.read_index().await?;
     }
-    service.coordinator.query(request, false).await.map(|_| ())
+    service.backend.query(request, false).await.map(|_| ())
 }
 
-/// The checks that /livez and /readyz are made of.
+/// The individual checks of /livez and /readyz.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
+}
+
+/// Why a check failed. The fixed texts match etcd.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Read(#[from] RequestError),
+    /// The first of `NodeStatus::errors`.
+    #[error("{0}")]
+    Member(String),
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
 }
 
 impl Check {
@@ -88,7 +105,8 @@ impl Check {
         }
     }
 
-    /// The checks that a path stands for: all of /livez or /readyz, or one of them. None if it is no such path.
+    /// The checks that a path selects: all of /livez or /readyz, or a single one. Empty for any
+    /// other path.
     pub(crate) fn under(path: &str) -> &'static [Check] {
         let Some((root, checks)) = [("/livez", Check::LIVEZ), ("/readyz", Check::READYZ)]
             .into_iter()
@@ -113,26 +131,29 @@ impl Check {
         metrics().health.checks.with_label_values(&[kind, self.name(), status]).inc();
     }
 
-    async fn run<C: Backend>(self, service: &Service<C>) -> Result<(), String> {
-        let coordinator = &service.coordinator;
+    async fn run<C: Backend>(self, service: &Service<C>) -> Result<(), CheckError> {
+        let backend = &service.backend;
         let read = |serializable| read(service, serializable);
         match self {
-            Check::SerializableRead => read(true).await.map_err(|error| error.to_string()),
+            Check::SerializableRead => Ok(read(true).await?),
             Check::LinearizableRead => {
-                read(false).await.map_err(|error| error.to_string())?;
+                read(false).await?;
                 // A leader whose disk is stalled can still read.
-                coordinator.status().errors.into_iter().next().map_or(Ok(()), Err)
+                backend
+                    .status()
+                    .errors
+                    .into_iter()
+                    .next()
+                    .map_or(Ok(()), |error| Err(CheckError::Member(error)))
             }
             Check::DataCorruption => {
-                let alarms = coordinator.status().alarms;
+                let alarms = backend.status().alarms;
                 match alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-                    true => Err("alarm activated: CORRUPT".to_owned()),
+                    true => Err(CheckError::Corrupt),
                     false => Ok(()),
                 }
             }
-            Check::NonLearner if coordinator.standing().is_learner => {
-                Err("not supported for learner".to_owned())
-            }
+            Check::NonLearner if backend.standing().is_learner => Err(CheckError::Learner),
             Check::NonLearner => Ok(()),
         }
     }
@@ -143,7 +164,7 @@ pub(crate) async fn run_checks<C: Backend>(
     path: &str,
     checks: &[Check],
     query: &Query,
-) -> Answer {
+) -> HttpResponse {
     // As in etcd, a path that names one check cannot exclude it.
     let is_root = path.rfind('/') == Some(0);
     let mut reason = String::new();
@@ -176,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_stand_for_checks() {
+    fn paths_select_checks() {
         assert_eq!(Check::under("/livez"), Check::LIVEZ);
         assert_eq!(Check::under("/readyz"), Check::READYZ);
         assert_eq!(Check::under("/readyz/non_learner"), [Check::NonLearner]);

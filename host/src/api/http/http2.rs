@@ -1,8 +1,7 @@
-//! The pages and the gateway (`http1`) by HTTP/2. With TLS, etcd has them beside gRPC on one connection: what is no gRPC
-//! by its content type, is one of them.
+//! The HTTP endpoints and the gateway over HTTP/2. With TLS, etcd serves them on the same
+//! connection as gRPC, and tells the two apart by content type.
 
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,44 +13,44 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use instar_config::logging;
 
-use super::Client;
 use super::body::RequestBody;
+use super::client::Client;
+use super::response::HttpResponse;
+use super::router;
 use crate::api::backend::Backend;
-use crate::api::grpc::call::{self, Gone};
+use crate::api::grpc::call::{self, Disconnected};
 use crate::api::net::listener::Protocols;
 
-/// Whether a request is for these, on a connection of `client`.
-pub(crate) fn are_meant<C>(client: &Client<C>, request: &Request<RecvStream>) -> bool {
+/// Whether a request on this connection is plain HTTP and not gRPC.
+pub(crate) fn is_plain_http<C>(client: &Client<C>, request: &Request<RecvStream>) -> bool {
     let content_type =
         request.headers().get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
-    match client.purpose {
+    match client.protocols {
         Protocols::Everything => !content_type.starts_with(b"application/grpc"),
         Protocols::GrpcOnly => false,
         Protocols::HttpOnly | Protocols::MetricsOnly => true,
     }
 }
 
-/// Serves one request. It is boxed because the gateway comes back to where this is called.
-pub(crate) fn serve<C: Backend>(
+/// Serves one request.
+pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RecvStream>,
     mut response: SendResponse<Bytes>,
-) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-    Box::pin(async move {
-        let answer = tokio::select! {
-            biased;
-            answer = super::serve(client, request.map(RequestBody::Http2)) => answer,
-            _ = poll_fn(|cx| response.poll_reset(cx)) => return,
-        };
-        let Ok(answer) = answer;
-        if let Err(Gone) = send(answer, response).await {
-            logging::debug!("a client has gone away before it had its page");
-        }
-    })
+) {
+    let reply = tokio::select! {
+        biased;
+        reply = router::serve(client, request.map(RequestBody::Http2)) => reply,
+        _ = poll_fn(|cx| response.poll_reset(cx)) => return,
+    };
+    let Ok(reply) = reply;
+    if let Err(Disconnected) = send(reply, response).await {
+        logging::debug!("client disconnected before the HTTP response was sent");
+    }
 }
 
-async fn send(answer: super::Answer, mut response: SendResponse<Bytes>) -> Result<(), Gone> {
-    let (head, mut body) = answer.into_parts();
+async fn send(reply: HttpResponse, mut response: SendResponse<Bytes>) -> Result<(), Disconnected> {
+    let (head, mut body) = reply.into_parts();
     let is_empty = body.is_end_stream();
     let mut stream = response.send_response(Response::from_parts(head, ()), is_empty)?;
     if is_empty {
@@ -61,11 +60,11 @@ async fn send(answer: super::Answer, mut response: SendResponse<Bytes>) -> Resul
         let frame = tokio::select! {
             biased;
             frame = body.frame() => frame,
-            _ = poll_fn(|cx| stream.poll_reset(cx)) => return Err(Gone),
+            _ = poll_fn(|cx| stream.poll_reset(cx)) => return Err(Disconnected),
         };
         let Some(Ok(frame)) = frame else { break };
         if let Ok(data) = frame.into_data() {
-            call::send_when_there_is_room(&mut stream, data).await?;
+            call::send_with_flow_control(&mut stream, data).await?;
         }
     }
     Ok(stream.send_data(Bytes::new(), true)?)

@@ -4,33 +4,33 @@ use http::{HeaderValue, StatusCode};
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, PRODUCT_VERSION};
 use serde_json::json;
 
-use super::{Answer, answer, error};
-use crate::api::auth::identity;
+use super::response::{HttpResponse, error, reply};
 use crate::api::backend::Backend;
-use crate::api::grpc::Service;
+use crate::api::context::Service;
+use crate::api::identity;
 use crate::api::services::quota::quota_bytes;
 use crate::metrics::{self, Gauges};
 
-/// As promhttp names it, for whoever does not ask for OpenMetrics.
+/// The content type that promhttp uses unless the client asks for OpenMetrics.
 const PROMETHEUS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-pub(crate) fn metrics<C: Backend>(service: &Service<C>) -> Answer {
-    match metrics::metrics().render(&figures(service), &service.calls) {
-        Ok(text) => answer(StatusCode::OK, PROMETHEUS_TEXT, text),
+pub(crate) fn metrics<C: Backend>(service: &Service<C>) -> HttpResponse {
+    match metrics::metrics().render(&gauges(service), &service.calls) {
+        Ok(text) => reply(StatusCode::OK, PROMETHEUS_TEXT, text),
         Err(failure) => error(
             StatusCode::INTERNAL_SERVER_ERROR,
-            &format!("metrics cannot be written: {failure}"),
+            &format!("failed to encode metrics: {failure}"),
         ),
     }
 }
 
-fn figures<C: Backend>(service: &Service<C>) -> Gauges {
-    let coordinator = &service.coordinator;
-    let status = coordinator.status();
+fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
+    let backend = &service.backend;
+    let status = backend.status();
     let own = service.settings.member_id;
-    let members = coordinator.members().into_iter().map(|member| member.id);
+    let members = backend.members().into_iter().map(|member| member.id);
     Gauges {
         member_id: own,
         etcd_version: ETCD_VERSION,
@@ -39,25 +39,26 @@ fn figures<C: Backend>(service: &Service<C>) -> Gauges {
         has_leader: status.standing.leader != 0,
         is_leader: status.standing.leader == own,
         is_learner: status.standing.is_learner,
-        // An empty store is at revision 1; the machine says so with its first entry.
+        // An empty store is at revision 1, but the state machine reports that only after its first
+        // entry.
         revision: status.revision.max(1),
-        // 0: the machine cannot say it.
+        // 0 if the state machine cannot report it.
         auth_revision: identity::user(service, "").map_or(0, |known| known.auth_revision),
         proposals_committed: status.raft_index,
         proposals_applied: status.raft_applied_index,
-        proposals_pending: coordinator.pending_proposals(),
+        proposals_pending: backend.pending_proposals(),
         db_size_bytes: status.db_size_bytes,
         db_size_in_use_bytes: status.db_size_in_use_bytes,
-        disk_free_bytes: coordinator.disk_free_bytes(),
+        disk_free_bytes: backend.disk_free_bytes(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),
-        machine: coordinator.machine_figures(),
+        machine: backend.machine_figures(),
     }
 }
 
-/// Go's `expvar`, without what only Go's runtime has.
-pub(crate) fn vars<C: Backend>(service: &Service<C>) -> Answer {
-    let status = service.coordinator.status();
+/// Go's `expvar`, without the variables of the Go runtime.
+pub(crate) fn vars<C: Backend>(service: &Service<C>) -> HttpResponse {
+    let status = service.backend.status();
     let hex = |id: u64| format!("{id:x}");
     let (own, leader) = (service.settings.member_id, status.standing.leader);
     let state = match leader == own {
@@ -79,5 +80,5 @@ pub(crate) fn vars<C: Backend>(service: &Service<C>) -> Answer {
             "applied": status.raft_applied_index,
         },
     });
-    answer(StatusCode::OK, JSON, format!("{vars:#}\n"))
+    reply(StatusCode::OK, JSON, format!("{vars:#}\n"))
 }

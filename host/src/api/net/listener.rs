@@ -1,5 +1,5 @@
-//! Listening sockets. They are bound before anything else is touched, so that a second server on the same ports ends
-//! without having changed anything.
+//! Listening sockets. They are bound first at startup, so that a second server on the same ports
+//! exits without changing anything.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -14,7 +14,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::raft::PeerListener;
 
-/// What is served on a socket.
+/// The protocols served on a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocols {
     #[default]
@@ -25,12 +25,12 @@ pub enum Protocols {
     MetricsOnly,
 }
 
-/// Whether TLS is spoken on a socket.
+/// Whether a socket uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
     Plain,
     Secure,
-    /// As the client likes: the same port is listened on for both.
+    /// The port is configured both with and without TLS; the client chooses.
     Either,
 }
 
@@ -44,32 +44,32 @@ impl Transport {
     }
 }
 
-/// What a client finds on a socket.
+/// The configuration of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Port {
-    pub(crate) purpose: Protocols,
+    pub(crate) protocols: Protocols,
     pub(crate) transport: Transport,
 }
 
-/// A socket that listens.
+/// A listening socket.
 #[derive(Debug)]
 pub(crate) enum Listening {
     Tcp(TcpListener),
     Unix(UnixListener, SocketFile),
 }
 
-/// The file of a unix socket, which is removed when this is dropped.
+/// The file of a Unix socket, removed on drop.
 #[derive(Debug)]
 pub(crate) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // It may have been removed by hand.
+        // The file may already have been removed.
         drop(std::fs::remove_file(&self.0));
     }
 }
 
-/// Sockets that listen, and are not served yet.
+/// Sockets that are bound but not served yet.
 #[derive(Debug, Default)]
 pub struct Listeners {
     sockets: Vec<(Port, Listening)>,
@@ -77,7 +77,7 @@ pub struct Listeners {
     acceptor: Option<Arc<Acceptor>>,
 }
 
-/// Why it cannot be listened on a URL.
+/// Why a URL cannot be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     #[error(
@@ -89,24 +89,25 @@ pub enum BindError {
 }
 
 impl Listeners {
-    /// Binds a socket for each of the URLs; `flag` is where they come from.
+    /// Binds a socket for each URL. `flag` names their source in errors.
     ///
     /// # Errors
-    /// The first URL that cannot be listened on. The sockets before it are closed again.
+    /// A URL cannot be bound. The sockets bound before it are closed.
     pub fn bind(urls: &[Url], flag: &'static str) -> Result<Listeners, BindError> {
         Listeners::default().and(urls, flag, Protocols::Everything)
     }
 
-    /// No sockets yet; if `shares_ports`, other servers may listen on the same ports, and the system spreads connections
-    /// among them.
+    /// An empty set. With `shares_ports`, other servers may listen on the same ports, and the
+    /// kernel distributes connections among them.
     pub fn none(shares_ports: bool) -> Listeners {
         Listeners { shares_ports, ..Listeners::default() }
     }
 
-    /// Reads what connections are secured with, if a URL has asked for that; `endpoint` is who connects, for the log.
+    /// Loads the TLS configuration if any URL needs it. `endpoint` names the kind of client in
+    /// logs.
     ///
     /// # Errors
-    /// Files that cannot be used.
+    /// A certificate or key file cannot be used.
     pub fn secured(
         self,
         security: &TransportSecurity,
@@ -117,24 +118,25 @@ impl Listeners {
         Ok(Listeners { acceptor, ..self })
     }
 
-    /// Binds further sockets, for a purpose.
+    /// Binds more sockets, for the given protocols.
     ///
     /// # Errors
-    /// As `bind`; all sockets are closed again.
+    /// As for `bind`. All sockets are closed.
     pub fn and(
         mut self,
         urls: &[Url],
         flag: &'static str,
-        purpose: Protocols,
+        protocols: Protocols,
     ) -> Result<Listeners, BindError> {
         let first = self.sockets.len();
         for url in urls {
-            let port = Port { purpose, transport: Transport::of(url) };
+            let port = Port { protocols, transport: Transport::of(url) };
             let invalid = || io::Error::from(io::ErrorKind::InvalidInput);
             let bound = match (url.socket_path(), url.bind_address()) {
                 (Some(path), _) => bind_unix(path).map(Some),
                 (_, Some(address)) => match self.find(first, address) {
-                    // localhost and 127.0.0.1 may both be asked for, and the same port with TLS and without.
+                    // The URLs may name both localhost and 127.0.0.1, or one port with and without
+                    // TLS.
                     Some(known) => {
                         known.transport = known.transport.and(port.transport);
                         Ok(None)
@@ -154,7 +156,7 @@ impl Listeners {
         Ok(self)
     }
 
-    /// The port that is bound to this address already, of the sockets from `first` on.
+    /// The port already bound to `address`, among the sockets from index `first`.
     fn find(&mut self, first: usize, address: SocketAddr) -> Option<&mut Port> {
         let is_bound = |socket: &Listening| match socket {
             Listening::Tcp(socket) => socket.local_addr().is_ok_and(|bound| bound == address),
@@ -164,7 +166,7 @@ impl Listeners {
         found.map(|(port, _)| port)
     }
 
-    /// Where it is listened by TCP, with the ports that were free where any was asked for.
+    /// The bound TCP addresses, with port 0 resolved to the assigned port.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let address = |(_, socket): &(Port, Listening)| match socket {
             Listening::Tcp(socket) => socket.local_addr().ok(),
@@ -181,7 +183,7 @@ impl Listeners {
         self.sockets
     }
 
-    /// The TCP sockets, for peers. One that is asked for with TLS and without it is for TLS only.
+    /// The TCP sockets, as peer listeners. A port configured with and without TLS accepts only TLS.
     pub fn into_peer_listeners(self) -> Vec<PeerListener> {
         let acceptor = self.acceptor;
         let tcp = |(port, socket): (Port, Listening)| match socket {
@@ -197,7 +199,7 @@ impl Listeners {
 
 fn bind(address: SocketAddr, shares_port: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // For connections of a server that has just ended. It does not let two servers share a port.
+    // Allows a restart while old connections linger. It does not let two servers share a port.
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shares_port)?;
     socket.bind(&address.into())?;
@@ -206,17 +208,17 @@ fn bind(address: SocketAddr, shares_port: bool) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Binds a unix socket, in the place of one that a server has left behind, but not of one that is served.
+/// Binds a Unix socket. Replaces a stale socket file, but not one that is in use.
 fn bind_unix(path: &Path) -> io::Result<Listening> {
     match UnixStream::connect(path) {
         Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
-        // A file that is no socket refuses connections as well.
+        // A file that is not a socket also refuses connections.
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             if std::fs::symlink_metadata(path)?.file_type().is_socket() {
                 std::fs::remove_file(path)?;
             }
         }
-        // Most of the time there is nothing; whatever else there is, binding will say.
+        // Usually the file does not exist. `bind` reports any other problem.
         Err(_) => {}
     }
     let socket = UnixListener::bind(path)?;
@@ -230,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_bound_once() {
+    fn port_in_use_is_rejected() {
         let any = Url::parse("http://127.0.0.1:0").unwrap();
         let first = Listeners::bind(&[any], "listen-client-urls").unwrap();
         let port = first.addresses()[0].port();
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_shared_among_those_who_say_so() {
+    fn port_is_shared_only_if_all_servers_opt_in() {
         let bind = |port| {
             let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
             Listeners::none(true).and(&[url], "listen-client-urls", Protocols::Everything)
@@ -263,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unix_socket_is_bound_once_and_leaves_no_file() {
+    fn unix_socket_is_exclusive_and_removed_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
@@ -272,7 +274,7 @@ mod tests {
         assert!(matches!(bind().unwrap_err(), BindError::InUse { .. }));
         drop(first);
         assert!(!path.exists());
-        // One that a killed server left behind is no obstacle; a file of another kind is.
+        // A socket left by a killed server is replaced. Any other file is not.
         drop(UnixListener::bind(&path).unwrap());
         drop(bind().unwrap());
         std::fs::write(&path, "mine").unwrap();

@@ -1,8 +1,9 @@
-//! How often clients may ask for a sign of life: grpc-go's enforcement (internal/transport/http2_server.go), below HTTP/2.
+//! Limits how often a client may ping, like grpc-go's keepalive enforcement
+//! (internal/transport/http2_server.go).
 //!
-//! The h2 crate answers pings by itself and does not tell of them, so this looks at the frames as they pass: their heads
-//! only, nine bytes each. A client that pings too often is sent GOAWAY with the debug data that grpc's clients look for,
-//! and then sees the end of the connection.
+//! h2 acknowledges pings without reporting them, so this wraps the connection and reads the 9-byte
+//! frame headers as they pass. A client that pings too often gets GOAWAY with the debug data that
+//! gRPC clients look for, and is then disconnected.
 
 use std::io;
 use std::pin::Pin;
@@ -19,31 +20,31 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const PING: u8 = 6;
 const ACK: u8 = 1;
-/// GOAWAY: 22 bytes, type 7, stream 0; all streams were looked at; ENHANCE_YOUR_CALM.
+/// GOAWAY: 22 bytes, type 7, stream 0; maximum last stream ID; ENHANCE_YOUR_CALM.
 const TOO_MANY_PINGS: &[u8] =
     b"\x00\x00\x16\x07\x00\x00\x00\x00\x00\x7f\xff\xff\xff\x00\x00\x00\x0btoo_many_pings";
 
-/// A position in a sequence of frames.
+/// Tracks the position in a sequence of frames.
 #[derive(Debug)]
-struct Walker {
+struct FrameScanner {
     head: [u8; HEAD_BYTES],
-    /// How much of the head is there.
+    /// The number of header bytes seen so far.
     have: usize,
-    /// Bytes before the next head.
+    /// Bytes until the next header.
     skip: usize,
 }
 
-impl Walker {
-    fn behind(skip: usize) -> Walker {
-        Walker { head: [0; HEAD_BYTES], have: 0, skip }
+impl FrameScanner {
+    fn after(skip: usize) -> FrameScanner {
+        FrameScanner { head: [0; HEAD_BYTES], have: 0, skip }
     }
 
     fn is_at_boundary(&self) -> bool {
         self.have == 0 && self.skip == 0
     }
 
-    /// Calls `frame` with the type and the flags of each frame that begins in `bytes`.
-    fn walk(&mut self, mut bytes: &[u8], mut frame: impl FnMut(u8, u8)) {
+    /// Calls `frame` with the type and flags of each frame whose header completes in `bytes`.
+    fn scan(&mut self, mut bytes: &[u8], mut frame: impl FnMut(u8, u8)) {
         while !bytes.is_empty() {
             if self.skip > 0 {
                 let skipped = self.skip.min(bytes.len());
@@ -65,70 +66,70 @@ impl Walker {
     }
 }
 
-/// What grpc-go knows of the pings of a connection.
+/// The ping history of a connection, as grpc-go keeps it.
 #[derive(Debug)]
 struct Pings {
     min_time: Duration,
-    /// Calls that are open.
+    /// Calls in flight.
     calls: Arc<AtomicUsize>,
     last: Option<Instant>,
     strikes: u32,
-    /// The server has sent something since the last ping: then a ping is no strike.
-    forgiven: bool,
+    /// The server has sent data or headers since the last ping, so the next ping is not a strike.
+    sent_since_ping: bool,
 }
 
 impl Pings {
-    /// Whether there were too many.
+    /// Counts a ping. Returns whether the client has exceeded the limit.
     fn count(&mut self, now: Instant) -> bool {
         let last = self.last.replace(now);
-        if std::mem::take(&mut self.forgiven) {
+        if std::mem::take(&mut self.sent_since_ping) {
             self.strikes = 0;
             return false;
         }
         let is_idle = self.calls.load(Ordering::Relaxed) == 0;
-        let apart = if is_idle { limits::IDLE_PING_INTERVAL } else { self.min_time };
-        if last.is_some_and(|last| last + apart > now) {
+        let min_interval = if is_idle { limits::IDLE_PING_INTERVAL } else { self.min_time };
+        if last.is_some_and(|last| last + min_interval > now) {
             self.strikes += 1;
         }
         self.strikes > limits::PING_STRIKES
     }
 }
 
-/// A server's connection on which pings are counted.
+/// A server-side connection that enforces the ping limit.
 #[derive(Debug)]
-pub(crate) struct Guarded<T> {
+pub(crate) struct PingPolicy<T> {
     inner: T,
-    reading: Walker,
-    writing: Walker,
+    reading: FrameScanner,
+    writing: FrameScanner,
     pings: Pings,
-    /// What is left to be written before the end.
-    farewell: Option<&'static [u8]>,
+    /// The unwritten part of the GOAWAY frame.
+    goaway: Option<&'static [u8]>,
 }
 
-impl<T> Guarded<T> {
-    /// Guards a connection before its first byte. A client begins with `preface_bytes` that are no frame; `calls` are
-    /// the open ones.
+impl<T> PingPolicy<T> {
+    /// Wraps a connection before its first byte. The client's first `preface_bytes` are not a
+    /// frame. `calls` counts the calls in flight.
     pub(crate) fn new(
         inner: T,
         preface_bytes: usize,
         min_time: Duration,
         calls: Arc<AtomicUsize>,
-    ) -> Guarded<T> {
-        let pings = Pings { min_time, calls, last: None, strikes: 0, forgiven: false };
-        let (reading, writing) = (Walker::behind(preface_bytes), Walker::behind(0));
-        Guarded { inner, reading, writing, pings, farewell: None }
+    ) -> PingPolicy<T> {
+        let pings = Pings { min_time, calls, last: None, strikes: 0, sent_since_ping: false };
+        let (reading, writing) = (FrameScanner::after(preface_bytes), FrameScanner::after(0));
+        PingPolicy { inner, reading, writing, pings, goaway: None }
     }
 
     fn wrote(&mut self, bytes: &[u8]) {
-        let forgiven = &mut self.pings.forgiven;
-        self.writing.walk(bytes, |kind, _| *forgiven |= matches!(kind, DATA | HEADERS));
+        let sent_since_ping = &mut self.pings.sent_since_ping;
+        self.writing.scan(bytes, |kind, _| *sent_since_ping |= matches!(kind, DATA | HEADERS));
     }
 }
 
-impl<T: AsyncWrite + Unpin> Guarded<T> {
-    /// Says why, and ends. Between frames only; a client that does not even read is just left.
+impl<T: AsyncWrite + Unpin> PingPolicy<T> {
+    /// Sends GOAWAY and shuts down. If an outgoing frame is partly written, it only shuts down.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Some(rest) = self.farewell.filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = self.goaway.filter(|rest| !rest.is_empty()) {
             if !self.writing.is_at_boundary() {
                 break;
             }
@@ -136,25 +137,25 @@ impl<T: AsyncWrite + Unpin> Guarded<T> {
             if written == 0 {
                 break;
             }
-            self.farewell = Some(&rest[written..]);
+            self.goaway = Some(&rest[written..]);
         }
         Pin::new(&mut self.inner).poll_shutdown(cx)
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guarded<T> {
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingPolicy<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.farewell.is_none() {
+        if this.goaway.is_none() {
             let before = buffer.filled().len();
             std::task::ready!(Pin::new(&mut this.inner).poll_read(cx, buffer))?;
             let pings = &mut this.pings;
             let mut too_many = false;
-            this.reading.walk(&buffer.filled()[before..], |kind, flags| {
+            this.reading.scan(&buffer.filled()[before..], |kind, flags| {
                 if kind == PING && flags & ACK == 0 {
                     too_many |= pings.count(Instant::now());
                 }
@@ -163,14 +164,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guarded<T> {
                 return Poll::Ready(Ok(()));
             }
             buffer.set_filled(before);
-            this.farewell = Some(TOO_MANY_PINGS);
+            this.goaway = Some(TOO_MANY_PINGS);
         }
-        // The end of what can be read, once the client has been told.
+        // Report EOF once GOAWAY is sent.
         this.poll_end(cx)
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Guarded<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for PingPolicy<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -214,48 +215,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_they_are_cut() {
+    fn frames_are_found_at_any_chunk_size() {
         let frames =
             b"PRI\x00\x00\x02\x06\x00\x00\x00\x00\x00ab\x00\x00\x00\x01\x05\x00\x00\x00\x01";
         for cut in 1..frames.len() {
-            let mut walker = Walker::behind(3);
+            let mut scanner = FrameScanner::after(3);
             let mut found = Vec::new();
-            for piece in frames.chunks(cut) {
-                walker.walk(piece, |kind, flags| found.push((kind, flags)));
+            for chunk in frames.chunks(cut) {
+                scanner.scan(chunk, |kind, flags| found.push((kind, flags)));
             }
             assert_eq!(found, [(PING, 0), (HEADERS, 5)], "{cut}");
-            assert!(walker.is_at_boundary());
+            assert!(scanner.is_at_boundary());
         }
     }
 
     #[test]
-    fn pings_are_counted_as_grpc_go_counts_them() {
+    fn strikes_match_grpc_go() {
         let calls = Arc::new(AtomicUsize::new(1));
         let min_time = Duration::from_secs(5);
-        let mut pings = Pings { min_time, calls, last: None, strikes: 0, forgiven: false };
+        let mut pings = Pings { min_time, calls, last: None, strikes: 0, sent_since_ping: false };
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        // Often enough, and after answers at any time.
+        // Allowed: at the minimum interval, and at any time after a response.
         assert!(!pings.count(at(0)) && !pings.count(at(5)) && !pings.count(at(10)));
         for _ in 0..10 {
-            pings.forgiven = true;
+            pings.sent_since_ping = true;
             assert!(!pings.count(at(10)));
         }
-        // The third that comes too early is one too many.
+        // The third early ping exceeds the limit.
         assert!(!pings.count(at(11)) && !pings.count(at(12)) && pings.count(at(13)));
-        // Without a call, five seconds are too early.
-        pings.forgiven = true;
+        // Without a call in flight, the minimum interval is much longer.
+        pings.sent_since_ping = true;
         pings.calls.store(0, Ordering::Relaxed);
         assert!(!pings.count(at(20)) && !pings.count(at(30)) && !pings.count(at(40)));
         assert!(pings.count(at(50)));
     }
 
     #[test]
-    fn the_farewell_is_one_frame() {
-        let mut walker = Walker::behind(0);
+    fn goaway_is_one_frame() {
+        let mut scanner = FrameScanner::after(0);
         let mut found = Vec::new();
-        walker.walk(TOO_MANY_PINGS, |kind, flags| found.push((kind, flags)));
+        scanner.scan(TOO_MANY_PINGS, |kind, flags| found.push((kind, flags)));
         assert_eq!(found, [(7, 0)]);
-        assert!(walker.is_at_boundary());
+        assert!(scanner.is_at_boundary());
     }
 }

@@ -1,4 +1,4 @@
-//! A client's connection: TCP, or a unix socket.
+//! A client's TCP or Unix socket.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream as StdTcpStream};
@@ -7,18 +7,18 @@ use std::os::unix::net::UnixStream as StdUnixStream;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::either::Either;
 
-/// A connection that belongs to no runtime yet.
+/// A connection that is not registered with a runtime.
 #[derive(Debug)]
 pub(crate) enum Detached {
     Tcp(StdTcpStream),
     Unix(StdUnixStream),
 }
 
-/// A connection of this thread's runtime.
+/// A connection registered with this thread's runtime.
 pub(crate) type ClientStream = Either<TcpStream, UnixStream>;
 
 impl Detached {
-    /// Takes the connection over, on the thread that is to serve it.
+    /// Registers the connection. Call it on the thread that will serve it.
     pub(crate) fn attach(self) -> io::Result<ClientStream> {
         Ok(match self {
             Detached::Tcp(stream) => Either::Left(TcpStream::from_std(stream)?),
@@ -27,10 +27,10 @@ impl Detached {
     }
 }
 
-/// What a handshake of TLS begins with, and neither HTTP/1.1 nor HTTP/2 does.
+/// The first byte of a TLS handshake. Neither HTTP/1.1 nor HTTP/2 starts with it.
 const HANDSHAKE: u8 = 22;
 
-/// Where the client is; none if on this machine, behind a unix socket.
+/// The client's address. `None` for a Unix socket.
 pub(crate) fn remote(stream: &ClientStream) -> Option<SocketAddr> {
     match stream {
         Either::Left(tcp) => tcp.peer_addr().ok(),
@@ -38,7 +38,7 @@ pub(crate) fn remote(stream: &ClientStream) -> Option<SocketAddr> {
     }
 }
 
-/// Waits for the first byte, and leaves it there. A path is bound once, so that a unix socket has no choice.
+/// Peeks at the first byte to detect TLS. A Unix socket is bound once, so it never needs detection.
 pub(crate) async fn begins_handshake(stream: &ClientStream) -> io::Result<bool> {
     let mut first = [0];
     match stream {

@@ -50,7 +50,7 @@ impl Windows {
         match connection.set_initial_window_size(call_bytes) {
             Ok(()) => self.call_bytes = call_bytes,
             // The client has not acknowledged the previous settings yet. The next chunk causes another attempt.
-            Err(error) => logging::debug!(%error, "the window of calls cannot grow yet"),
+            Err(error) => logging::debug!(%error, "cannot widen the stream window yet"),
         }
     }
 }

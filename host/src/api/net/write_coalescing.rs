@@ -1,11 +1,12 @@
-//! Small writes of a connection, held back until the next write or flush.
+//! Coalesces a connection's small writes until the next large write or flush.
 //!
-//! HTTP/2's encoder copies a small frame behind the one before it, and gives a larger one to the socket at once. Where
-//! the socket takes several slices in one write, "larger" begins at 256 bytes: an event or a value of that size would
-//! be a system call of its own. Here it is told that the socket does not, so that it begins at 1,024. The head of a
-//! frame and its payload then come one after the other, and are put together again.
+//! h2 copies a small frame into its buffer, and writes a larger one to the socket at once. If the
+//! socket supports vectored writes, the threshold is 256 bytes, so an event or value of that size
+//! would cost its own system call. This wrapper reports no such support, which raises the threshold
+//! to 1,024 bytes. h2 then writes a frame's header and payload separately, and the wrapper joins
+//! them again.
 //!
-//! What is held is sent before a flush or a shutdown is done; nothing is held across either.
+//! A flush or shutdown completes only after all buffered bytes are written.
 
 use std::io;
 use std::pin::Pin;
@@ -15,19 +16,19 @@ use bytes::{Buf, BytesMut};
 use instar_config::limits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A connection that does so.
-pub(crate) struct JoinedWrites<T> {
+/// A connection that coalesces small writes.
+pub(crate) struct CoalescingWriter<T> {
     inner: T,
     held: BytesMut,
 }
 
-impl<T> JoinedWrites<T> {
-    pub(crate) fn new(inner: T) -> JoinedWrites<T> {
-        JoinedWrites { inner, held: BytesMut::new() }
+impl<T> CoalescingWriter<T> {
+    pub(crate) fn new(inner: T) -> CoalescingWriter<T> {
+        CoalescingWriter { inner, held: BytesMut::new() }
     }
 }
 
-impl<T: AsyncWrite + Unpin> JoinedWrites<T> {
+impl<T: AsyncWrite + Unpin> CoalescingWriter<T> {
     fn poll_held(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.held.is_empty() {
             let written = ready!(Pin::new(&mut self.inner).poll_write(cx, &self.held))?;
@@ -40,7 +41,7 @@ impl<T: AsyncWrite + Unpin> JoinedWrites<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for JoinedWrites<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for CoalescingWriter<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -50,7 +51,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for JoinedWrites<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for JoinedWrites<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -76,7 +77,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for JoinedWrites<T> {
         Pin::new(&mut this.inner).poll_write(cx, bytes)
     }
 
-    /// See the module's description.
+    /// Raises h2's copy threshold; see the module documentation.
     fn is_write_vectored(&self) -> bool {
         false
     }
@@ -98,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    /// What reaches the reader's side now.
+    /// The number of bytes that are readable now.
     fn arrived(reader: &mut (impl AsyncRead + Unpin)) -> usize {
         let mut bytes = [0; 4096];
         let mut buffer = ReadBuf::new(&mut bytes);
@@ -110,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn small_writes_wait_for_a_flush_or_a_large_one() {
         let (near, mut far) = duplex(4096);
-        let mut near = JoinedWrites::new(near);
+        let mut near = CoalescingWriter::new(near);
         near.write_all(b"head").await.expect("a write");
         assert_eq!(arrived(&mut far), 0);
         near.flush().await.expect("a flush");
@@ -121,21 +122,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_bytes_come_in_order_however_little_the_socket_takes() {
+    async fn partial_writes_preserve_order() {
         let sizes = [9, 1_500, 3, 9, limits::HELD_WRITE_BYTES, 1, 5_000, 12];
         let all: Vec<u8> = (0..sizes.iter().sum()).map(|at: usize| at as u8).collect();
         for room in [1, 7, 1_000] {
             let (near, mut far) = duplex(room);
             let sent = all.clone();
             let writing = tokio::spawn(async move {
-                let mut near = JoinedWrites::new(near);
+                let mut near = CoalescingWriter::new(near);
                 let mut rest = &sent[..];
                 for size in sizes {
                     let (now, later) = rest.split_at(size);
                     near.write_all(now).await.expect("a write");
                     rest = later;
                 }
-                // Sends what is held, without a flush before it.
+                // Shutdown sends the buffered bytes without a flush.
                 near.shutdown().await.expect("a shutdown");
             });
             let mut read = Vec::new();

@@ -1,6 +1,7 @@
 //! The Cluster service, and Maintenance.MoveLeader.
 //!
-//! Here requests are read and ids drawn; whether a change may be made, the leader decides.
+//! This module parses requests and generates member IDs. The leader decides whether a change is
+//! allowed.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,12 +10,14 @@ use instar_config::{Url, added_member_id};
 use prost::Message;
 use proto::etcdserverpb as pb;
 
-use super::kv::decode;
-use crate::api::auth::identity::{self, Caller};
+use super::checks::check_metadata;
 use crate::api::backend::{Backend, MemberInfo, RequestError};
+use crate::api::context::Service;
+use crate::api::grpc::decode::decode;
+use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
-use crate::api::grpc::{Method, Service, check_metadata};
+use crate::api::identity::{self, Caller};
 use crate::raft::{ChangeRefused, MembershipChange};
 
 pub(crate) async fn member_list<C: Backend>(
@@ -25,11 +28,11 @@ pub(crate) async fn member_list<C: Backend>(
     let request = decode::<pb::MemberListRequest>(message)?;
     check_metadata(service, caller, false)?;
     if request.linearizable {
-        service.coordinator.read_index().await?;
+        service.backend.read_index().await?;
     }
-    identity::require_known(service, caller).await?;
-    let members = service.coordinator.members().into_iter().map(member).collect();
-    Ok(answer(service, &pb::MemberListResponse { header: None, members }))
+    identity::require_authenticated(service, caller).await?;
+    let members = service.backend.members().into_iter().map(member).collect();
+    Ok(respond(service, &pb::MemberListResponse { header: None, members }))
 }
 
 fn member(member: MemberInfo) -> pb::Member {
@@ -42,7 +45,7 @@ fn member(member: MemberInfo) -> pb::Member {
     }
 }
 
-/// Serves a call that changes the cluster.
+/// Serves a call that changes the membership or the leader.
 pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
@@ -57,7 +60,7 @@ pub(crate) async fn unary<C: Backend>(
             identity::require_root(service, caller).await?;
             let change = MembershipChange::Promote { id: request.id };
             let members = change_membership(service, change).await?;
-            Ok(answer(service, &pb::MemberPromoteResponse { header: None, members }))
+            Ok(respond(service, &pb::MemberPromoteResponse { header: None, members }))
         }
         Method::MemberRemove => {
             let request = decode::<pb::MemberRemoveRequest>(message)?;
@@ -65,15 +68,15 @@ pub(crate) async fn unary<C: Backend>(
             identity::require_root(service, caller).await?;
             let change = MembershipChange::Remove { id: request.id };
             let members = change_membership(service, change).await?;
-            Ok(answer(service, &pb::MemberRemoveResponse { header: None, members }))
+            Ok(respond(service, &pb::MemberRemoveResponse { header: None, members }))
         }
         Method::MemberUpdate => {
             let request = decode::<pb::MemberUpdateRequest>(message)?;
             check_metadata(service, caller, false)?;
             identity::require_root(service, caller).await?;
-            let members = service.coordinator.members();
+            let members = service.backend.members();
             let urls = match peer_urls(&request.peer_ur_ls) {
-                // etcd looks for the member, and never at the URLs.
+                // etcd looks up the member and never validates the URLs.
                 Err(_) if members.iter().all(|member| member.id != request.id) => {
                     return Err(RequestError::Membership(ChangeRefused::MemberNotFound).into());
                 }
@@ -82,7 +85,7 @@ pub(crate) async fn unary<C: Backend>(
             let peer_urls = urls.iter().map(ToString::to_string).collect();
             let change = MembershipChange::Update { id: request.id, peer_urls };
             let members = change_membership(service, change).await?;
-            Ok(answer(service, &pb::MemberUpdateResponse { header: None, members }))
+            Ok(respond(service, &pb::MemberUpdateResponse { header: None, members }))
         }
         _ => move_leader(service, caller, message).await,
     }
@@ -97,7 +100,8 @@ async fn member_add<C: Backend>(
     check_metadata(service, caller, false)?;
     let urls = peer_urls(&request.peer_ur_ls)?;
     identity::require_root(service, caller).await?;
-    // etcd makes the wall clock's time part of the id, so that a member that returns is another one.
+    // As in etcd, the ID includes the wall-clock time, so a member that is added again gets a new
+    // one.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let added = MemberInfo {
         id: added_member_id(&urls, now),
@@ -113,23 +117,23 @@ async fn member_add<C: Backend>(
     };
     let members = change_membership(service, change).await?;
     let response = pb::MemberAddResponse { header: None, member: Some(member(added)), members };
-    Ok(answer(service, &response))
+    Ok(respond(service, &response))
 }
 
 async fn change_membership<C: Backend>(
     service: &Service<C>,
     change: MembershipChange,
 ) -> Result<Vec<pb::Member>, Status> {
-    let members = service.coordinator.change_membership(change).await?;
+    let members = service.backend.change_membership(change).await?;
     Ok(members.into_iter().map(member).collect())
 }
 
 /// These responses carry no revision, as in etcd.
-fn answer<C: Backend>(service: &Service<C>, response: &impl Message) -> Frame {
+fn respond<C: Backend>(service: &Service<C>, response: &impl Message) -> Frame {
     service.response(0, response)
 }
 
-/// The URLs of a request, sorted as etcd sorts them.
+/// Parses the URLs of a request and sorts them as etcd does.
 fn peer_urls(urls: &[String]) -> Result<Vec<Url>, Status> {
     let refused =
         || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
@@ -142,7 +146,7 @@ fn peer_urls(urls: &[String]) -> Result<Vec<Url>, Status> {
     Ok(parsed)
 }
 
-/// Only the leader serves it, and its answer has no header.
+/// Only the leader serves it. The response has no header.
 async fn move_leader<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -151,6 +155,6 @@ async fn move_leader<C: Backend>(
     let request = decode::<pb::MoveLeaderRequest>(message)?;
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
-    service.coordinator.move_leader(request.target_id).await?;
+    service.backend.move_leader(request.target_id).await?;
     Ok(Frame::message(&pb::MoveLeaderResponse { header: None }))
 }

@@ -1,8 +1,8 @@
-//! What Lock and Election are built on: etcd's `concurrency` package (client/v3/concurrency), which is a client like any
-//! other, inside the server. Each holder or candidate has a key of its own below a common prefix, bound to its lease; the
-//! one whose key was created first owns the prefix.
+//! The basis of Lock and Election: a port of etcd's `concurrency` package (client/v3/concurrency),
+//! which runs as an ordinary client inside the server. Each holder or candidate has a key under a
+//! common prefix, attached to its lease. The oldest key owns the prefix.
 //!
-//! Errors reach clients as etcd sends them: what the inner client was told, without its code.
+//! As in etcd, clients get the local client's error message without its status code.
 
 use std::sync::Arc;
 
@@ -18,27 +18,27 @@ use proto::mvccpb::KeyValue;
 use proto::{etcdserverpb as pb, prefix_end};
 
 use super::quota;
-use crate::api::auth::identity::{self, Asker, Caller};
 use crate::api::backend::Backend;
-use crate::api::grpc::Service;
+use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
+use crate::api::identity::{self, Caller, Principal};
 use crate::apply::WatchEvent;
 use crate::runtime::Route;
 use crate::watch::{WatchMessage, WatchRequest, WatchStream};
 
-/// The lease of a holder that brings none, in seconds; etcd's. Nobody renews it.
+/// etcd's TTL in seconds for a holder that provides no lease. That lease is never renewed.
 const SESSION_TTL_S: i64 = 60;
 
-/// The server as its own client, on behalf of one of its clients: who that is, is found out anew for each request, since it
-/// may wait for long.
-pub(crate) struct Inner<'a, C> {
+/// A client inside the server that acts for a caller. It authenticates the caller again for each
+/// request, because a call may wait for a long time.
+pub(crate) struct LocalClient<'a, C> {
     pub(crate) service: &'a Service<C>,
     pub(crate) caller: Caller<'a>,
 }
 
-/// An answer, and the revision of its header.
-pub(crate) struct Answer<T> {
+/// A response message and the revision of its header.
+pub(crate) struct Revisioned<T> {
     pub(crate) revision: u64,
     pub(crate) message: T,
 }
@@ -47,17 +47,17 @@ fn unknown(status: Status) -> Status {
     Status::new(Code::Unknown, status.message)
 }
 
-impl<C: Backend> Inner<'_, C> {
+impl<C: Backend> LocalClient<'_, C> {
     async fn request<T: Message + Default>(
         &self,
         kind: EtcdRequest,
         message: &impl Message,
-    ) -> Result<Answer<T>, Status> {
-        let answer = self.request_with_code(kind, message).await;
-        let (revision, body) = answer.map_err(unknown)?;
+    ) -> Result<Revisioned<T>, Status> {
+        let response = self.request_with_code(kind, message).await;
+        let (revision, body) = response.map_err(unknown)?;
         let message = T::decode(body)
             .map_err(|error| Status::new(Code::Unknown, format!("instar: {error}")))?;
-        Ok(Answer { revision, message })
+        Ok(Revisioned { revision, message })
     }
 
     async fn request_with_code(
@@ -66,7 +66,7 @@ impl<C: Backend> Inner<'_, C> {
         message: &impl Message,
     ) -> Result<(u64, Bytes), Status> {
         let settings = &self.service.settings;
-        let coordinator = &self.service.coordinator;
+        let backend = &self.service.backend;
         let message = Bytes::from(message.encode_to_vec());
         quota::check(self.service, kind, &message).await?;
         let bytes = wire::raft_request_bytes(kind, message.len(), settings.member_id);
@@ -74,48 +74,52 @@ impl<C: Backend> Inner<'_, C> {
             return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
         }
         let request = wire::etcd_request(kind, &message);
-        let admission = coordinator.admit(&request)?;
+        let admission = backend.admit(&request)?;
         if admission.route == Route::Write {
-            let proposed = coordinator.propose(self.ask(request).await?).await?;
+            let proposed = backend.propose(self.ask(request).await?).await?;
             return Ok((proposed.revision, proposed.body));
         }
         if admission.route == Route::Read {
-            coordinator.read_index().await?;
+            backend.read_index().await?;
         }
-        // Thousands may wait for one lock, and all look at once who is next. It fails only if the semaphore is closed.
-        let _turn = match admission.heavy {
-            true => self.service.own_queries.acquire().await.ok(),
+        // Thousands of waiters for one lock may query at the same time. Fails only if the semaphore
+        // is closed.
+        let _permit = match admission.heavy {
+            true => self.service.local_queries.acquire().await.ok(),
             false => None,
         };
-        let answered = coordinator.query(self.ask(request).await?, admission.heavy).await?;
+        let answered = backend.query(self.ask(request).await?, admission.heavy).await?;
         Ok((answered.revision, answered.body))
     }
 
-    /// A request as the client makes it.
+    /// Appends the caller's identity to a request.
     async fn ask(&self, request: Bytes) -> Result<Bytes, Status> {
-        Ok(identity::asker(self.service, self.caller).await?.ask(request))
+        Ok(identity::principal(self.service, self.caller).await?.attach(request))
     }
 
     pub(crate) async fn range(
         &self,
         range: pb::RangeRequest,
-    ) -> Result<Answer<pb::RangeResponse>, Status> {
+    ) -> Result<Revisioned<pb::RangeResponse>, Status> {
         self.request(EtcdRequest::Range, &range).await
     }
 
-    pub(crate) async fn txn(&self, txn: pb::TxnRequest) -> Result<Answer<pb::TxnResponse>, Status> {
+    pub(crate) async fn txn(
+        &self,
+        txn: pb::TxnRequest,
+    ) -> Result<Revisioned<pb::TxnResponse>, Status> {
         self.request(EtcdRequest::Txn, &txn).await
     }
 
     pub(crate) async fn delete(
         &self,
         key: Bytes,
-    ) -> Result<Answer<pb::DeleteRangeResponse>, Status> {
+    ) -> Result<Revisioned<pb::DeleteRangeResponse>, Status> {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
         self.request(EtcdRequest::DeleteRange, &delete).await
     }
 
-    /// The lease of a holder: the one that it brings, or a new one.
+    /// Returns the holder's lease, and grants a new one if `lease` is 0.
     pub(crate) async fn session(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -128,76 +132,76 @@ impl<C: Backend> Inner<'_, C> {
         };
         let ttl = SESSION_TTL_S.max(self.service.settings.minimum_lease_ttl_s);
         let grant = pb::LeaseGrantRequest { ttl, id };
-        let granted: Answer<pb::LeaseGrantResponse> =
+        let granted: Revisioned<pb::LeaseGrantResponse> =
             self.request(EtcdRequest::LeaseGrant, &grant).await?;
         Ok(granted.message.id)
     }
 
-    /// Waits until no key below the prefix is left that was created up to this revision.
+    /// Waits until all keys under the prefix that were created up to this revision are deleted.
     ///
-    /// It looks at the youngest of them only, so that of many who wait few are woken by what does not concern them.
+    /// It watches only the newest of them, so that one deletion wakes few waiters.
     pub(crate) async fn wait_deletes(
         &self,
         prefix: &[u8],
-        most_create_revision: i64,
+        max_create_revision: i64,
     ) -> Result<(), Status> {
         loop {
             let range = pb::RangeRequest {
-                max_create_revision: most_create_revision,
+                max_create_revision: max_create_revision,
                 ..first_or_last(prefix, SortOrder::Descend)
             };
             let before = self.range(range).await?;
-            let Some(youngest) = before.message.kvs.into_iter().next() else { return Ok(()) };
+            let Some(newest) = before.message.kvs.into_iter().next() else { return Ok(()) };
             let watch = self.watch(WatchRequest {
-                key: youngest.key,
+                key: newest.key,
                 start_revision: before.revision as i64 + 1,
                 no_put: true,
                 ..WatchRequest::default()
             });
             let watch = watch.await?;
-            // If what has happened since is compacted, it is time to look again, too.
+            // If the revision has been compacted, query again as well.
             watch.next().await?;
         }
     }
 
-    /// Watches as a client would.
-    pub(crate) async fn watch(&self, request: WatchRequest) -> Result<Watching<'_, C>, Status> {
+    /// Starts a watch with the caller's permissions.
+    pub(crate) async fn watch(&self, request: WatchRequest) -> Result<LocalWatch<'_, C>, Status> {
         let keys = KeyRange { key: request.key.clone(), range_end: request.range_end.clone() };
         identity::require(self.service, self.caller, Right::Read(keys)).await.map_err(unknown)?;
-        let coordinator = &*self.service.coordinator;
-        let stream = coordinator.watches().open();
+        let backend = &*self.service.backend;
+        let stream = backend.watches().open();
         stream.create(&request);
-        Ok(Watching { coordinator, stream })
+        Ok(LocalWatch { backend, stream })
     }
 }
 
-/// A watch of the server's own.
-pub(crate) struct Watching<'a, C> {
-    coordinator: &'a C,
+/// A watch of the local client.
+pub(crate) struct LocalWatch<'a, C> {
+    backend: &'a C,
     stream: WatchStream<'a>,
 }
 
-/// Events that were told at once, and the revision of their header.
-pub(crate) struct Told {
+/// A batch of events and the revision of its header.
+pub(crate) struct ReceivedEvents {
     pub(crate) revision: u64,
     pub(crate) events: Arc<[Arc<WatchEvent>]>,
 }
 
-impl<C: Backend> Watching<'_, C> {
-    /// The next events; none if they are compacted.
-    pub(crate) async fn next(&self) -> Result<Option<Told>, Status> {
+impl<C: Backend> LocalWatch<'_, C> {
+    /// The next events, or `None` if they have been compacted.
+    pub(crate) async fn next(&self) -> Result<Option<ReceivedEvents>, Status> {
         tokio::select! {
-            told = self.told() => told,
-            error = self.coordinator.out_of_service() => Err(error.into()),
+            receive = self.receive() => receive,
+            error = self.backend.out_of_service() => Err(error.into()),
         }
     }
 
-    async fn told(&self) -> Result<Option<Told>, Status> {
+    async fn receive(&self) -> Result<Option<ReceivedEvents>, Status> {
         loop {
             match self.stream.pop() {
                 None => self.stream.ready().await,
                 Some(WatchMessage::Events { revision, events, .. }) => {
-                    return Ok(Some(Told { revision: revision as u64, events }));
+                    return Ok(Some(ReceivedEvents { revision: revision as u64, events }));
                 }
                 Some(WatchMessage::Compacted { .. }) => return Ok(None),
                 Some(WatchMessage::Refused { reason, .. }) => {
@@ -220,7 +224,7 @@ pub(crate) fn holder_key(prefix: &[u8], lease: i64) -> Bytes {
     [prefix, format!("{sign}{number:x}").as_bytes()].concat().into()
 }
 
-/// The oldest (ascending) or the youngest (descending) key below a prefix.
+/// A range for the oldest (ascending) or newest (descending) key under a prefix.
 pub(crate) fn first_or_last(prefix: &[u8], order: SortOrder) -> pb::RangeRequest {
     pb::RangeRequest {
         key: Bytes::copy_from_slice(prefix),
@@ -245,7 +249,7 @@ pub(crate) fn put(key: &Bytes, value: &Bytes, lease: i64) -> pb::RequestOp {
     op(Op::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() }))
 }
 
-/// Whether a key was created in this revision; 0: whether there is none.
+/// Compares a key's create revision. 0 tests that the key does not exist.
 pub(crate) fn created_in(key: &Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal.into(),
@@ -256,7 +260,7 @@ pub(crate) fn created_in(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-/// The keys that one of a transaction's ranges found.
+/// The keys returned by the range at index `at` of a transaction.
 pub(crate) fn found(txn: &pb::TxnResponse, at: usize) -> &[KeyValue] {
     use proto::etcdserverpb::response_op::Response;
     match txn.responses.get(at).and_then(|op| op.response.as_ref()) {
@@ -265,34 +269,35 @@ pub(crate) fn found(txn: &pb::TxnResponse, at: usize) -> &[KeyValue] {
     }
 }
 
-/// Takes a claim back when its call ends before it was met, whether it failed or its client has gone away.
-pub(crate) struct Withdrawal<C: Backend> {
-    coordinator: Arc<C>,
+/// Deletes a waiter's key if its call fails or is cancelled before it acquires ownership.
+pub(crate) struct ReleaseGuard<C: Backend> {
+    backend: Arc<C>,
     request: Option<Bytes>,
 }
 
-impl<C: Backend> Withdrawal<C> {
+impl<C: Backend> ReleaseGuard<C> {
     pub(crate) fn new(service: &Service<C>, kind: EtcdRequest, message: &impl Message) -> Self {
-        // Whoever made the claim was permitted to, and it is no loss to anybody that it goes.
-        let request = Asker::host().ask(wire::etcd_request(kind, &message.encode_to_vec()));
-        Self { coordinator: service.coordinator.clone(), request: Some(request) }
+        // The caller was permitted to create the key, and deleting it harms no other client.
+        let request = Principal::host().attach(wire::etcd_request(kind, &message.encode_to_vec()));
+        Self { backend: service.backend.clone(), request: Some(request) }
     }
 
-    /// The claim is met: it stays.
+    /// Keeps the key.
     pub(crate) fn forget(mut self) {
         self.request = None;
     }
 }
 
-impl<C: Backend> Drop for Withdrawal<C> {
+impl<C: Backend> Drop for ReleaseGuard<C> {
     fn drop(&mut self) {
         let Some(request) = self.request.take() else { return };
-        let coordinator = self.coordinator.clone();
-        // Without a runtime the server is ending; then the lease takes the claim back.
+        let backend = self.backend.clone();
+        // Without a runtime the server is shutting down. The key is then deleted when its lease
+        // expires.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                if let Err(error) = coordinator.propose(request).await {
-                    logging::debug!(error = %error, "a claim is left to its lease");
+                if let Err(error) = backend.propose(request).await {
+                    logging::debug!(error = %error, "failed to delete a waiter's key; it remains until its lease expires");
                 }
             });
         }
@@ -304,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_those_of_etcds_clients() {
+    fn holder_keys_match_etcd() {
         for (lease, key) in [
             (1, "a/1"),
             (0x694d_7abc_0123_4567, "a/694d7abc01234567"),
@@ -316,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_behind_all_that_begin_with_it() {
+    fn prefix_end_follows_all_keys_with_the_prefix() {
         assert_eq!(prefix_end(b"a/"), "a0");
         assert_eq!(prefix_end(b"a\xff\xff"), "b");
         assert_eq!(prefix_end(b"\xff"), "\0");

@@ -11,17 +11,20 @@ use proto::v3electionpb::{
 };
 use proto::{etcdserverpb as pb, prefix_end};
 
+use super::checks::check_metadata;
 use super::concurrency::{
-    Answer, Inner, Watching, Withdrawal, created_in, first_or_last, found, get, holder_key, op, put,
+    LocalClient, LocalWatch, ReleaseGuard, Revisioned, created_in, first_or_last, found, get,
+    holder_key, op, put,
 };
-use super::kv::decode;
-use crate::api::auth::identity::Caller;
 use crate::api::backend::Backend;
-use crate::api::grpc::call::Gone;
+use crate::api::context::Service;
+use crate::api::grpc::call::Disconnected;
+use crate::api::grpc::decode::decode;
+use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::{EtcdRequest, Frame};
-use crate::api::grpc::{Method, Service, check_metadata};
+use crate::api::identity::Caller;
 use crate::watch::WatchRequest;
 
 fn missing_leader() -> Status {
@@ -38,34 +41,34 @@ pub(crate) async fn unary<C: Backend>(
     caller: Caller<'_>,
     message: &Bytes,
 ) -> Result<Frame, Status> {
-    let inner = Inner { service, caller };
+    let client = LocalClient { service, caller };
     let check = || check_metadata(service, caller, false);
     let (revision, body) = match method {
         Method::Campaign => {
             let request = decode::<CampaignRequest>(message)?;
             check()?;
-            let won = campaign(&inner, request).await?;
+            let won = campaign(&client, request).await?;
             (won.revision, won.message.encode_to_vec())
         }
         Method::Proclaim => {
             let request = decode::<ProclaimRequest>(message)?;
             check()?;
             let leader = request.leader.ok_or_else(missing_leader)?;
-            let lease = inner.session(leader.lease).await?;
-            (proclaim(&inner, &leader.key, leader.rev, lease, &request.value).await?, Vec::new())
+            let lease = client.session(leader.lease).await?;
+            (proclaim(&client, &leader.key, leader.rev, lease, &request.value).await?, Vec::new())
         }
         Method::Resign => {
             let request = decode::<ResignRequest>(message)?;
             check()?;
             let leader = request.leader.ok_or_else(missing_leader)?;
-            inner.session(leader.lease).await?;
-            // Who does not lead any more has nothing to give back; that is no error.
-            (inner.txn(resignation(&leader.key, leader.rev)).await?.revision, Vec::new())
+            client.session(leader.lease).await?;
+            // Resigning after losing leadership is not an error.
+            (client.txn(resignation(&leader.key, leader.rev)).await?.revision, Vec::new())
         }
         _ => {
             let request = decode::<LeaderRequest>(message)?;
             check()?;
-            let leader = leader(&inner, &request.name, false).await?;
+            let leader = leader(&client, &request.name, false).await?;
             let no_leader = || Status::new(Code::Unknown, "election: no leader");
             let kv = leader.message.ok_or_else(no_leader)?;
             let response = LeaderResponse { header: None, kv: Some(kv) };
@@ -79,12 +82,12 @@ fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// Waits until the client leads.
+/// Waits until the caller is the leader.
 async fn campaign<C: Backend>(
-    inner: &Inner<'_, C>,
+    client: &LocalClient<'_, C>,
     request: CampaignRequest,
-) -> Result<Answer<CampaignResponse>, Status> {
-    let lease = inner.session(request.lease).await?;
+) -> Result<Revisioned<CampaignResponse>, Status> {
+    let lease = client.session(request.lease).await?;
     let prefix = prefix(&request.name);
     let key = holder_key(&prefix, lease);
     let claim = pb::TxnRequest {
@@ -92,28 +95,28 @@ async fn campaign<C: Backend>(
         success: vec![put(&key, &request.value, lease)],
         failure: vec![get(&key)],
     };
-    let claimed = inner.txn(claim).await?;
+    let claimed = client.txn(claim).await?;
     let own = match claimed.message.succeeded {
         true => claimed.revision as i64,
         false => found(&claimed.message, 0).first().map_or(0, |kv| kv.create_revision),
     };
-    let withdrawal = Withdrawal::new(inner.service, EtcdRequest::Txn, &resignation(&key, own));
+    let guard = ReleaseGuard::new(client.service, EtcdRequest::Txn, &resignation(&key, own));
     let proclaimed = found(&claimed.message, 0).first().map(|kv| &kv.value);
     if proclaimed.is_some_and(|value| *value != request.value) {
-        proclaim(inner, &key, own, lease, &request.value).await?;
+        proclaim(client, &key, own, lease, &request.value).await?;
     }
-    let waited = inner.wait_deletes(&prefix, own - 1).await;
-    // Whoever was not cancelled stays a candidate, also if this failed.
-    withdrawal.forget();
+    let waited = client.wait_deletes(&prefix, own - 1).await;
+    // Unless the call was cancelled, the caller stays a candidate even if the wait failed.
+    guard.forget();
     waited?;
     let leader = LeaderKey { name: request.name, key, rev: own, lease };
     let message = CampaignResponse { header: None, leader: Some(leader) };
-    Ok(Answer { revision: claimed.revision, message })
+    Ok(Revisioned { revision: claimed.revision, message })
 }
 
-/// Sets the leader's value, if it leads. Gives the revision of the header.
+/// Sets the leader's value if the key still leads. Returns the header's revision.
 async fn proclaim<C: Backend>(
-    inner: &Inner<'_, C>,
+    client: &LocalClient<'_, C>,
     key: &Bytes,
     revision: i64,
     lease: i64,
@@ -124,11 +127,11 @@ async fn proclaim<C: Backend>(
         success: vec![put(key, value, lease)],
         ..Default::default()
     };
-    let done = inner.txn(txn).await?;
+    let done = client.txn(txn).await?;
     if done.message.succeeded { Ok(done.revision) } else { Err(not_leader()) }
 }
 
-/// Removes a candidate's key, if it is still the one of that revision.
+/// Deletes a candidate's key if it still has this create revision.
 fn resignation(key: &Bytes, revision: i64) -> pb::TxnRequest {
     let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
     pb::TxnRequest {
@@ -138,37 +141,39 @@ fn resignation(key: &Bytes, revision: i64) -> pb::TxnRequest {
     }
 }
 
-/// The key of whoever leads, if anyone does.
+/// The current leader's key, if there is a leader.
 async fn leader<C: Backend>(
-    inner: &Inner<'_, C>,
+    client: &LocalClient<'_, C>,
     name: &[u8],
     serializable: bool,
-) -> Result<Answer<Option<KeyValue>>, Status> {
+) -> Result<Revisioned<Option<KeyValue>>, Status> {
     let range = first_or_last(&prefix(name), SortOrder::Ascend);
-    let first = inner.range(pb::RangeRequest { serializable, ..range }).await?;
-    Ok(Answer { revision: first.revision, message: first.message.kvs.into_iter().next() })
+    let first = client.range(pb::RangeRequest { serializable, ..range }).await?;
+    Ok(Revisioned { revision: first.revision, message: first.message.kvs.into_iter().next() })
 }
 
-/// Serves Observe: the value of whoever leads, all that it proclaims from then on, and the next leader's.
+/// Serves Observe: streams the leader's value, each value it proclaims, and then those of later
+/// leaders.
 pub(crate) async fn observe<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     let name = match requests.only::<LeaderRequest>().await {
         Ok(request) => request.name,
         Err(status) => return Ok(Err(status)),
     };
-    let inner = Inner { service, caller };
-    // What comes after the first leader is news whenever this member learns of it.
+    let client = LocalClient { service, caller };
+    // Only the first read must be linearizable. Later leaders are reported when this member learns
+    // of them.
     let mut serializable = false;
     loop {
-        let next = responses.drive_until(next_leader(&inner, &name, serializable)).await?;
+        let next = responses.drive_until(next_leader(&client, &name, serializable)).await?;
         // As in etcd, the stream ends without an error when a watch is lost.
-        let Ok(Answer { revision, message: kv }) = next else { return Ok(Ok(())) };
+        let Ok(Revisioned { revision, message: kv }) = next else { return Ok(Ok(())) };
         serializable = true;
-        let watch = inner.watch(WatchRequest {
+        let watch = client.watch(WatchRequest {
             key: kv.key.clone(),
             start_revision: revision as i64 + 1,
             ..WatchRequest::default()
@@ -182,18 +187,18 @@ pub(crate) async fn observe<C: Backend>(
     }
 }
 
-/// Whoever leads, or is the first to.
+/// The current leader, or the next one if there is none.
 async fn next_leader<C: Backend>(
-    inner: &Inner<'_, C>,
+    client: &LocalClient<'_, C>,
     name: &[u8],
     serializable: bool,
-) -> Result<Answer<KeyValue>, Status> {
-    let leader = leader(inner, name, serializable).await?;
+) -> Result<Revisioned<KeyValue>, Status> {
+    let leader = leader(client, name, serializable).await?;
     if let Some(kv) = leader.message {
-        return Ok(Answer { revision: leader.revision, message: kv });
+        return Ok(Revisioned { revision: leader.revision, message: kv });
     }
     let prefix = prefix(name);
-    let watch = inner.watch(WatchRequest {
+    let watch = client.watch(WatchRequest {
         range_end: prefix_end(&prefix),
         key: prefix.into(),
         start_revision: leader.revision as i64 + 1,
@@ -202,26 +207,27 @@ async fn next_leader<C: Backend>(
     });
     let watch = watch.await?;
     let lost = || Status::new(Code::Unknown, "the watch for a leader was lost");
-    let told = watch.next().await?.ok_or_else(lost)?;
-    let first = told.events.first().ok_or_else(lost)?;
+    let received = watch.next().await?.ok_or_else(lost)?;
+    let first = received.events.first().ok_or_else(lost)?;
     let event = Event::decode(&*first.encoded).map_err(|_| lost())?;
-    Ok(Answer { revision: first.revision as u64, message: event.kv.ok_or_else(lost)? })
+    Ok(Revisioned { revision: first.revision as u64, message: event.kv.ok_or_else(lost)? })
 }
 
-/// Tells of every value that a leader proclaims, until its key is gone. False if the watch is lost before.
+/// Sends every value that a leader proclaims until its key is deleted. Returns false if the watch
+/// is lost first.
 async fn follow<C: Backend>(
     service: &Service<C>,
-    watch: &Watching<'_, C>,
+    watch: &LocalWatch<'_, C>,
     responses: &mut Responses<'_, '_>,
-) -> Result<bool, Gone> {
-    while let Ok(Some(told)) = responses.drive_until(watch.next()).await? {
-        for event in told.events.iter() {
+) -> Result<bool, Disconnected> {
+    while let Ok(Some(received)) = responses.drive_until(watch.next()).await? {
+        for event in received.events.iter() {
             if event.is_delete {
                 return Ok(true);
             }
-            // The event of a put has the bytes of a LeaderResponse without its header: a KeyValue as the second field.
+            // A put event encodes like a LeaderResponse without a header: a KeyValue in field 2.
             let response = event.encoded.clone().into();
-            responses.send(Frame::response(&service.header(told.revision), response)).await?;
+            responses.send(Frame::response(&service.header(received.revision), response)).await?;
         }
     }
     Ok(false)

@@ -1,4 +1,4 @@
-//! gRPC's health service.
+//! The gRPC health service.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -10,18 +10,20 @@ use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
 
-use super::kv::decode;
-use crate::api::auth::identity::Caller;
+use super::checks::check_metadata;
 use crate::api::backend::Backend;
-use crate::api::grpc::call::Gone;
+use crate::api::context::Service;
+use crate::api::grpc::call::Disconnected;
+use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::Frame;
-use crate::api::grpc::{Service, check_metadata};
+use crate::api::identity::Caller;
 
-/// etcd's, and of a member out of service what makes clients that look go to another one.
+/// As in etcd, but also NOT_SERVING while the member is out of service, so that health-checking
+/// clients fail over.
 fn serving_status<C: Backend>(service: &Service<C>) -> ServingStatus {
-    let is_in_service = service.coordinator.in_service().now_or_never().is_some();
+    let is_in_service = service.backend.in_service().now_or_never().is_some();
     match is_in_service && !*service.stopping.borrow() {
         true => ServingStatus::Serving,
         false => ServingStatus::NotServing,
@@ -32,7 +34,8 @@ fn health_response(status: ServingStatus) -> Frame {
     Frame::message(&HealthCheckResponse { status: status.into() })
 }
 
-/// Health.Check. Only the service "", which stands for all of them, is known. A learner serves none of this, as in etcd.
+/// Health.Check. Only the service "", meaning all services, is known. As in etcd, a learner rejects
+/// health calls.
 pub(crate) fn check<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -46,7 +49,8 @@ pub(crate) fn check<C: Backend>(
     }
 }
 
-/// Health.List: a map with one entry, from "" to its status. Our copy of the protocol does not have it yet.
+/// Health.List: a map from "" to its status. Encoded by hand, because the vendored .proto file
+/// predates it.
 pub(crate) fn list<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -59,60 +63,62 @@ pub(crate) fn list<C: Backend>(
     Ok(Frame::plain(Bytes::copy_from_slice(&[0x0a, 6, 0x0a, 0, 0x12, 2, 0x08, status])))
 }
 
-/// Health.Watch: the status now, and again when it changes. It ends when the client or the server does.
+/// Health.Watch: sends the status now and on every change, until the client or the server ends the
+/// call.
 pub(crate) async fn watch<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     let request = match requests.only::<HealthCheckRequest>().await {
         Ok(request) => request,
         Err(status) => return Ok(Err(status)),
     };
     let is_known = request.service.is_empty();
-    let mut told = if is_known { serving_status(service) } else { ServingStatus::ServiceUnknown };
+    let mut last_sent =
+        if is_known { serving_status(service) } else { ServingStatus::ServiceUnknown };
     loop {
-        responses.send(health_response(told)).await?;
+        responses.send(health_response(last_sent)).await?;
         let changed = async {
             tokio::select! {
                 () = stopped(&service.stopping) => None,
-                next = next_status(service, told) => Some(next),
+                next = next_status(service, last_sent) => Some(next),
             }
         };
         match responses.drive_until(changed).await? {
-            Some(next) => told = next,
+            Some(next) => last_sent = next,
             None => break,
         }
     }
-    if told == ServingStatus::Serving {
+    if last_sent == ServingStatus::Serving {
         responses.push(health_response(ServingStatus::NotServing));
     }
     Ok(Err(Status::new(Code::Cancelled, "Stream has ended.")))
 }
 
-/// Waits until the status is another one, as far as it is not the end of the server.
-async fn next_status<C: Backend>(service: &Service<C>, told: ServingStatus) -> ServingStatus {
-    match told {
+/// Waits for a status change other than shutdown.
+async fn next_status<C: Backend>(service: &Service<C>, last_sent: ServingStatus) -> ServingStatus {
+    match last_sent {
         ServingStatus::Serving => {
-            service.coordinator.out_of_service().await;
+            service.backend.out_of_service().await;
             ServingStatus::NotServing
         }
         ServingStatus::NotServing => {
-            service.coordinator.in_service().await;
+            service.backend.in_service().await;
             ServingStatus::Serving
         }
         ServingStatus::Unknown | ServingStatus::ServiceUnknown => pending().await,
     }
 }
 
-/// Returns when the server stops, and at any poll after that. The channel wakes those who wait one after the other: its
-/// own future may still be asleep when the call is asked for its last words (`grpc::serve_stream`).
+/// Ready on any poll after shutdown has begun. The channel wakes its receivers one by one, so its
+/// own future may still be pending when `router::serve_stream` polls the call for the last time.
 async fn stopped(stopping: &watch::Receiver<bool>) {
     let mut waiting = stopping.clone();
     let mut woken = pin!(waiting.wait_for(|stopping| *stopping));
     poll_fn(|cx| match *stopping.borrow() {
         true => Poll::Ready(()),
-        // An error means that the server is gone, and then this is over as well.
+        // An error means that the server was dropped, which also ends the call.
         false => woken.as_mut().poll(cx).map(drop),
     })
     .await;

@@ -1,31 +1,35 @@
-//! The Lease service. Grants and revocations go through the log; what is left of a lease's time is the leader's to say.
+//! The Lease service. Grants and revocations go through the log. The leader tracks the remaining
+//! TTLs.
 
 use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::instar::kv::auth_check::Right;
 
-use super::kv::{self, decode, decode_streamed};
+use super::checks::check_metadata;
+use super::kv;
 use super::quota;
-use crate::api::auth::identity::{self, Caller};
 use crate::api::backend::{Backend, RequestError};
-use crate::api::grpc::backpressure::Turn;
-use crate::api::grpc::call::Gone;
+use crate::api::context::Service;
+use crate::api::grpc::backpressure::SendPermit;
+use crate::api::grpc::call::Disconnected;
+use crate::api::grpc::decode::{decode, decode_streamed};
+use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
-use crate::api::grpc::wire::{self, EtcdRequest, Frame, OwnRequest};
-use crate::api::grpc::{Method, Service, check_metadata};
+use crate::api::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
+use crate::api::identity::{self, Caller};
 
-/// What etcd says of the time of a lease that is not there.
-const NO_TIME: i64 = -1;
+/// The TTL that etcd reports for a lease that does not exist.
+const NOT_FOUND_TTL: i64 = -1;
 
-/// Serves a call with one response message.
+/// Serves a unary call.
 pub(crate) async fn unary<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
-    turn: &mut Turn<'_>,
+    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     match method {
         Method::LeaseGrant => grant(service, caller, message).await,
@@ -33,20 +37,21 @@ pub(crate) async fn unary<C: Backend>(
             decode::<pb::LeaseRevokeRequest>(message)?;
             check_metadata(service, caller, false)?;
             let request = wire::etcd_request(EtcdRequest::LeaseRevoke, message);
-            service.coordinator.admit(&request)?;
+            service.backend.admit(&request)?;
             kv::propose(service, caller, EtcdRequest::LeaseRevoke, request, message.len()).await
         }
-        Method::LeaseTimeToLive => time_to_live(service, caller, message, turn).await,
+        Method::LeaseTimeToLive => time_to_live(service, caller, message, permit).await,
         _ => {
-            let request = wire::own_request(OwnRequest::LeaseLeases, message);
-            let admission = service.coordinator.admit(&request)?;
+            let request = wire::internal_request(InternalRequest::LeaseLeases, message);
+            let admission = service.backend.admit(&request)?;
             check_metadata(service, caller, false)?;
-            kv::query(service, caller, request, admission, turn).await
+            kv::query(service, caller, request, admission, permit).await
         }
     }
 }
 
-/// Grants a lease, of an id that is drawn here if the client has chosen none, and of a time that survives an election.
+/// Grants a lease. Picks a random ID if the client gave none, and raises the TTL so that it
+/// outlasts an election.
 async fn grant<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -60,9 +65,9 @@ async fn grant<C: Backend>(
     }
     grant.ttl = grant.ttl.max(service.settings.minimum_lease_ttl_s);
     let request = wire::etcd_request(EtcdRequest::LeaseGrant, &grant.encode_to_vec());
-    if let Err(refusal) = service.coordinator.admit(&request) {
-        // etcd tells nobody what is wrong with a lease who has not shown who it is.
-        identity::require_known(service, caller).await?;
+    if let Err(refusal) = service.backend.admit(&request) {
+        // etcd reports an invalid grant only to authenticated clients.
+        identity::require_authenticated(service, caller).await?;
         return Err(refusal.into());
     }
     let bytes = grant.encoded_len();
@@ -73,15 +78,17 @@ async fn time_to_live<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    turn: &mut Turn<'_>,
+    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
-    let ask = decode::<pb::LeaseTimeToLiveRequest>(message)?;
+    let request = decode::<pb::LeaseTimeToLiveRequest>(message)?;
     check_metadata(service, caller, false)?;
-    // The leader is asked before the machine is.
-    identity::require_known(service, caller).await?;
-    let remaining = service.coordinator.lease_remaining(ask.id).await?;
+    // Authenticate here, because the leader is queried before the state machine.
+    identity::require_authenticated(service, caller).await?;
+    let remaining = service.backend.lease_remaining(request.id).await?;
     let known = match remaining {
-        Some(seconds) => known(service, caller, message, turn).await?.map(|known| (seconds, known)),
+        Some(seconds) => {
+            known(service, caller, message, permit).await?.map(|known| (seconds, known))
+        }
         None => None,
     };
     let (revision, response) = match known {
@@ -89,27 +96,30 @@ async fn time_to_live<C: Backend>(
             (revision, pb::LeaseTimeToLiveResponse { ttl: seconds, ..response })
         }
         None => {
-            let response =
-                pb::LeaseTimeToLiveResponse { id: ask.id, ttl: NO_TIME, ..Default::default() };
-            (service.coordinator.revision(), response)
+            let response = pb::LeaseTimeToLiveResponse {
+                id: request.id,
+                ttl: NOT_FOUND_TTL,
+                ..Default::default()
+            };
+            (service.backend.revision(), response)
         }
     };
     Ok(service.response(revision, &response))
 }
 
-/// What the machine knows of a lease; none if it was revoked in between.
+/// The state machine's record of a lease. `None` if it has been revoked in the meantime.
 async fn known<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    turn: &mut Turn<'_>,
+    permit: &mut SendPermit<'_>,
 ) -> Result<Option<(u64, pb::LeaseTimeToLiveResponse)>, Status> {
-    let request = wire::own_request(OwnRequest::LeaseTimeToLive, message);
-    let admission = service.coordinator.admit(&request)?;
-    turn.may_answer(admission.heavy).await;
-    let request = identity::asker(service, caller).await?.ask(request);
-    match service.coordinator.query(request, admission.heavy).await {
-        Ok(answered) => Ok(Some((answered.revision, decode(&answered.body)?))),
+    let request = wire::internal_request(InternalRequest::LeaseTimeToLive, message);
+    let admission = service.backend.admit(&request)?;
+    permit.wait_for_room(admission.heavy).await;
+    let request = identity::principal(service, caller).await?.attach(request);
+    match service.backend.query(request, admission.heavy).await {
+        Ok(response) => Ok(Some((response.revision, decode(&response.body)?))),
         Err(RequestError::Rejected(rejection)) if rejection.code == Code::NotFound as u32 => {
             Ok(None)
         }
@@ -117,13 +127,13 @@ async fn known<C: Backend>(
     }
 }
 
-/// Serves LeaseKeepAlive: one answer for each message, in turn.
+/// Serves LeaseKeepAlive: one response per request, in order.
 pub(crate) async fn keep_alive<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     loop {
         let message = tokio::select! {
             biased;
@@ -145,18 +155,19 @@ pub(crate) async fn keep_alive<C: Backend>(
     }
 }
 
-/// Answers one message. A lease that is not there has no time.
+/// Serves one request. A lease that does not exist gets a TTL of 0.
 async fn renew<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
 ) -> Result<Frame, Status> {
     let request = decode_streamed::<pb::LeaseKeepAliveRequest>(message)?;
-    // Made before the lease is renewed: a client must not see a lease alive at a revision at which it is revoked.
-    let header = service.header(service.coordinator.revision());
-    // By this member's state, as in etcd, wherever the leader is.
+    // Built before the renewal: a client must not see a lease alive at a revision at which it is
+    // revoked.
+    let header = service.header(service.backend.revision());
+    // As in etcd, this uses the local state, even on a follower.
     identity::require(service, caller, Right::RenewLease(request.id)).await?;
-    let seconds = service.coordinator.renew_lease(request.id).await?;
+    let seconds = service.backend.renew_lease(request.id).await?;
     let response = pb::LeaseKeepAliveResponse {
         header: None,
         id: request.id,

@@ -1,30 +1,33 @@
-//! The Machine service: which state machine runs, and how another one takes its place. And the Upgrade service.
+//! The Machine service, which lists and replaces state machines, and the Upgrade service.
 //!
-//! A machine on probation has no say in who may roll it back: the previous one decides.
+//! A state machine on probation does not decide who may roll it back. The previous one does.
 
 use bytes::{Bytes, BytesMut};
 use instar_config::limits;
 use instar_storage::component_digest;
 use proto::instar::v1 as pb;
 
-use super::kv::{decode, decode_streamed};
+use super::checks::check_metadata;
 use super::quota;
-use crate::api::auth::identity::{self, Caller};
 use crate::api::backend::{Backend, MachineRequest};
-use crate::api::grpc::call::Gone;
+use crate::api::context::Service;
+use crate::api::grpc::call::Disconnected;
+use crate::api::grpc::decode::{decode, decode_streamed};
+use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::Frame;
-use crate::api::grpc::{Method, Service, check_metadata};
+use crate::api::identity::{self, Caller};
 use crate::runtime::BUILT_IN;
 
-/// Whoever may replace the machine may do anything to the data.
-pub(crate) fn check_right<C>(service: &Service<C>) -> Result<(), Status> {
+/// Fails unless `--machine-upgrades` is in effect. Replacing the state machine gives full control
+/// over the data.
+pub(crate) fn check_upgrades_allowed<C>(service: &Service<C>) -> Result<(), Status> {
     if service.settings.machine_upgrades {
         return Ok(());
     }
-    let message = "instar: this member serves clients on public addresses, where anybody could replace the machine: \
-                   start the members with --machine-upgrades to allow it";
+    let message = "instar: this member serves clients on public addresses, where anyone could replace the \
+     state machine; start the members with --machine-upgrades to allow it";
     Err(Status::new(Code::PermissionDenied, message))
 }
 
@@ -59,35 +62,36 @@ pub(crate) async fn unary<C: Backend>(
     authorise(service, caller, &request).await?;
     let changes = [Method::MachineActivate, Method::MachineRollback, Method::MachineFinalise];
     if changes.contains(&method) {
-        check_right(service)?;
+        check_upgrades_allowed(service)?;
     }
-    let machines = service.coordinator.machine(request).await?;
+    let machines = service.backend.machine(request).await?;
     Ok(Frame::message(&machines))
 }
 
-/// Refuses a caller who is not root, and an activation after which the caller would not be.
+/// Rejects a caller that is not root, and an activation after which the caller would no longer be
+/// root.
 async fn authorise<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &MachineRequest,
 ) -> Result<(), Status> {
-    let coordinator = &service.coordinator;
-    if !coordinator.is_authentication_on()? {
+    let backend = &service.backend;
+    if !backend.is_authentication_on()? {
         return Ok(());
     }
-    coordinator.read_index().await?;
+    backend.read_index().await?;
     if matches!(request, MachineRequest::List | MachineRequest::Rollback { .. })
-        && let Some(previous) = coordinator.previous_machine().await?
+        && let Some(previous) = backend.previous_machine().await?
     {
         let permitted = identity::require_root_by(service, &previous, caller).await;
-        // Either machine may permit a list.
+        // Either state machine may permit a list.
         if permitted.is_ok() || *request != MachineRequest::List {
             return permitted;
         }
     }
     identity::require_root(service, caller).await?;
     if let MachineRequest::Activate { digest, .. } = request
-        && let Some(candidate) = coordinator.candidate_machine(digest).await?
+        && let Some(candidate) = backend.candidate_machine(digest).await?
         && let Err(refusal) = identity::require_root_by(service, &candidate, caller).await
     {
         let message = format!(
@@ -108,25 +112,25 @@ async fn upgrade<C: Backend>(
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
     let status = match method {
-        Method::UpgradeFinalise => service.coordinator.finalise_upgrade().await?,
-        _ => service.coordinator.upgrade_status().await?,
+        Method::UpgradeFinalise => service.backend.finalise_upgrade().await?,
+        _ => service.backend.upgrade_status().await?,
     };
     Ok(Frame::message(&status))
 }
 
-/// Machine.Put: one answer once the whole component is in the state.
+/// Machine.Put: responds once the whole component is stored.
 pub(crate) async fn put<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     let component = match receive(service, requests).await {
         Ok(received) => received.data,
         Err(status) => return Ok(Err(status)),
     };
     let component = if component.is_empty() { Bytes::from_static(BUILT_IN) } else { component };
     let digest = Bytes::copy_from_slice(&component_digest(&component));
-    let machines = match service.coordinator.machine(MachineRequest::Put(component)).await {
+    let machines = match service.backend.machine(MachineRequest::Put(component)).await {
         Ok(machines) => machines,
         Err(error) => return Ok(Err(error.into())),
     };
@@ -135,19 +139,20 @@ pub(crate) async fn put<C: Backend>(
     Ok(Ok(()))
 }
 
-/// Machine.Shadow: how a rehearsal stands, again and again, and at last how it went. It ends with the call.
+/// Machine.Shadow: streams progress reports of a shadow run, then its result. The run stops when
+/// the call ends.
 pub(crate) async fn shadow<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     let request = requests.only::<pb::ShadowRequest>().await;
-    let checked = request.and_then(|request| check_right(service).map(|()| request));
+    let checked = request.and_then(|request| check_upgrades_allowed(service).map(|()| request));
     let request = match checked {
         Ok(request) => request,
         Err(status) => return Ok(Err(status)),
     };
-    let mut reports = match service.coordinator.shadow(request).await {
+    let mut reports = match service.backend.shadow(request).await {
         Ok(reports) => reports,
         Err(error) => return Ok(Err(error.into())),
     };
@@ -162,23 +167,23 @@ pub(crate) async fn shadow<C: Backend>(
     }
 }
 
-/// A component that comes in piece by piece, from someone who may bring one: all of it as one message.
+/// Checks that uploads are allowed, and assembles a component from its chunks.
 pub(crate) async fn receive<C: Backend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {
-    check_right(service)?;
+    check_upgrades_allowed(service)?;
     let (mut component, mut grants) = (BytesMut::new(), Vec::new());
     while let Some(message) = requests.next().await? {
-        // A piece of a machine is the same message, without grants.
-        let piece = decode_streamed::<pb::PutModuleRequest>(&message)?;
-        component.extend_from_slice(&piece.data);
-        if !piece.grants.is_empty() {
-            grants = piece.grants;
+        // A state machine's chunk has the same encoding, without grants.
+        let chunk = decode_streamed::<pb::PutModuleRequest>(&message)?;
+        component.extend_from_slice(&chunk.data);
+        if !chunk.grants.is_empty() {
+            grants = chunk.grants;
         }
         if component.len() > limits::COMPONENT_BYTES {
             let limit = limits::COMPONENT_BYTES;
-            let message = format!("instar: the component has more than the {limit} bytes allowed");
+            let message = format!("instar: the component exceeds the limit of {limit} bytes");
             return Err(Status::new(Code::InvalidArgument, message));
         }
     }

@@ -1,4 +1,4 @@
-//! The Maintenance service, but for what the state machine answers (`kv`) and MoveLeader (`cluster`).
+//! The Maintenance service, except for hashes and alarms (`kv`) and MoveLeader (`cluster`).
 
 use std::fs::File;
 use std::io::Read;
@@ -11,25 +11,26 @@ use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
 use ring::digest::{Context, SHA256};
 
-use super::kv::{decode, decode_streamed};
+use super::checks::{check_metadata, check_stream_metadata};
 use super::quota::quota_bytes;
-use crate::api::auth::identity::{self, Caller};
 use crate::api::backend::{Backend, SnapshotFile};
-use crate::api::grpc::call::{Gone, Responder};
+use crate::api::context::Service;
+use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
+use crate::api::grpc::decode::{decode, decode_streamed};
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{Frame, ResponseHeader};
-use crate::api::grpc::{Service, check_metadata, check_stream_metadata, unless_gone};
+use crate::api::identity::{self, Caller};
 
-/// Maintenance.Status: this member's own view, which needs no leader.
+/// Maintenance.Status: this member's local view, which needs no leader.
 pub(crate) async fn status<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
 ) -> Result<Frame, Status> {
     decode::<pb::StatusRequest>(message)?;
-    let status = service.coordinator.status();
+    let status = service.backend.status();
     check_metadata(service, caller, true)?;
-    identity::require_known(service, caller).await?;
+    identity::require_authenticated(service, caller).await?;
     let mut errors = Vec::new();
     if status.standing.leader == 0 {
         errors.push("etcdserver: no leader".to_owned());
@@ -56,12 +57,12 @@ pub(crate) async fn status<C: Backend>(
     Ok(Frame::response(&header, response.encode_to_vec().into()))
 }
 
-/// An alarm as Go prints the message.
+/// Formats an alarm as Go prints the message.
 fn alarm_text(alarm: &Alarm) -> String {
     format!("memberID:{} alarm:{} ", alarm.member_id, alarm.kind.name())
 }
 
-/// Maintenance.Defragment: of this member alone. As in etcd, the response has no header.
+/// Maintenance.Defragment: affects only this member. As in etcd, the response has no header.
 pub(crate) async fn defragment<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -70,18 +71,18 @@ pub(crate) async fn defragment<C: Backend>(
     decode::<pb::DefragmentRequest>(message)?;
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
-    service.coordinator.defragment().await?;
+    service.backend.defragment().await?;
     Ok(Frame::plain(Bytes::new()))
 }
 
-/// Maintenance.Snapshot: a database file of etcd's in small messages, and at last its SHA-256, as etcd sends them. A
-/// learner serves it, too.
+/// Maintenance.Snapshot: streams a database file in etcd's format, followed by its SHA-256, as etcd
+/// does. Learners serve it too.
 pub(crate) async fn snapshot<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
     responder: &mut Responder<'_>,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     let checked = decode_streamed::<pb::SnapshotRequest>(message)
         .and_then(|_| check_stream_metadata(service, caller, true));
     let permitted = match checked {
@@ -92,53 +93,53 @@ pub(crate) async fn snapshot<C: Backend>(
         return Ok(Err(status));
     }
     let SnapshotFile { file, size_bytes } =
-        match unless_gone(responder, pin!(service.coordinator.snapshot())).await? {
+        match unless_disconnected(responder, pin!(service.backend.snapshot())).await? {
             Ok(snapshot) => snapshot,
             Err(error) => return Ok(Err(error.into())),
         };
     tracing::info!(size_bytes, "sending database snapshot to client");
     let mut remaining_bytes = size_bytes;
-    let mut reading = Summed { file, sum: Context::new(&SHA256) }.read(remaining_bytes);
+    let mut reading = HashingReader { file, sum: Context::new(&SHA256) }.read(remaining_bytes);
     loop {
-        let (summed, portion) = match unless_gone(responder, pin!(reading)).await? {
+        let (reader, chunk) = match unless_disconnected(responder, pin!(reading)).await? {
             Ok(read) => read,
             Err(error) => {
-                let message = format!("instar: the snapshot cannot be read: {error}");
+                let message = format!("instar: failed to read the snapshot: {error}");
                 return Ok(Err(Status::new(Code::Unavailable, message)));
             }
         };
-        if portion.is_empty() {
-            let sum = Bytes::copy_from_slice(summed.sum.finish().as_ref());
+        if chunk.is_empty() {
+            let sum = Bytes::copy_from_slice(reader.sum.finish().as_ref());
             responder.message(snapshot_response(0, sum)).await?;
             return Ok(Ok(()));
         }
-        // What comes next is read and summed up while this is sent.
-        reading = summed.read(remaining_bytes - portion.len() as u64);
-        for blob in portion.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
+        // Read and hash the next chunk while this one is sent.
+        reading = reader.read(remaining_bytes - chunk.len() as u64);
+        for blob in chunk.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
             remaining_bytes -= blob.len() as u64;
-            responder.message(snapshot_response(remaining_bytes, portion.slice_ref(blob))).await?;
+            responder.message(snapshot_response(remaining_bytes, chunk.slice_ref(blob))).await?;
         }
     }
 }
 
-/// A file, and the SHA-256 of what was read of it.
-struct Summed {
+/// A file, and the SHA-256 of the bytes read so far.
+struct HashingReader {
     file: File,
     sum: Context,
 }
 
-impl Summed {
-    /// Begins to read the next portion of so many bytes that are left, on a thread that may wait for the disk. The portion
-    /// is empty if none are.
+impl HashingReader {
+    /// Starts reading the next chunk on a blocking thread. `left` is the number of unread bytes;
+    /// the chunk is empty if it is 0.
     fn read(mut self, left: u64) -> impl Future<Output = std::io::Result<(Self, Bytes)>> {
         let bytes = left.min(limits::CLIENT_SNAPSHOT_READ_BYTES as u64) as usize;
         let reading = tokio::task::spawn_blocking(move || {
-            let mut portion = vec![0; bytes];
-            self.file.read_exact(&mut portion)?;
-            self.sum.update(&portion);
-            Ok((self, portion.into()))
+            let mut chunk = vec![0; bytes];
+            self.file.read_exact(&mut chunk)?;
+            self.sum.update(&chunk);
+            Ok((self, chunk.into()))
         });
-        async { reading.await.map_err(std::io::Error::other)? }
+        async { reading.await? }
     }
 }
 
@@ -148,8 +149,8 @@ fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> Frame {
     Frame::message(&response)
 }
 
-/// Maintenance.Downgrade. There is no earlier version of this program that a cluster could go back to, so no target is
-/// valid, and no downgrade is ever under way; to cancel that is no error in etcd either.
+/// Maintenance.Downgrade. There is no earlier version to downgrade to, so every target is invalid
+/// and no downgrade is ever in progress. Cancelling succeeds anyway, as in etcd.
 pub(crate) async fn downgrade<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -164,22 +165,22 @@ pub(crate) async fn downgrade<C: Backend>(
                 let message = "etcdserver: wrong downgrade target version format";
                 return Err(Status::new(Code::InvalidArgument, message));
             }
-            service.coordinator.read_index().await?;
+            service.backend.read_index().await?;
             let message = "etcdserver: invalid downgrade target version";
             Err(Status::new(Code::InvalidArgument, message))
         }
         Ok(DowngradeAction::Cancel) => {
-            service.coordinator.read_index().await?;
+            service.backend.read_index().await?;
             let minor = ETCD_CLUSTER_VERSION.rsplit_once('.').map_or("", |(minor, _)| minor);
             let response = pb::DowngradeResponse { header: None, version: minor.to_owned() };
-            let revision = service.coordinator.status().revision;
+            let revision = service.backend.status().revision;
             Ok(service.response(revision, &response))
         }
         Err(_) => Err(Status::new(Code::Unknown, "etcdserver: unknown method")),
     }
 }
 
-/// Whether a text is a semantic version, or the first two numbers of one.
+/// Whether the text is a semantic version, or `major.minor`.
 fn is_version(text: &str) -> bool {
     let is_semantic = |text: &str| {
         let (text, metadata) = text.split_once('+').unwrap_or((text, "-"));
@@ -205,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_told_from_other_texts() {
+    fn versions_are_recognised() {
         for text in ["3.6", "3.6.0", "0.0.0", "3.7.1-rc.0", "3.7.1+a.b", "3.6.0-", "03.6", "99.99"]
         {
             assert!(is_version(text), "{text}");

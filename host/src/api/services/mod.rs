@@ -1,6 +1,7 @@
-//! HEADER
+//! The gRPC services, one file each, and their shared helpers: `checks`, `concurrency` and `quota`.
 
 pub(crate) mod auth;
+pub(crate) mod checks;
 pub(crate) mod cluster;
 pub(crate) mod concurrency;
 pub(crate) mod election;

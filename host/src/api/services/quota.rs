@@ -1,29 +1,30 @@
-//! The quota on the database (server/storage/quota.go): a request that might cross it is refused, and an alarm raised
-//! that makes every member refuse what adds to the database until it is disarmed.
+//! The database quota (server/storage/quota.go). A request that could exceed it is rejected and
+//! raises the NOSPACE alarm. Until the alarm is disarmed, every member rejects requests that grow
+//! the database.
 //!
-//! This is the one place where the host reads a transaction, or a put whole, and only close to the quota: as long as even
-//! the most that its bytes could cost would fit, nothing is decoded.
+//! Only here does the host decode a whole put or transaction, and only near the quota: nothing is
+//! decoded while the worst-case cost for the message's size fits.
 
 use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
 
-use crate::api::Settings;
-use crate::api::auth::identity::Asker;
 use crate::api::backend::Backend;
-use crate::api::grpc::Service;
+use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
+use crate::api::identity::Asker;
+use crate::api::settings::Settings;
 
-/// etcd's estimate of what it stores beside a key and its value.
+/// etcd's estimate of the overhead per key.
 const KV_OVERHEAD_BYTES: u64 = 256;
-/// etcd's estimate of what a lease takes.
+/// etcd's estimate of the size of a lease.
 const LEASE_OVERHEAD_BYTES: u64 = 64;
-/// The smallest put in a transaction's encoding: the tags and lengths of two empty messages.
+/// The smallest encoded put in a transaction: the tags and lengths of two empty messages.
 const SMALLEST_OP_BYTES: u64 = 4;
 
-/// The quota that is in force; a negative one is none.
+/// The effective quota. A negative value disables it.
 pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
     match settings.quota_backend_bytes {
         // etcd's default.
@@ -32,13 +33,13 @@ pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
     }
 }
 
-/// Refuses a request that the quota has no room for.
+/// Rejects a request that would exceed the quota.
 pub(crate) async fn check<C: Backend>(
     service: &Service<C>,
     kind: EtcdRequest,
     message: &Bytes,
 ) -> Result<(), Status> {
-    if has_room(service, most_cost(kind, message.len() as u64))
+    if has_room(service, max_cost(kind, message.len() as u64))
         || has_room(service, cost(kind, message))
     {
         return Ok(());
@@ -47,15 +48,16 @@ pub(crate) async fn check<C: Backend>(
     Err(Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"))
 }
 
-/// To be called before a module's procedure is. What it writes nobody knows before it runs, and perhaps it makes room: so
-/// it is let go on, and under the alarm what it puts is refused, be it keys or rows of its own.
+/// Call this before a module's procedure. Its writes are unknown in advance and it may free space,
+/// so it always runs. Under the alarm its puts are rejected, both of keys and of its own rows.
 pub(crate) async fn check_procedure<C: Backend>(service: &Service<C>, argument: &Bytes) {
     if !has_room(service, KV_OVERHEAD_BYTES + argument.len() as u64) {
         raise_alarm(service).await;
     }
 }
 
-/// Refuses a component that the quota has no room for. That is no reason for an alarm: others may go on writing.
+/// Rejects a component that would exceed the quota. Raises no alarm, because other writes may still
+/// fit.
 pub(crate) fn check_component<C: Backend>(
     service: &Service<C>,
     component: &Bytes,
@@ -73,7 +75,7 @@ pub(crate) fn check_component<C: Backend>(
 
 fn has_room<C: Backend>(service: &Service<C>, cost: u64) -> bool {
     let Ok(quota_bytes) = u64::try_from(quota_bytes(&service.settings)) else { return true };
-    cost == 0 || service.coordinator.db_size_bytes().saturating_add(cost) < quota_bytes
+    cost == 0 || service.backend.db_size_bytes().saturating_add(cost) < quota_bytes
 }
 
 async fn raise_alarm<C: Backend>(service: &Service<C>) {
@@ -83,13 +85,13 @@ async fn raise_alarm<C: Backend>(service: &Service<C>) {
         alarm: pb::AlarmType::Nospace.into(),
     };
     let request = wire::etcd_request(EtcdRequest::Alarm, &alarm.encode_to_vec());
-    if let Err(error) = service.coordinator.propose(Asker::host().ask(request)).await {
-        tracing::warn!(error = %error, "the database is full, and the alarm cannot be raised");
+    if let Err(error) = service.backend.propose(Principal::host().attach(request)).await {
+        tracing::warn!(error = %error, "database quota exceeded, but raising the NOSPACE alarm failed");
     }
 }
 
-/// What a request of so many bytes costs at most; 0 if its kind adds nothing.
-fn most_cost(kind: EtcdRequest, message_bytes: u64) -> u64 {
+/// An upper bound on the cost of a request of this size. 0 for kinds that add no data.
+fn max_cost(kind: EtcdRequest, message_bytes: u64) -> u64 {
     match kind {
         EtcdRequest::Put => KV_OVERHEAD_BYTES + message_bytes,
         EtcdRequest::Txn => message_bytes / SMALLEST_OP_BYTES * KV_OVERHEAD_BYTES + message_bytes,
@@ -98,7 +100,7 @@ fn most_cost(kind: EtcdRequest, message_bytes: u64) -> u64 {
     }
 }
 
-/// What a request costs, by etcd's reckoning. One that cannot be decoded costs nothing: it is refused elsewhere.
+/// A request's cost by etcd's formula. A malformed request costs 0, and is rejected elsewhere.
 fn cost(kind: EtcdRequest, message: &Bytes) -> u64 {
     match kind {
         EtcdRequest::Put => pb::PutRequest::decode(message.clone()).map_or(0, |put| put_cost(&put)),
@@ -112,7 +114,7 @@ fn put_cost(put: &pb::PutRequest) -> u64 {
     KV_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
 }
 
-/// The dearer one of its branches. prost has bounded the depth.
+/// The cost of the more expensive branch. prost limits the nesting depth.
 fn txn_cost(txn: &pb::TxnRequest) -> u64 {
     let branch = |ops: &[pb::RequestOp]| {
         let cost = |op: &pb::RequestOp| match &op.request {
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_are_etcds() {
+    fn costs_match_etcd() {
         let put = |value_bytes| pb::PutRequest {
             key: "key".into(),
             value: vec![0; value_bytes].into(),
@@ -160,9 +162,9 @@ mod tests {
         ];
         for (kind, message, expected) in cases {
             assert_eq!(cost(kind, &message), expected, "{kind:?}");
-            assert!(most_cost(kind, message.len() as u64) >= expected, "{kind:?}");
+            assert!(max_cost(kind, message.len() as u64) >= expected, "{kind:?}");
         }
-        // The most puts that fit into the fewest bytes.
+        // The worst case: the most puts in the fewest bytes.
         let empty = pb::TxnRequest {
             success: vec![op(Op::RequestPut(pb::PutRequest::default())); 100],
             ..Default::default()
@@ -170,6 +172,6 @@ mod tests {
         let message = Bytes::from(empty.encode_to_vec());
         assert_eq!(message.len() as u64, 100 * SMALLEST_OP_BYTES);
         assert_eq!(cost(EtcdRequest::Txn, &message), 25_600);
-        assert!(most_cost(EtcdRequest::Txn, message.len() as u64) >= 25_600);
+        assert!(max_cost(EtcdRequest::Txn, message.len() as u64) >= 25_600);
     }
 }

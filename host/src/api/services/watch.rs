@@ -1,4 +1,4 @@
-//! The Watch service: one stream of requests and responses for many watchers.
+//! The Watch service: many watchers multiplexed on one stream.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,25 +13,25 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::kv::decode_streamed;
-use crate::api::auth::identity::{self, Caller};
 use crate::api::backend::Backend;
-use crate::api::grpc::Service;
-use crate::api::grpc::call::Gone;
-use crate::api::grpc::direct_send::Loan;
+use crate::api::context::Service;
+use crate::api::grpc::call::Disconnected;
+use crate::api::grpc::decode::decode_streamed;
+use crate::api::grpc::direct_send::DirectSender;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::{
     Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix,
 };
+use crate::api::identity::{self, Caller};
 use crate::apply::WatchEvent;
 use crate::metrics::metrics;
 use crate::panics;
 use crate::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
 
-/// The id of a watcher that was not created; etcd's InvalidWatchID.
+/// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
 const NO_WATCHER: i64 = -1;
-/// What an empty key stands for.
+/// The key that an empty key stands for.
 const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 /// Fields of a WatchResponse.
 const WATCH_ID: u32 = 2;
@@ -39,41 +39,43 @@ const FRAGMENT: u32 = 7;
 const EVENTS: u32 = 11;
 /// `prev_kv` of an Event.
 const EVENT_PREV_KV: u32 = 3;
-/// Previous values that are looked up before others get their turn on the runtime: for half a millisecond.
-const PREVIOUS_AT_ONCE: usize = 16;
+/// The number of previous values to look up before yielding to the runtime: about 0.5 ms of work.
+const LOOKUPS_PER_YIELD: usize = 16;
 
-/// Serves a stream until the client gives it up. That the client has ended its side is no end: it can still be told.
+/// Serves a stream until the client cancels it. After a half-close, the client still receives
+/// events.
 pub(crate) async fn serve<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Gone> {
-    let stream = service.coordinator.watches().open();
+) -> Result<Result<(), Status>, Disconnected> {
+    let stream = service.backend.watches().open();
     let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
-    let (mut is_open, mut wants_progress, mut past) = (true, false, Past::default());
+    let (mut is_open, mut wants_progress, mut previous_values) =
+        (true, false, PreviousValues::default());
     loop {
         let has_room = responses.has_room();
         tokio::select! {
-            // Most often it is an event that has woken this, and all else can wait until it is sent. What comes after it
-            // comes in a turn of its own, so nothing else waits for long.
+            // Most wake-ups are for events, so send those first. Further events need another
+            // wake-up, so the other branches do not starve.
             biased;
             () = stream.ready(), if has_room => {}
             room = responses.drive() => room?,
             request = requests.next(), if is_open && has_room && stream.has_room() => match request {
                 Ok(Some(request)) => match decode_streamed(&request) {
                     Ok(request) => {
-                        // In a box: most of the time a watch asks for nothing.
+                        // Boxed, because requests are rare on a watch stream.
                         let refusal = Box::pin(refusal(service, caller, &request));
                         match responses.drive_until(refusal).await? {
                             Some(reason) => stream.refuse(reason),
-                            None => take(&stream, request),
+                            None => handle_request(&stream, request),
                         }
                         if stream.wants_progress() != wants_progress {
                             wants_progress = !wants_progress;
                             progress_due.reset();
                         }
-                        // A client may have thousands of requests on their way.
+                        // A client may have thousands of requests in flight.
                         tokio::task::coop::consume_budget().await;
                     }
                     Err(status) => return Ok(Err(status)),
@@ -91,9 +93,10 @@ pub(crate) async fn serve<C: Backend>(
         {
             let previous = match &message {
                 WatchMessage::Events { events, prev_kv: true, .. } => {
-                    let found = past.of(events, |event| service.coordinator.previous(event)).await;
+                    let found =
+                        previous_values.of(events, |event| service.backend.previous(event)).await;
                     // A value on a damaged page must not look like one that never existed.
-                    if let Some(error) = service.coordinator.out_of_service().now_or_never() {
+                    if let Some(error) = service.backend.out_of_service().now_or_never() {
                         return Ok(Err(error.into()));
                     }
                     found
@@ -104,36 +107,38 @@ pub(crate) async fn serve<C: Backend>(
         }
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
-        } else if let Some(loan) = responses.lend() {
-            let (coordinator, header) = (service.coordinator.clone(), service.header(0));
-            stream.set_shortcut(Box::new(Direct { loan, coordinator, header }));
+        } else if let Some(sender) = responses.direct_sender() {
+            let (backend, header) = (service.backend.clone(), service.header(0));
+            stream.set_shortcut(Box::new(Direct { sender, backend, header }));
         }
     }
 }
 
-/// Sends events for the hub, while the stream's own task sleeps.
+/// Lets the hub send events without waking the stream's task.
 struct Direct<C> {
-    loan: Loan,
-    coordinator: Arc<C>,
-    /// But for its revision and its term.
+    sender: DirectSender,
+    backend: Arc<C>,
+    /// The revision and the term are set per message.
     header: ResponseHeader,
 }
 
 impl<C: Backend> Shortcut for Direct<C> {
     fn send(&mut self, message: &WatchMessage) -> bool {
-        // Previous values take queries, which the hub has no time for. No loan is large enough for what needs fragments.
+        // Previous values need queries, which are too slow for the hub. A response that needs
+        // fragments exceeds the direct-send limit.
         let WatchMessage::Events { id, revision, events, prev_kv: false, .. } = message else {
             return false;
         };
-        if events.iter().map(|event| event.encoded.len()).sum::<usize>() > self.loan.left_bytes() {
+        if events.iter().map(|event| event.encoded.len()).sum::<usize>() > self.sender.left_bytes()
+        {
             return false;
         }
-        let raft_term = self.coordinator.raft_term();
+        let raft_term = self.backend.raft_term();
         let header = ResponseHeader { revision: *revision as u64, raft_term, ..self.header };
         let frame =
             Changes { events, previous: &[] }.response(&header, *id as u64, 0..events.len());
-        // The h2 crate panics for all who use a connection on which it has once.
-        let is_sent = panics::contained(|| self.loan.send(frame)) == Some(true);
+        // After one panic on a connection, h2 panics for every user of that connection.
+        let is_sent = panics::contained(|| self.sender.send(frame)) == Some(true);
         if is_sent {
             metrics().watches.events.inc_by(events.len() as u64);
         }
@@ -143,14 +148,14 @@ impl<C: Backend> Shortcut for Direct<C> {
 
 /// Looks up the values that keys had before events.
 #[derive(Default)]
-struct Past {
-    /// By queries so far.
+struct PreviousValues {
+    /// The number of queries so far.
     looked_up: usize,
 }
 
-impl Past {
-    /// The KeyValue before each event, where there was one. That takes the machine a query each, and a deletion may have a
-    /// hundred thousand events: others get their turn in between.
+impl PreviousValues {
+    /// Returns the KeyValue before each event, if any. Each takes a query, and one deletion may
+    /// have 100,000 events, so this yields regularly.
     async fn of(
         &mut self,
         events: &[Arc<WatchEvent>],
@@ -167,11 +172,12 @@ impl Past {
                 continue;
             }
             self.looked_up += 1;
-            if self.looked_up.is_multiple_of(PREVIOUS_AT_ONCE) {
+            if self.looked_up.is_multiple_of(LOOKUPS_PER_YIELD) {
                 tokio::task::yield_now().await;
             }
             let value = previous(event);
-            // For others who watch the key. Of what is deleted the value can be much longer than the event, which may be kept long.
+            // Cache the value for other watchers, but only if it is small: a deleted value can be
+            // much larger than its event, which may be retained for a long time.
             if value.as_ref().is_none_or(|value| value.len() <= event.bytes()) {
                 event.previous.get_or_init(|| value.clone());
             }
@@ -181,7 +187,7 @@ impl Past {
     }
 }
 
-/// What a client has left unread for so long that there is no room for more.
+/// The queued bytes if the queue is full, otherwise 0.
 fn unread_bytes(responses: &Responses<'_, '_>) -> usize {
     if responses.has_room() { 0 } else { responses.queued_bytes() }
 }
@@ -192,20 +198,20 @@ fn ticks(period: Duration) -> tokio::time::Interval {
     ticks
 }
 
-/// Up to a tenth longer, so that streams that began together are not told at once.
+/// Adds up to 10 %, so that streams that started together are not notified together.
 fn with_jitter(interval: Duration) -> Duration {
     interval + interval.mul_f64(rand::random_range(0.0..0.1))
 }
 
-/// Why a client may not have the watcher that it asks for, as etcd's clients look for it: they show another token for the
-/// first two, and ask again.
+/// The reason why the caller may not create this watcher, in the form that etcd's clients match on.
+/// For the first two they get a new token and retry.
 async fn refusal<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &pb::WatchRequest,
 ) -> Option<&'static str> {
     let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
-    // Such a revision is refused by whoever watches.
+    // The watch hub rejects a negative revision.
     if create.start_revision < 0 {
         return None;
     }
@@ -227,7 +233,7 @@ async fn refusal<C: Backend>(
     })
 }
 
-fn take(stream: &WatchStream<'_>, request: pb::WatchRequest) {
+fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest) {
     match request.request_union {
         Some(RequestUnion::CreateRequest(create)) => stream.create(&WatchRequest {
             id: create.watch_id,
@@ -242,7 +248,7 @@ fn take(stream: &WatchStream<'_>, request: pb::WatchRequest) {
         }),
         Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
         Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),
-        // etcd takes no notice of it either.
+        // etcd ignores it too.
         None => {}
     }
 }
@@ -272,23 +278,24 @@ fn send<C: Backend>(
             (revision, Response { watch_id, canceled: true, ..Response::default() })
         }
         WatchMessage::Compacted { id: watch_id, compact_revision } => {
-            // Without a revision in its header, as in etcd.
+            // The header has no revision, as in etcd.
             (0, Response { watch_id, canceled: true, compact_revision, ..Response::default() })
         }
         WatchMessage::Progress { id: watch_id, revision } => {
             (revision, Response { watch_id, ..Response::default() })
         }
         WatchMessage::Events { id, revision, events, fragment, .. } => {
-            let most_bytes = if fragment { service.most_message_bytes() } else { usize::MAX };
+            let max_bytes = if fragment { service.max_message_bytes() } else { usize::MAX };
             let changes = Changes { events: &events, previous };
             let header = service.header(revision as u64);
-            return send_events(&header, id as u64, changes, most_bytes, responses);
+            return send_events(&header, id as u64, changes, max_bytes, responses);
         }
     };
     responses.push_later(service.response(revision as u64, &response));
 }
 
-/// The events of one revision, and the values before them: none at all if nobody wants them.
+/// The events of one revision, and their previous values. `previous` is empty unless the watcher
+/// asked for them.
 #[derive(Clone, Copy)]
 struct Changes<'e> {
     events: &'e [Arc<WatchEvent>],
@@ -300,7 +307,7 @@ impl Changes<'_> {
         self.previous.get(number).and_then(Option::as_ref)
     }
 
-    /// The event without its tag and length.
+    /// The size of an event without its tag and length.
     fn content_bytes(&self, number: usize) -> usize {
         let previous = self.previous(number).map_or(0, |kv| field_bytes(EVENT_PREV_KV, kv.len()));
         self.events[number].encoded.len() + previous
@@ -319,8 +326,8 @@ impl Changes<'_> {
         }
     }
 
-    /// A WatchResponse with some of them, which says whether others follow. It is written by hand, at once and in place: this is
-    /// done for each watcher.
+    /// A WatchResponse with a range of the events, marked as a fragment if more follow. Encoded by
+    /// hand in one pass, because this runs for every watcher.
     fn response(&self, header: &ResponseHeader, watch_id: u64, numbers: Range<usize>) -> Frame {
         let fragment = u64::from(numbers.end < self.events.len());
         let events_bytes: usize = numbers.clone().map(|number| self.bytes(number)).sum();
@@ -334,12 +341,12 @@ impl Changes<'_> {
     }
 }
 
-/// In several responses if one would have `most_bytes` or more, and more than one event.
+/// Sends the events, in fragments if there are several and one response would reach `max_bytes`.
 fn send_events(
     header: &ResponseHeader,
     watch_id: u64,
     changes: Changes<'_>,
-    most_bytes: usize,
+    max_bytes: usize,
     responses: &mut Responses<'_, '_>,
 ) {
     let count = changes.events.len();
@@ -351,7 +358,7 @@ fn send_events(
         let mut bytes = overhead;
         while end < count {
             bytes += changes.bytes(end);
-            if end > begin && bytes >= most_bytes {
+            if end > begin && bytes >= max_bytes {
                 break;
             }
             end += 1;
@@ -376,10 +383,10 @@ mod tests {
         Arc::new(WatchEvent::from_row(&row_key, &row).expect("a row"))
     }
 
-    /// A deletion of 100,000 keys, and one watcher that wanted their values, stopped half of all clients for three seconds: the
-    /// values were looked up in one go, on the runtime that serves these clients.
+    /// Looking up the previous values of 100,000 deleted keys without yielding blocks all clients
+    /// of the runtime for three seconds.
     #[tokio::test]
-    async fn others_get_their_turn_while_previous_values_are_looked_up() {
+    async fn previous_value_lookups_yield() {
         const EVENTS: usize = 100;
         let (looked_up, turns) = (Cell::new(0), Cell::new(0));
         let others = async {
@@ -389,11 +396,11 @@ mod tests {
             }
         };
         let looking_up = async {
-            let mut past = Past::default();
-            // A message each, as where single keys are deleted.
+            let mut previous_values = PreviousValues::default();
+            // One message per event, as when single keys are deleted.
             for revision in 1..=EVENTS as i64 {
                 let event = [deleted(revision)];
-                let found = past.of(&event, |event| {
+                let found = previous_values.of(&event, |event| {
                     looked_up.set(looked_up.get() + 1);
                     Some(event.revision.to_string().into())
                 });
@@ -401,25 +408,28 @@ mod tests {
             }
         };
         tokio::join!(looking_up, others);
-        assert!(turns.get() >= EVENTS / PREVIOUS_AT_ONCE);
+        assert!(turns.get() >= EVENTS / LOOKUPS_PER_YIELD);
     }
 
-    /// The events of the last minutes are kept, and with those of deletions went values that nobody had counted.
+    /// Events are retained for minutes, and a cached previous value is not counted in their size.
     #[tokio::test]
-    async fn an_event_keeps_a_value_before_it_that_is_short() {
-        let (event, mut past) = ([deleted(7)], Past::default());
+    async fn event_caches_only_a_small_previous_value() {
+        let (event, mut previous_values) = ([deleted(7)], PreviousValues::default());
         let long = Bytes::from(vec![0; event[0].bytes() + 1]);
-        assert_eq!(past.of(&event, |_| Some(long.clone())).await, [Some(long.clone())]);
+        assert_eq!(previous_values.of(&event, |_| Some(long.clone())).await, [Some(long.clone())]);
         assert_eq!(event[0].previous.get(), None);
         let short = Bytes::from_static(b"short");
         for _ in 0..2 {
-            assert_eq!(past.of(&event, |_| Some(short.clone())).await, [Some(short.clone())]);
+            assert_eq!(
+                previous_values.of(&event, |_| Some(short.clone())).await,
+                [Some(short.clone())]
+            );
         }
-        assert_eq!(past.looked_up, 2);
+        assert_eq!(previous_values.looked_up, 2);
     }
 
     #[test]
-    fn responses_are_what_prost_would_write() {
+    fn response_encoding_matches_prost() {
         let events = [deleted(300), deleted(301)];
         let row = KeyValue { value: vec![7; 200].into(), ..KeyValue::default() };
         let previous = [None, Some(Bytes::from(row.encode_to_vec()))];

@@ -1,4 +1,5 @@
-//! Who asks: what clients show, what the machine is told, and what the host asks it before it does something itself.
+//! Tests of authentication: client credentials, the identity passed to the state machine, and the
+//! host's permission checks.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -14,7 +15,8 @@ use super::*;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// The machine's part: root may do anything, others may read keys that begin with their name.
+/// A fake of the state machine's auth store. Root may do anything; other users may read keys that
+/// start with their name.
 #[derive(Debug, Default)]
 pub struct FakeUsers(Mutex<State>);
 
@@ -23,9 +25,9 @@ struct State {
     is_on: bool,
     hashes: BTreeMap<String, Bytes>,
     token_key: Option<TokenKey>,
-    /// Questions about users and rights.
+    /// The number of user and permission queries.
     asked: usize,
-    /// What the machine was last told to serve, and who asked for it.
+    /// The last request served, including its identity.
     request: Bytes,
 }
 
@@ -34,7 +36,7 @@ impl FakeUsers {
         self.0.lock().unwrap()
     }
 
-    /// Turns authentication on, with users whose password is their name.
+    /// Enables authentication. Each user's password is its name.
     fn turn_on(&self, names: &[&str]) {
         let mut state = self.lock();
         state.is_on = true;
@@ -60,7 +62,7 @@ impl FakeUsers {
         self.lock().request = request.clone();
     }
 
-    /// Who has asked for what was served last.
+    /// The identity of the last request.
     fn asker(&self) -> kv::Asker {
         kv::Asker::decode(self.lock().request.clone()).unwrap()
     }
@@ -71,7 +73,7 @@ impl FakeUsers {
         let asker = kv::Asker::decode(request).unwrap();
         match kv::Request::decode(request).unwrap().kind {
             Some(Kind::AuthUser(query)) => {
-                assert!(asker.by_host, "it is nobody's business but the host's");
+                assert!(asker.by_host, "only the host may query users");
                 let hash = state.hashes.get(&query.name);
                 let user = kv::AuthUser {
                     enabled: state.is_on,
@@ -83,13 +85,13 @@ impl FakeUsers {
                 };
                 Ok(user.encode_to_vec().into())
             }
-            Some(Kind::AuthCheck(check)) => judge(asker, check.right.unwrap()),
+            Some(Kind::AuthCheck(check)) => check_permission(asker, check.right.unwrap()),
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn judge(asker: kv::Asker, right: Right) -> Result<Bytes, RequestError> {
+fn check_permission(asker: kv::Asker, right: Right) -> Result<Bytes, RequestError> {
     let refuse = |code, message: &str| {
         Err(RequestError::Rejected(Rejection { code, message: message.to_owned() }))
     };
@@ -122,12 +124,12 @@ fn by(user: &str) -> kv::Asker {
 }
 
 #[tokio::test]
-async fn the_machine_is_told_who_asks() {
+async fn requests_carry_the_callers_identity() {
     let running = start();
     let (address, users) = (running.address, &running.fake.users);
     users.turn_on(&["alice"]);
     assert_eq!(call(address, PUT, &put("k", 1)).await.grpc(), (0, ""));
-    assert_eq!(users.asker(), kv::Asker::default(), "who shows nothing is nobody");
+    assert_eq!(users.asker(), kv::Asker::default(), "no credentials, no identity");
 
     let token = token(address, "alice").await;
     let bearer = format!("Bearer {token}");
@@ -165,14 +167,14 @@ async fn the_machine_is_told_who_asks() {
         let reply = call_with(address, PUT, &put("k", 1), &[("token", wrong)]).await;
         assert_eq!(reply.grpc(), (16, "etcdserver: invalid auth token"), "{wrong}");
     }
-    // What was wrong with the request is said first, as in etcd.
+    // As in etcd, an invalid request is reported before an invalid token.
     let reply = call_with(address, PUT, &put("", 1), &[("token", "wrong")]).await;
     assert_eq!(reply.grpc(), (3, "etcdserver: key is not provided"));
     running.server.stop(Duration::ZERO);
 }
 
 #[tokio::test]
-async fn nobody_is_asked_who_it_is_while_authentication_is_off() {
+async fn callers_are_not_checked_while_authentication_is_off() {
     let running = start();
     let (address, users) = (running.address, &running.fake.users);
     let plain = call(address, PUT, &put("k", 1)).await;
@@ -185,7 +187,7 @@ async fn nobody_is_asked_who_it_is_while_authentication_is_off() {
         assert_eq!(call(address, path, &Bytes::from(message)).await.grpc(), (0, ""), "{path}");
     }
     assert_eq!(users.lock().asked, 0);
-    // As in etcd, nobody looks at a token then.
+    // As in etcd, tokens are ignored while authentication is off.
     let reply = call_with(address, PUT, &put("k", 1), &[("token", "strange")]).await;
     assert_eq!((reply.grpc(), users.asker()), ((0, ""), kv::Asker::default()));
     let off = (9, "etcdserver: authentication is not enabled");
@@ -194,7 +196,7 @@ async fn nobody_is_asked_who_it_is_while_authentication_is_off() {
 }
 
 #[tokio::test]
-async fn a_token_is_given_for_a_password_only() {
+async fn token_requires_the_correct_password() {
     let running = start();
     let (address, users) = (running.address, &running.fake.users);
     users.turn_on(&["alice"]);
@@ -216,9 +218,9 @@ async fn a_token_is_given_for_a_password_only() {
     running.server.stop(Duration::ZERO);
 }
 
-/// etcd had passwords in its log until 3.5, and in backups of it for longer.
+/// etcd wrote passwords to its log until 3.5.
 #[tokio::test]
-async fn only_hashes_of_passwords_go_into_the_log() {
+async fn log_contains_only_password_hashes() {
     let running = start();
     let users = &running.fake.users;
     let proposed = || {
@@ -257,14 +259,14 @@ async fn only_hashes_of_passwords_go_into_the_log() {
     running.server.stop(Duration::ZERO);
 }
 
-/// Each call that the host serves itself, with what a user may have done who is not root.
+/// Covers each call that the host serves itself, and whether a non-root user may make it.
 #[tokio::test]
-async fn the_machine_is_asked_what_the_host_may_do_for_a_user() {
+async fn host_served_calls_check_permissions() {
     let running = start();
     let address = running.address;
     running.fake.users.turn_on(&["alice", "root"]);
     let (alice, root) = (token(address, "alice").await, token(address, "root").await);
-    let nobody = (3, "etcdserver: user name is empty");
+    let unauthenticated = (3, "etcdserver: user name is empty");
     let denied = (7, "etcdserver: permission denied");
     let urls = vec!["http://a:1".to_owned()];
     let add = pb::MemberAddRequest { peer_ur_ls: urls, is_learner: false }.encode_to_vec();
@@ -300,20 +302,20 @@ async fn the_machine_is_asked_what_the_host_may_do_for_a_user() {
             body.put_slice(&message);
             exchange(&connect(address).await, request, &[body.freeze()]).await.unwrap()
         };
-        assert_eq!(by("").await.grpc(), nobody, "{path}");
-        let told = by(&alice).await;
-        assert_eq!(told.grpc() == denied, !is_for_all, "{path}: {told:?}");
-        let told = by(&root).await;
-        assert!(told.grpc() != denied && told.grpc() != nobody, "{path}: {told:?}");
+        assert_eq!(by("").await.grpc(), unauthenticated, "{path}");
+        let reply = by(&alice).await;
+        assert_eq!(reply.grpc() == denied, !is_for_all, "{path}: {reply:?}");
+        let reply = by(&root).await;
+        assert!(reply.grpc() != denied && reply.grpc() != unauthenticated, "{path}: {reply:?}");
     }
-    // Nobody has to log in for these.
+    // These need no authentication.
     for path in ["/grpc.health.v1.Health/Check", "/etcdserverpb.Auth/AuthStatus"] {
         assert_eq!(call(address, path, &Bytes::new()).await.grpc(), (0, ""), "{path}");
     }
     running.server.stop(Duration::ZERO);
 }
 
-/// What comes back for watchers of these keys, in the order in which they were asked for.
+/// Creates a watcher for each key and returns the responses in order.
 async fn watch(address: SocketAddr, token: &str, keys: &[&str]) -> Vec<pb::WatchResponse> {
     use pb::watch_request::RequestUnion;
     let mut request = grpc_request("/etcdserverpb.Watch/Watch");
@@ -340,7 +342,7 @@ async fn watch(address: SocketAddr, token: &str, keys: &[&str]) -> Vec<pb::Watch
 }
 
 #[tokio::test]
-async fn a_watcher_of_forbidden_keys_is_refused_in_its_turn() {
+async fn forbidden_watcher_is_rejected_in_order() {
     let running = start();
     let address = running.address;
     running.fake.users.turn_on(&["alice"]);
@@ -351,8 +353,8 @@ async fn a_watcher_of_forbidden_keys_is_refused_in_its_turn() {
         responses.into_iter().map(|it| it.cancel_reason).collect()
     };
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-    let told = reasons(&alice, &["alice/a", "bob/a", "alice/b"]).await;
-    assert_eq!(told, ["", denied, ""]);
+    let reply = reasons(&alice, &["alice/a", "bob/a", "alice/b"]).await;
+    assert_eq!(reply, ["", denied, ""]);
     let empty = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
     assert_eq!(reasons("", &["alice/a"]).await, [empty]);
     let invalid = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
@@ -360,9 +362,9 @@ async fn a_watcher_of_forbidden_keys_is_refused_in_its_turn() {
     running.server.stop(Duration::ZERO);
 }
 
-/// What the host does for itself does not depend on who happens to be its client.
+/// The host's internal requests do not carry the client's identity.
 #[tokio::test]
-async fn the_hosts_own_requests_are_marked() {
+async fn internal_requests_are_flagged() {
     let running = start();
     let (address, users) = (running.address, &running.fake.users);
     users.turn_on(&["alice"]);

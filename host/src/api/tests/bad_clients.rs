@@ -1,4 +1,4 @@
-//! Clients that mean no good, or are broken: the server lives on, and so does everybody else's connection.
+//! Tests that malicious or broken clients affect neither the server nor other connections.
 
 use instar_config::limits;
 use rand::rngs::StdRng;
@@ -6,12 +6,12 @@ use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::api::net::connection::HTTP2_PREFACE;
+use crate::api::connection::HTTP2_PREFACE;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// The server still serves, on every one of its threads.
+/// Checks that every server thread still serves.
 async fn assert_alive(address: SocketAddr) {
     for _ in 0..2 {
         assert_eq!(call(address, PUT, &put("alive", 1)).await.grpc(), (0, ""));
@@ -24,8 +24,8 @@ fn resident_kib() -> usize {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Writes bytes, ends its side, and reads what comes until the server closes.
-async fn throw(address: SocketAddr, bytes: &[u8]) {
+/// Writes bytes, half-closes, and reads until the server closes the connection.
+async fn send_raw(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     // The server may close before it has read everything.
     let _ = stream.write_all(bytes).await;
@@ -37,7 +37,7 @@ async fn throw(address: SocketAddr, bytes: &[u8]) {
 }
 
 #[tokio::test]
-async fn garbage_ends_its_connection_only() {
+async fn garbage_closes_only_its_connection() {
     let running = start();
     let seed: u64 = rand::random();
     println!("seed {seed}");
@@ -51,25 +51,25 @@ async fn garbage_ends_its_connection_only() {
             _ => [HTTP2_PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat(),
         };
         whole.extend_from_slice(&bytes);
-        throw(running.address, &whole).await;
+        send_raw(running.address, &whole).await;
     }
     for bytes in
         [&b"PRI * HTTP/2.0\r\n\r\nXX"[..], b"P", b"GET", b"GET / HTTP/1.1\r\n", &[b'A'; 100_000]]
     {
-        throw(running.address, bytes).await;
+        send_raw(running.address, bytes).await;
     }
     assert_alive(running.address).await;
     running.server.stop(Duration::ZERO);
 }
 
-/// A frame of HTTP/2, by hand.
+/// Encodes an HTTP/2 frame.
 fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
 #[tokio::test]
-async fn mutated_calls_are_survived() {
+async fn server_survives_mutated_calls() {
     let running = start();
     let seed: u64 = rand::random();
     println!("seed {seed}");
@@ -93,14 +93,14 @@ async fn mutated_calls_are_survived() {
             mutated[at] = random.random();
         }
         mutated.truncate(random.random_range(HTTP2_PREFACE.len()..=mutated.len()));
-        throw(running.address, &mutated).await;
+        send_raw(running.address, &mutated).await;
     }
     assert_alive(running.address).await;
     running.server.stop(Duration::ZERO);
 }
 
 #[tokio::test]
-async fn random_messages_are_answered() {
+async fn random_messages_get_a_status() {
     let running = start();
     let seed: u64 = rand::random();
     println!("seed {seed}");
@@ -124,7 +124,7 @@ async fn random_messages_are_answered() {
         let path = paths[random.random_range(0..paths.len())];
         let body = [body.freeze()];
         let call = exchange(&sender, grpc_request(path), &body);
-        // A compaction that happens to be physical waits.
+        // A compaction that happens to be physical blocks.
         let call = tokio::time::timeout(Duration::from_millis(500), call).await;
         if let Ok(reply) = call {
             reply.unwrap().grpc();
@@ -135,7 +135,7 @@ async fn random_messages_are_answered() {
 }
 
 #[tokio::test]
-async fn headers_beyond_the_limit_are_refused() {
+async fn oversized_headers_are_rejected() {
     let running = start();
     let sender = connect(running.address).await;
     let mut request = grpc_request(RANGE);
@@ -147,10 +147,10 @@ async fn headers_beyond_the_limit_are_refused() {
     running.server.stop(Duration::ZERO);
 }
 
-/// Connections that never say anything, connections that stop in the middle of their first bytes, and gRPC
-/// connections without calls.
+/// Opens silent connections, connections that stop within the preface, and gRPC connections without
+/// calls.
 #[tokio::test]
-async fn idle_connections_cost_little() {
+async fn idle_connections_use_little_memory() {
     let running = start();
     let before = resident_kib();
     const EACH: usize = 300;
@@ -164,7 +164,7 @@ async fn idle_connections_cost_little() {
         grpc.push(connect(running.address).await);
     }
     assert_alive(running.address).await;
-    // The clients' ends are counted with them.
+    // The figure includes the client side.
     let each_kib = resident_kib().saturating_sub(before) / (3 * EACH);
     assert!(each_kib < 100, "an idle connection costs {each_kib} KiB");
     for sender in &grpc {
@@ -176,13 +176,13 @@ async fn idle_connections_cost_little() {
     running.server.stop(Duration::ZERO);
 }
 
-/// A client asks for answers of a megabyte again and again, and reads none of them.
+/// The client requests many 1 MiB responses and reads none.
 #[tokio::test]
-async fn a_client_that_does_not_read_is_not_served_further() {
+async fn client_that_does_not_read_gets_backpressure() {
     let running = start();
-    const ANSWER_BYTES: i64 = 1 << 20;
+    const RESPONSE_BYTES: i64 = 1 << 20;
     let sender = connect(running.address).await;
-    let request = pb::RangeRequest { limit: ANSWER_BYTES, ..range(KEY_THAT_IS_LARGE) };
+    let request = pb::RangeRequest { limit: RESPONSE_BYTES, ..range(KEY_THAT_IS_LARGE) };
     let mut responses = Vec::new();
     for _ in 0..200 {
         let mut sender = sender.clone().ready().await.unwrap();
@@ -190,28 +190,31 @@ async fn a_client_that_does_not_read_is_not_served_further() {
         stream.send_data(frame(&request), true).unwrap();
         responses.push(response);
     }
-    let made = || running.fake.large_answers.load(Ordering::SeqCst);
+    let made = || running.fake.large_responses.load(Ordering::SeqCst);
     until("the first calls are answered", || made() > 0).await;
     assert_alive(running.address).await;
-    // Calls that were begun together may all have been let in before the first of them was answered.
-    let most = limits::UNREAD_ANSWERS_BYTES as u64 / ANSWER_BYTES as u64 + 2;
-    assert!(made() <= most, "{} answers wait for a client that does not read", made());
-    // When it reads, it gets everything, and still there are never many that wait.
+    // Calls that started together may all be admitted before the first one responds.
+    let most = limits::UNREAD_ANSWERS_BYTES as u64 / RESPONSE_BYTES as u64 + 2;
+    assert!(made() <= most, "{} responses are buffered for a client that does not read", made());
+    // Once the client reads, it gets every response.
     let readers: Vec<_> = responses
         .into_iter()
         .map(|response| tokio::spawn(async { collect(response.await.unwrap()).await.unwrap() }))
         .collect();
     for reader in readers {
         let reply = reader.await.unwrap();
-        assert_eq!(reply.message::<pb::RangeResponse>().kvs[0].value.len(), ANSWER_BYTES as usize);
+        assert_eq!(
+            reply.message::<pb::RangeResponse>().kvs[0].value.len(),
+            RESPONSE_BYTES as usize
+        );
     }
     assert_eq!(made(), 200);
     running.server.stop(Duration::ZERO);
 }
 
-/// Messages that are announced and never sent take no memory, and keep nobody from being served.
+/// Messages that are announced but never sent use no memory and block no other call.
 #[tokio::test]
-async fn promises_of_large_messages_cost_nothing() {
+async fn announced_messages_allocate_nothing() {
     let running = start();
     let before = resident_kib();
     let sender = connect(running.address).await;
@@ -228,13 +231,13 @@ async fn promises_of_large_messages_cost_nothing() {
         (0, "")
     );
     let grown_kib = resident_kib().saturating_sub(before);
-    assert!(grown_kib < 64 << 10, "1,000 promises of 2 MiB took {grown_kib} KiB");
+    assert!(grown_kib < 64 << 10, "1,000 announced 2 MiB messages took {grown_kib} KiB");
     running.server.stop(Duration::ZERO);
 }
 
-/// Opens calls and gives them up at once, as fast as it can.
+/// Opens and resets streams as fast as possible.
 #[tokio::test]
-async fn rapid_resets_are_survived() {
+async fn server_survives_rapid_resets() {
     let running = start();
     let sender = connect(running.address).await;
     for _ in 0..20_000 {

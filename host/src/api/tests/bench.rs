@@ -1,17 +1,17 @@
-//! What a call costs the server when answering takes nothing. Run by hand:
-//! `cargo test --release -p host cost_of_a_call -- --ignored --nocapture`.
+//! Measures the API's CPU time per call with a no-op backend. Run it manually: `cargo test
+//! --release -p host cpu_time_per_call -- --ignored --nocapture`.
 
 use std::time::Instant;
 
 use super::*;
 
-/// Answers everything at once, without looking at it.
-struct Nothing {
+/// Responds immediately without decoding the request.
+struct NoopBackend {
     body: Bytes,
     watches: FakeHub,
 }
 
-impl Backend for Nothing {
+impl Backend for NoopBackend {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
         // Field 3 of the inner message is a range.
         let is_range = request.get(2..5).is_some_and(|bytes| bytes.contains(&0x1a));
@@ -110,7 +110,7 @@ impl Backend for Nothing {
     }
 }
 
-/// Processor time of the server's threads so far, in microseconds. They are known by their names.
+/// The CPU time of the server's threads so far, in microseconds. Threads are identified by name.
 fn server_cpu_us() -> u64 {
     let mut us = 0;
     for task in std::fs::read_dir("/proc/self/task").unwrap().flatten() {
@@ -127,14 +127,14 @@ fn server_cpu_us() -> u64 {
 }
 
 const CONNECTIONS: usize = 100;
-const CALLS_AT_ONCE: usize = 10;
+const CALLS_IN_FLIGHT: usize = 10;
 const CALLS: u64 = 200_000;
 
 async fn load(address: SocketAddr, path: &'static str, message: Bytes, calls: Arc<AtomicU64>) {
     let mut tasks = Vec::new();
     for _ in 0..CONNECTIONS {
         let sender = connect(address).await;
-        for _ in 0..CALLS_AT_ONCE {
+        for _ in 0..CALLS_IN_FLIGHT {
             let (sender, message, calls) = (sender.clone(), message.clone(), calls.clone());
             tasks.push(tokio::spawn(async move {
                 while calls.fetch_add(1, Ordering::Relaxed) < CALLS {
@@ -151,8 +151,8 @@ async fn load(address: SocketAddr, path: &'static str, message: Bytes, calls: Ar
 }
 
 #[test]
-#[ignore = "a measurement"]
-fn cost_of_a_call() {
+#[ignore = "benchmark"]
+fn cpu_time_per_call() {
     let kv = proto::mvccpb::KeyValue {
         key: "key".into(),
         value: vec![7; 256].into(),
@@ -162,10 +162,10 @@ fn cost_of_a_call() {
     let body = Bytes::from(response.encode_to_vec());
     let url = Url::parse("http://127.0.0.1:0").unwrap();
     let listeners = Listeners::bind(&[url], "listen-client-urls").unwrap();
-    let coordinators = (0..2)
-        .map(|_| Arc::new(Nothing { body: body.clone(), watches: FakeHub::default() }))
+    let backends = (0..2)
+        .map(|_| Arc::new(NoopBackend { body: body.clone(), watches: FakeHub::default() }))
         .collect();
-    let server = serve(listeners, coordinators, SETTINGS).unwrap();
+    let server = serve(listeners, backends, SETTINGS).unwrap();
     server.open();
     let address = server.addresses()[0];
     for (name, path, message) in [
@@ -179,7 +179,7 @@ fn cost_of_a_call() {
             runtime.block_on(load(address, path, message.clone(), Arc::default()));
             let us = (server_cpu_us() - before) as f64 / CALLS as f64;
             let rate = CALLS as f64 / begun.elapsed().as_secs_f64();
-            println!("{name}: {us:.1} us of the server's processor time a call, {rate:.0} calls/s");
+            println!("{name}: {us:.1} us of server CPU time per call, {rate:.0} calls/s");
         }
     }
     server.stop(Duration::ZERO);

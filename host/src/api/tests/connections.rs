@@ -1,15 +1,16 @@
-//! What a connection is granted, and when it ends.
+//! Tests of connection limits and lifetime.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::api::net::connection::HTTP2_PREFACE;
+use crate::api::connection::HTTP2_PREFACE;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// A client may be gone without a word, as when its cable is pulled. It is asked for signs of life, and who has one stays.
+/// A client can vanish without closing its connection. The server pings, and keeps only clients
+/// that respond.
 #[tokio::test]
-async fn a_client_that_answers_no_pings_is_dropped() {
+async fn client_that_ignores_pings_is_disconnected() {
     let grpc = GrpcConfig {
         keepalive_interval: Duration::from_millis(50),
         keepalive_timeout: Duration::from_secs(1),
@@ -22,14 +23,14 @@ async fn a_client_that_answers_no_pings_is_dropped() {
     silent.write_all(&[HTTP2_PREFACE, settings].concat()).await.unwrap();
     let mut read = Vec::new();
     let end = tokio::time::timeout(Duration::from_secs(20), silent.read_to_end(&mut read)).await;
-    end.expect("it is kept").unwrap();
+    end.expect("the silent client is disconnected").unwrap();
     let reply = exchange(&alive, grpc_request(PUT), &[frame(&put("k", 1))]).await.unwrap();
     assert_eq!(reply.grpc(), (0, ""));
     running.server.stop(Duration::ZERO);
 }
 
 #[tokio::test]
-async fn no_more_calls_are_open_than_the_flag_allows() {
+async fn max_concurrent_streams_is_enforced() {
     let grpc = GrpcConfig { max_concurrent_streams: 2, ..SETTINGS.grpc };
     let running = start_with(Settings { grpc, ..SETTINGS });
     let sender = connect(running.address).await;
@@ -39,7 +40,7 @@ async fn no_more_calls_are_open_than_the_flag_allows() {
             exchange(&sender, grpc_request(PUT), &[frame(&put(key, 1))]).await.unwrap()
         })
     };
-    // The server's settings come before its first answer.
+    // The server's SETTINGS arrive before its first response.
     assert_eq!(call("first").await.unwrap().grpc(), (0, ""));
     assert_eq!(sender.current_max_send_streams(), 2);
     let waiting = [call(KEY_THAT_WAITS), call(KEY_THAT_WAITS)];
@@ -54,7 +55,8 @@ async fn no_more_calls_are_open_than_the_flag_allows() {
     running.server.stop(Duration::ZERO);
 }
 
-/// A member that starts may have nothing yet of what its cluster has. It tells how it is, and its clients go to others.
+/// A starting member may have no data yet. It serves its HTTP endpoints while gRPC clients use
+/// other members.
 #[tokio::test]
 async fn calls_wait_until_the_server_is_open() {
     let running = start_closed(SETTINGS);
@@ -67,7 +69,7 @@ async fn calls_wait_until_the_server_is_open() {
     let mut settings = [0; 9];
     let early = client.read_exact(&mut settings);
     let early = tokio::time::timeout(Duration::from_millis(200), early).await;
-    assert!(early.is_err(), "a client takes it for connected");
+    assert!(early.is_err(), "SETTINGS arrived before the server was open");
     assert!(!call.is_finished());
     running.server.open();
     assert_eq!(call.await.unwrap().grpc(), (0, ""));

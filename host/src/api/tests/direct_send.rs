@@ -1,4 +1,4 @@
-//! Streams that are lent.
+//! Tests of `DirectSender`.
 
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
@@ -6,8 +6,8 @@ use instar_config::limits;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::api::grpc::backpressure::Unread;
-use crate::api::grpc::call::{Gone, Responder};
+use crate::api::grpc::backpressure::SendBacklog;
+use crate::api::grpc::call::{Disconnected, Responder};
 use crate::api::grpc::streaming::Responses;
 use crate::api::grpc::wire::Frame;
 
@@ -40,18 +40,18 @@ fn numbered(number: usize) -> Frame {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_is_sent_one_loan_too_much_and_misses_nothing() {
+async fn direct_sends_exceed_the_window_by_a_bounded_amount() {
     let (client, response) = call().await;
-    let (unread, calls) = (Unread::new(), Calls::new(Arc::default(), 1, false));
-    let mut responder = Responder::new(response, &unread, calls.begin(0, "/Lend"));
+    let (backlog, calls) = (SendBacklog::new(), Calls::new(Arc::default(), 1, false));
+    let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Lend"));
     let mut responses = Responses::new(&mut responder);
     let mut sent = 0;
     loop {
         responses.push_later(numbered(sent));
         sent += 1;
-        let Some(mut loan) = responses.lend() else { break };
-        assert!(responses.lend().is_none(), "a loan is renewed without a look at the window");
-        while loan.send(numbered(sent)) {
+        let Some(mut sender) = responses.direct_sender() else { break };
+        assert!(responses.direct_sender().is_none(), "a new sender requires a window check");
+        while sender.send(numbered(sent)) {
             sent += 1;
             assert!(sent * numbered(0).bytes() <= WINDOW_BYTES + limits::LOAN_BYTES);
         }
@@ -61,23 +61,23 @@ async fn a_client_that_does_not_read_is_sent_one_loan_too_much_and_misses_nothin
 
     let reading = tokio::spawn(collect(client.await.unwrap()));
     responses.flush().await.unwrap();
-    let mut loan = responses.lend().expect("all is sent");
+    let mut sender = responses.direct_sender().expect("all is sent");
     responder.finish(Ok(()));
-    assert!(!loan.send(numbered(sent)), "the call is over");
+    assert!(!sender.send(numbered(sent)), "the call has ended");
     let reply = reading.await.unwrap().unwrap();
     assert_eq!(reply.grpc(), (0, ""));
     assert_eq!(unframe::<pb::PutRequest>(&reply.body), Vec::from_iter((0..sent).map(message)));
 }
 
 #[tokio::test]
-async fn the_lender_hears_that_the_client_is_gone() {
+async fn disconnect_is_detected_while_the_stream_is_shared() {
     let (client, response) = call().await;
-    let (unread, calls) = (Unread::new(), Calls::new(Arc::default(), 1, false));
-    let mut responder = Responder::new(response, &unread, calls.begin(0, "/Lend"));
+    let (backlog, calls) = (SendBacklog::new(), Calls::new(Arc::default(), 1, false));
+    let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Lend"));
     let mut responses = Responses::new(&mut responder);
     responses.push_later(numbered(0));
-    let mut loan = responses.lend().expect("there is room");
+    let mut sender = responses.direct_sender().expect("there is room");
     drop(client.await.unwrap());
-    assert_eq!(responses.drive().await, Err(Gone));
-    assert!(!loan.send(numbered(1)));
+    assert_eq!(responses.drive().await, Err(Disconnected));
+    assert!(!sender.send(numbered(1)));
 }

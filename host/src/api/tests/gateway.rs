@@ -1,4 +1,4 @@
-//! The gateway over real sockets: plain requests, streams that fail, websockets.
+//! Tests of the gateway over real sockets: unary requests, errors and WebSockets.
 
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,32 +27,32 @@ const HEADER: &str = r#"{"cluster_id":"193","member_id":"161","revision":"1","ra
 async fn requests_reach_the_services() {
     let running = start();
     let json = r#"{"key":"Zm9v","value":"YmFy"}"#;
-    let told = post(running.address, "/v3/kv/put", json).await;
-    assert_eq!(told, ("200".to_owned(), format!("{{\"header\":{HEADER}}}")));
+    let received = post(running.address, "/v3/kv/put", json).await;
+    assert_eq!(received, ("200".to_owned(), format!("{{\"header\":{HEADER}}}")));
     let (status, body) = post(running.address, "/v3beta/kv/range", r#"{"key":"Zm9v"}"#).await;
     let kvs = r#"[{"key":"Zm9v","value":"dmFsdWU="}]"#;
     assert_eq!(body, format!("{{\"header\":{HEADER},\"kvs\":{kvs},\"count\":\"1\"}}"));
     assert_eq!(status, "200");
-    for (path, body, status, told) in [
+    for (path, body, status, received) in [
         ("/v3/kv/range", "", "400", r#"{"code":3,"message":"etcdserver: key is not provided"}"#),
         ("/v3/kv/range", "{\"key\":", "400", r#"{"code":3,"message":"unexpected EOF"}"#),
         ("/v3/nothing", "{}", "404", r#"{"code":5,"message":"Not Found"}"#),
     ] {
-        let answer = post(running.address, path, body).await;
-        assert_eq!(answer, (status.to_owned(), told.to_owned()), "{path} {body}");
+        let response = post(running.address, path, body).await;
+        assert_eq!(response, (status.to_owned(), received.to_owned()), "{path} {body}");
     }
     running.fake.has_no_leader.store(true, Ordering::SeqCst);
-    let told = post(running.address, "/v3/kv/put", json).await;
+    let received = post(running.address, "/v3/kv/put", json).await;
     let body = r#"{"code":14,"message":"etcdserver: no leader"}"#;
-    assert_eq!(told, ("503".to_owned(), body.to_owned()));
+    assert_eq!(received, ("503".to_owned(), body.to_owned()));
     running.server.stop(Duration::ZERO);
 }
 
 #[tokio::test]
-async fn a_call_ends_when_its_client_goes_away() {
+async fn disconnect_cancels_the_call() {
     let running = start();
     let mut stream = TcpStream::connect(running.address).await.unwrap();
-    // The key of which the answer waits.
+    // `KEY_THAT_WAITS` in base64.
     let body = r#"{"key":"d2FpdA=="}"#;
     let request = format!(
         "POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}",
@@ -66,7 +66,7 @@ async fn a_call_ends_when_its_client_goes_away() {
 }
 
 #[tokio::test]
-async fn websockets_carry_requests_and_answers() {
+async fn websocket_carries_requests_and_responses() {
     let running = start();
     let stream = TcpStream::connect(running.address).await.unwrap();
     let url = format!("ws://{}/v3/kv/range", running.address);
@@ -75,9 +75,9 @@ async fn websockets_carry_requests_and_answers() {
     let (mut socket, response) = tokio_tungstenite::client_async(request, stream).await.unwrap();
     assert_eq!(response.headers()["sec-websocket-protocol"], "Bearer");
     socket.send(WebsocketMessage::text(r#"{"key":"Zm9v"}"#)).await.unwrap();
-    let told = socket.next().await.unwrap().unwrap().into_text().unwrap();
-    assert!(told.contains(r#""kvs":[{"key":"Zm9v","value":"dmFsdWU="}]"#), "{told}");
-    // A unary call has one answer, and then it is over.
+    let received = socket.next().await.unwrap().unwrap().into_text().unwrap();
+    assert!(received.contains(r#""kvs":[{"key":"Zm9v","value":"dmFsdWU="}]"#), "{received}");
+    // A unary call ends after one response.
     assert!(!matches!(socket.next().await, Some(Ok(WebsocketMessage::Text(_)))));
     running.server.stop(Duration::ZERO);
 }

@@ -1,4 +1,4 @@
-//! gRPC as its clients see it: statuses, headers, limits and deadlines.
+//! Tests of gRPC as clients see it: statuses, headers, limits and deadlines.
 
 use http::HeaderValue;
 use proto::instar::v1::{CallModuleRequest, ListRequest, PutRequest};
@@ -10,7 +10,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 #[tokio::test]
-async fn the_kv_service_answers() {
+async fn kv_service_responds() {
     let running = start();
     let response: pb::PutResponse = call(running.address, PUT, &put("k", 10)).await.message();
     let header =
@@ -30,7 +30,7 @@ async fn the_kv_service_answers() {
 }
 
 #[tokio::test]
-async fn a_physical_compaction_waits() {
+async fn physical_compaction_waits() {
     let running = start();
     let logical = pb::CompactionRequest { revision: 1, physical: false };
     let path = "/etcdserverpb.KV/Compact";
@@ -47,7 +47,7 @@ async fn a_physical_compaction_waits() {
 }
 
 #[tokio::test]
-async fn hashes_status_and_members_are_told() {
+async fn hashes_status_and_members_are_reported() {
     let running = start();
     let reply = call(
         running.address,
@@ -100,18 +100,18 @@ async fn hashes_status_and_members_are_told() {
 }
 
 #[tokio::test]
-async fn what_the_quota_has_no_room_for_is_refused() {
+async fn requests_over_the_quota_are_rejected() {
     let running = start();
     let path = "/etcdserverpb.KV/Put";
     let size = |bytes: u64| running.fake.db_size_bytes.store(bytes, Ordering::SeqCst);
-    // A key and a value of one byte each cost 258: with them the quota must not be reached.
+    // A one-byte key with a one-byte value costs 258, which must stay below the quota.
     size((2 << 30) - 259);
     assert_eq!(call(running.address, path, &put("k", 1)).await.grpc(), (0, ""));
     let full = (8, "etcdserver: mvcc: database space exceeded");
     assert_eq!(call(running.address, path, &put("k", 2)).await.grpc(), full);
     assert_eq!(running.fake.raised.load(Ordering::SeqCst), 1);
     size(3 << 30);
-    // etcd looks at the quota before it looks at the request.
+    // etcd checks the quota before it validates the request.
     assert_eq!(call(running.address, path, &put("", 1)).await.grpc(), full);
     let txn = |request| pb::TxnRequest {
         failure: vec![pb::RequestOp { request: Some(request) }],
@@ -128,24 +128,25 @@ async fn what_the_quota_has_no_room_for_is_refused() {
 
     let raised = || running.fake.raised.swap(0, Ordering::SeqCst);
     raised();
-    // What the server does for a client, a client of its own does, whose errors have no code.
+    // Elections use the local client, whose errors have no status code.
     let candidate = CampaignRequest { name: "seat".into(), lease: 1, ..Default::default() };
     let reply = call(running.address, "/v3electionpb.Election/Campaign", &candidate).await;
     assert_eq!((reply.grpc(), raised()), ((2, full.1), 1));
-    // A procedure may make room. Under the alarm it writes nothing else.
+    // A procedure still runs, because it may free space.
     let procedure = CallModuleRequest::default();
     let reply = call(running.address, "/instar.v1.Module/Call", &procedure).await;
     assert_eq!((reply.grpc().0, raised()), (14, 1));
-    // A component is no reason to refuse others' writes.
+    // An oversized component raises no alarm.
     let component = PutRequest { data: "component".into() };
     let reply = call(running.address, "/instar.v1.Machine/Put", &component).await;
     assert_eq!((reply.grpc().0, raised()), (8, 0), "{reply:?}");
     running.server.stop(Duration::ZERO);
 }
 
-/// Where anybody may connect, nobody replaces the machine unless the operator allows it; who only looks is answered.
+/// On public addresses, replacing the state machine needs the operator's permission. Listing does
+/// not.
 #[tokio::test]
-async fn machines_and_modules_are_replaced_where_that_is_allowed() {
+async fn replacing_components_requires_machine_upgrades() {
     let running = start_with(Settings { machine_upgrades: false, ..SETTINGS });
     for path in [
         "/instar.v1.Machine/Put",
@@ -173,9 +174,9 @@ async fn machines_and_modules_are_replaced_where_that_is_allowed() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_sent_with_its_sum() {
+async fn snapshot_ends_with_its_checksum() {
     let running = start();
-    // A learner has one, too.
+    // Learners serve snapshots too.
     running.fake.is_learner.store(true, Ordering::SeqCst);
     let path = "/etcdserverpb.Maintenance/Snapshot";
     let reply = call(running.address, path, &pb::SnapshotRequest {}).await;
@@ -198,7 +199,7 @@ async fn a_snapshot_is_sent_with_its_sum() {
 }
 
 #[tokio::test]
-async fn there_is_nothing_to_downgrade() {
+async fn every_downgrade_target_is_invalid() {
     let running = start();
     let path = "/etcdserverpb.Maintenance/Downgrade";
     let downgrade =
@@ -220,7 +221,7 @@ async fn there_is_nothing_to_downgrade() {
 }
 
 #[tokio::test]
-async fn a_range_is_streamed() {
+async fn range_is_streamed() {
     let running = start();
     let reply = call(running.address, "/etcdserverpb.KV/RangeStream", &range("k")).await;
     assert_eq!(reply.grpc(), (0, ""));
@@ -241,7 +242,7 @@ async fn a_range_is_streamed() {
 }
 
 #[tokio::test]
-async fn refusals_are_those_of_etcd() {
+async fn errors_match_etcd() {
     let running = start();
     let reply = call(running.address, PUT, &put("", 1)).await;
     assert_eq!(reply.grpc(), (3, "etcdserver: key is not provided"));
@@ -254,8 +255,8 @@ async fn refusals_are_those_of_etcd() {
     );
     let local = pb::RangeRequest { serializable: true, ..range("k") };
     assert_eq!(call(running.address, RANGE, &local).await.grpc(), (0, ""));
-    let wants_leader = [("hasleader", "true")];
-    let reply = call_with(running.address, RANGE, &local, &wants_leader).await;
+    let requires_leader = [("hasleader", "true")];
+    let reply = call_with(running.address, RANGE, &local, &requires_leader).await;
     assert_eq!(reply.grpc(), (14, "etcdserver: no leader"));
     let reply = call_with(running.address, RANGE, &local, &[("hasleader", "no")]).await;
     assert_eq!(reply.grpc(), (0, ""));
@@ -268,7 +269,7 @@ async fn refusals_are_those_of_etcd() {
     running.server.stop(Duration::ZERO);
 }
 
-/// Streams that go on until somebody ends them, each with its first message.
+/// The streams that run until they are cancelled, each with its first message.
 fn endless_streams() -> [(&'static str, Bytes); 3] {
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     let create = pb::watch_request::RequestUnion::CreateRequest(create);
@@ -279,7 +280,7 @@ fn endless_streams() -> [(&'static str, Bytes); 3] {
     ]
 }
 
-/// Opens a stream, and returns once it is served: its headers come with the first answer.
+/// Opens a stream and waits for its headers, which arrive with the first response.
 async fn open_stream(
     address: SocketAddr,
     mut request: Request<()>,
@@ -292,33 +293,34 @@ async fn open_stream(
     (stream, response.await.unwrap())
 }
 
-/// etcd's grace: three looks, an election's time apart. An election that goes well ends no stream.
+/// etcd's grace period is three checks, one election timeout apart, so a normal election ends no
+/// stream.
 #[tokio::test]
-async fn a_stream_that_wants_a_leader_outlives_an_election() {
+async fn stream_that_requires_a_leader_survives_an_election() {
     for (path, first) in endless_streams() {
         let running = start();
         let (_stream, response) = open_stream(running.address, grpc_request(path), first).await;
         running.fake.has_no_leader.store(true, Ordering::SeqCst);
         let reply = collect(response).await.unwrap();
         assert_eq!(reply.grpc(), (14, "etcdserver: no leader"), "{path}");
-        assert_eq!(running.fake.leaderless_looks.load(Ordering::SeqCst), 3, "{path}");
+        assert_eq!(running.fake.leaderless_checks.load(Ordering::SeqCst), 3, "{path}");
         running.server.stop(Duration::ZERO);
     }
 }
 
-/// A member whose state was not that of its peers went on serving watches, and then said nothing more: who watched there
-/// waited for ever. etcd's clients go to another member when they are told `Unavailable`, and give up at most other codes.
+/// Otherwise watchers on a diverged member would wait forever. etcd's clients fail over on
+/// `Unavailable`, and give up on most other codes.
 #[tokio::test]
-async fn a_member_out_of_service_sends_its_watchers_away() {
-    let sent_away = (14, "instar: this member cannot serve the request: it is sick");
+async fn out_of_service_member_ends_its_streams() {
+    let unavailable = (14, "instar: this member cannot serve the request: out of service");
     for (path, first) in endless_streams() {
         let running = start();
         let (_stream, response) =
             open_stream(running.address, grpc_request(path), first.clone()).await;
         running.fake.is_out_of_service.send_replace(true);
-        assert_eq!(collect(response).await.unwrap().grpc(), sent_away, "{path}");
+        assert_eq!(collect(response).await.unwrap().grpc(), unavailable, "{path}");
         let (_stream, response) = open_stream(running.address, grpc_request(path), first).await;
-        assert_eq!(collect(response).await.unwrap().grpc(), sent_away, "{path}");
+        assert_eq!(collect(response).await.unwrap().grpc(), unavailable, "{path}");
         running.server.stop(Duration::ZERO);
     }
     let running = start();
@@ -329,14 +331,14 @@ async fn a_member_out_of_service_sends_its_watchers_away() {
         running.fake.is_out_of_service.send_replace(true);
     };
     let (reply, ()) = tokio::join!(campaign, sickness);
-    assert_eq!(reply.grpc(), sent_away);
+    assert_eq!(reply.grpc(), unavailable);
     running.server.stop(Duration::ZERO);
 }
 
-/// The limit is on etcd's log entry: for this member's id it has 12 bytes more than the request, and 4 for its tag and
-/// length.
+/// The limit applies to etcd's log entry. For this member ID, it adds 12 bytes of header and 4 for
+/// the tag and length.
 #[tokio::test]
-async fn the_size_of_a_request_is_limited() {
+async fn request_size_is_limited() {
     let running = start();
     let most = SETTINGS.max_request_bytes as usize;
     let base = put("k", most).encoded_len() - most;
@@ -355,7 +357,7 @@ async fn the_size_of_a_request_is_limited() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_is_unimplemented() {
+async fn unknown_methods_and_encodings_are_unimplemented() {
     let running = start();
     for (path, message) in [
         ("/etcdserverpb.Audit/List", "unknown service etcdserverpb.Audit"),
@@ -375,7 +377,7 @@ async fn what_is_not_served_is_unimplemented() {
     running.server.stop(Duration::ZERO);
 }
 
-/// A message of that many bytes, compressed, in a frame that says so.
+/// A gzip-compressed message with the compression flag set.
 fn gzip_frame(message: &impl Message) -> Bytes {
     use std::io::Write;
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -389,7 +391,7 @@ fn gzip_frame(message: &impl Message) -> Bytes {
 }
 
 #[tokio::test]
-async fn gzip_is_taken_as_etcd_takes_it() {
+async fn gzip_handling_matches_etcd() {
     let running = start();
     let most = SETTINGS.max_request_bytes as usize + 512 * 1024;
     let broken = Bytes::from_static(b"\x01\0\0\0\x03abc");
@@ -397,7 +399,7 @@ async fn gzip_is_taken_as_etcd_takes_it() {
         (RANGE, gzip_frame(&range("k")), "gzip", 0, String::new()),
         (RANGE, frame(&range("k")), "gzip", 0, String::new()),
         (PUT, gzip_frame(&put("k", 100_000)), "gzip", 0, String::new()),
-        // A small message may become a large one, but not too large.
+        // The size limit also applies after decompression.
         (
             PUT,
             gzip_frame(&put("k", 8 << 20)),
@@ -427,7 +429,7 @@ async fn gzip_is_taken_as_etcd_takes_it() {
 }
 
 #[tokio::test]
-async fn what_is_no_grpc_is_refused_as_grpc_go_does() {
+async fn invalid_grpc_errors_match_grpc_go() {
     let running = start();
     let sender = connect(running.address).await;
     let with = |change: fn(&mut Request<()>)| {
@@ -503,7 +505,7 @@ async fn what_is_no_grpc_is_refused_as_grpc_go_does() {
 }
 
 #[tokio::test]
-async fn the_content_type_is_answered_in_kind() {
+async fn content_subtype_is_echoed() {
     let running = start();
     let sender = connect(running.address).await;
     for (asked, answered) in [
@@ -522,13 +524,13 @@ async fn the_content_type_is_answered_in_kind() {
 }
 
 #[tokio::test]
-async fn a_message_may_come_in_pieces() {
+async fn message_may_span_frames() {
     let running = start();
     let sender = connect(running.address).await;
     let whole = frame(&put("k", 300_000));
     for size in [1_000, 16_384, 100_000] {
-        let pieces: Vec<Bytes> = whole.chunks(size).map(Bytes::copy_from_slice).collect();
-        assert_eq!(exchange(&sender, grpc_request(PUT), &pieces).await.unwrap().grpc(), (0, ""));
+        let chunks: Vec<Bytes> = whole.chunks(size).map(Bytes::copy_from_slice).collect();
+        assert_eq!(exchange(&sender, grpc_request(PUT), &chunks).await.unwrap().grpc(), (0, ""));
     }
     let bytes: Vec<Bytes> = frame(&put("k", 5)).chunks(1).map(Bytes::copy_from_slice).collect();
     assert_eq!(exchange(&sender, grpc_request(PUT), &bytes).await.unwrap().grpc(), (0, ""));
@@ -536,7 +538,7 @@ async fn a_message_may_come_in_pieces() {
 }
 
 #[tokio::test]
-async fn a_deadline_ends_a_call() {
+async fn deadline_ends_the_call() {
     let running = start();
     let reply =
         call_with(running.address, PUT, &put(KEY_THAT_WAITS, 1), &[("grpc-timeout", "20m")]).await;
@@ -546,7 +548,7 @@ async fn a_deadline_ends_a_call() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_drops_its_calls() {
+async fn disconnect_cancels_calls() {
     let running = start();
     let path_and_message = [
         (PUT, frame(&put(KEY_THAT_WAITS, 1))),
@@ -568,7 +570,7 @@ async fn a_client_that_leaves_drops_its_calls() {
         }
         until("the calls wait", || counter(&running.fake.waiting) == (round + 1) * count).await;
         if round == 0 {
-            // Once by resetting each call, and once by cutting the connection.
+            // The first round resets each call, and the second closes the connection.
             calls.iter_mut().for_each(|(_, stream)| stream.send_reset(h2::Reason::CANCEL));
         } else {
             connection.abort();
@@ -579,10 +581,10 @@ async fn a_client_that_leaves_drops_its_calls() {
     running.server.stop(Duration::ZERO);
 }
 
-/// The last words were lost when the thread that stops the server was interrupted between the wakers of its channel: the
-/// call was asked for them while it was not yet told of the stop.
+/// The final NOT_SERVING must be sent even if the call is polled for the last time before the
+/// shutdown channel wakes it.
 #[tokio::test]
-async fn health_is_told_and_watched() {
+async fn health_is_reported_and_watched() {
     use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 
     let running = start();
@@ -608,17 +610,17 @@ async fn health_is_told_and_watched() {
     let (response, mut stream) = sender.send_request(request, false).unwrap();
     stream.send_data(frame(&everything), true).unwrap();
     let mut watched = response.await.unwrap().into_body();
-    // Whoever looks goes to another member while this one is out of service.
+    // NOT_SERVING makes health-checking clients fail over.
     for (is_out, status) in [(false, 1), (true, 2), (false, 1)] {
         running.fake.is_out_of_service.send_replace(is_out);
         let reply = call(running.address, path, &everything).await;
         assert_eq!(reply.message::<HealthCheckResponse>().status, status);
-        let told = watched.data().await.unwrap().unwrap();
-        assert_eq!(unframe::<HealthCheckResponse>(&told)[0].status, status);
+        let received = watched.data().await.unwrap().unwrap();
+        assert_eq!(unframe::<HealthCheckResponse>(&received)[0].status, status);
     }
     let stop = tokio::task::spawn_blocking(move || running.server.stop(Duration::from_secs(5)));
-    let told = watched.data().await.unwrap().unwrap();
-    assert_eq!(unframe::<HealthCheckResponse>(&told)[0].status, 2);
+    let received = watched.data().await.unwrap().unwrap();
+    assert_eq!(unframe::<HealthCheckResponse>(&received)[0].status, 2);
     assert!(watched.data().await.is_none());
     let trailers = watched.trailers().await.unwrap().unwrap();
     assert_eq!(trailers["grpc-status"], "1");
@@ -627,7 +629,7 @@ async fn health_is_told_and_watched() {
 }
 
 #[tokio::test]
-async fn a_server_that_stops_lets_calls_end() {
+async fn shutdown_lets_calls_finish() {
     let running = start();
     let address = running.address;
     let fake = running.fake.clone();
@@ -649,9 +651,9 @@ async fn a_server_that_stops_lets_calls_end() {
     assert!(exchange(&sender, grpc_request(PUT), &[]).await.is_err(), "the connection is closed");
 }
 
-/// What does not end in time is cut off.
+/// Calls that outlast the grace period are aborted.
 #[tokio::test]
-async fn a_server_that_stops_does_not_wait_for_good() {
+async fn shutdown_aborts_calls_after_the_grace_period() {
     let running = start();
     let sender = connect(running.address).await;
     let body = [frame(&put(KEY_THAT_WAITS, 1))];

@@ -1,11 +1,11 @@
-//! HTTP/1.1, byte for byte. The expected texts are what etcd 3.7.1 answered.
+//! Byte-exact tests of HTTP/1.1. The expected texts were recorded from etcd 3.7.1.
 
 use proto::AlarmKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 
-/// Status line, headers without those that say when and how long, and body.
+/// Returns the status line, the headers (without date, length, connection and CORS) and the body.
 pub(super) async fn get(
     address: SocketAddr,
     method: &str,
@@ -32,7 +32,7 @@ const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 const NOSNIFF: &str = "X-Content-Type-Options: nosniff";
 
 #[tokio::test]
-async fn a_healthy_member_says_so() {
+async fn healthy_member_passes_all_checks() {
     let running = start();
     let health = "{\"health\":\"true\",\"reason\":\"\"}";
     let versions = "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
@@ -50,9 +50,9 @@ async fn a_healthy_member_says_so() {
         ("/readyz/data_corruption", &[TEXT, NOSNIFF], "ok\n"),
         ("/version", &["Content-Type: application/json"], versions),
     ] {
-        let answer = get(running.address, "GET", target).await;
+        let received = get(running.address, "GET", target).await;
         assert_eq!(
-            answer,
+            received,
             (OK.to_owned(), headers.iter().map(|h| h.to_string()).collect(), body.to_owned()),
             "{target}"
         );
@@ -61,7 +61,7 @@ async fn a_healthy_member_says_so() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_not_found() {
+async fn unknown_paths_and_methods_are_rejected() {
     let running = start();
     for (method, target) in [
         ("GET", "/"),
@@ -85,13 +85,13 @@ async fn what_is_not_there_is_not_found() {
         assert_eq!(headers, ["Allow: GET", TEXT, NOSNIFF]);
         assert_eq!(body, if method == "HEAD" { "" } else { "Method Not Allowed\n" });
     }
-    let answer = get(running.address, "OPTIONS", "/foo").await;
-    assert_eq!(answer, (OK.to_owned(), Vec::new(), String::new()));
+    let received = get(running.address, "OPTIONS", "/foo").await;
+    assert_eq!(received, (OK.to_owned(), Vec::new(), String::new()));
     running.server.stop(Duration::ZERO);
 }
 
 #[tokio::test]
-async fn a_sick_member_says_why() {
+async fn unhealthy_member_reports_the_reason() {
     let running = start();
     running.fake.has_no_leader.store(true, Ordering::SeqCst);
     let (status, headers, body) = get(running.address, "GET", "/health").await;
@@ -127,16 +127,16 @@ async fn a_sick_member_says_why() {
 }
 
 #[tokio::test]
-async fn a_connection_serves_more_than_one_request() {
+async fn connection_is_kept_alive() {
     let running = start();
     let mut stream = TcpStream::connect(running.address).await.unwrap();
-    let mut answer = vec![0; 4096];
+    let mut received = vec![0; 4096];
     for _ in 0..3 {
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-        let bytes = stream.read(&mut answer).await.unwrap();
-        assert!(answer[..bytes].starts_with(b"HTTP/1.1 200 OK\r\n"));
-        assert!(answer[..bytes].ends_with(b"\r\n\r\nok\n"));
+        let bytes = stream.read(&mut received).await.unwrap();
+        assert!(received[..bytes].starts_with(b"HTTP/1.1 200 OK\r\n"));
+        assert!(received[..bytes].ends_with(b"\r\n\r\nok\n"));
     }
     running.server.stop(Duration::from_secs(5));
-    assert_eq!(stream.read(&mut answer).await.unwrap(), 0, "the idle connection is closed");
+    assert_eq!(stream.read(&mut received).await.unwrap(), 0, "the idle connection is closed");
 }

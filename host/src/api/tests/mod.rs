@@ -1,4 +1,4 @@
-//! The whole API over real sockets, against a coordinator that makes its answers up.
+//! Tests of the whole API over real sockets, against a fake backend.
 
 mod auth;
 mod bad_clients;
@@ -71,35 +71,35 @@ pub(super) const SETTINGS: Settings = Settings {
     machine_upgrades: true,
 };
 
-/// A key of which `query` and `propose` do not answer until `release` is notified.
+/// `query` and `propose` block on this key until `release` is notified.
 pub(super) const KEY_THAT_WAITS: &str = "wait";
-/// A range of this key is answered with as many bytes as its limit says.
+/// A range of this key returns a value of `limit` bytes.
 pub(super) const KEY_THAT_IS_LARGE: &str = "large";
 
-/// Answers without doing anything.
+/// A backend with canned responses.
 #[derive(Debug, Default)]
 pub(super) struct Fake {
     pub(super) has_no_leader: AtomicBool,
-    /// How often it was asked where it stands while it had no leader.
-    pub(super) leaderless_looks: AtomicU64,
+    /// The number of `raft_status` calls while there was no leader.
+    pub(super) leaderless_checks: AtomicU64,
     pub(super) is_learner: AtomicBool,
     pub(super) is_out_of_service: watch::Sender<bool>,
     pub(super) alarm: std::sync::Mutex<Option<Alarm>>,
     pub(super) revision: AtomicU64,
     pub(super) db_size_bytes: AtomicU64,
-    /// The alarms that were raised.
+    /// The number of alarms raised.
     pub(super) raised: AtomicU64,
-    /// Calls that wait, or waited until they were dropped.
+    /// Calls that have blocked, and those that were dropped while blocked.
     pub(super) waiting: AtomicU64,
     pub(super) dropped: AtomicU64,
-    /// Answers that were made for `KEY_THAT_IS_LARGE`.
-    pub(super) large_answers: AtomicU64,
+    /// The number of responses for `KEY_THAT_IS_LARGE`.
+    pub(super) large_responses: AtomicU64,
     pub(super) release: Notify,
     pub(super) watches: FakeHub,
     pub(super) users: FakeUsers,
 }
 
-/// Of a store in which nothing happens.
+/// The watch hub of a store without events.
 #[derive(Debug)]
 pub(super) struct FakeHub(Hub);
 
@@ -109,10 +109,10 @@ impl Default for FakeHub {
     }
 }
 
-/// Counts a call that was dropped where it waited.
-struct Waits<'a>(&'a Fake);
+/// Counts a call that is dropped while it is blocked.
+struct DropCounter<'a>(&'a Fake);
 
-impl Drop for Waits<'_> {
+impl Drop for DropCounter<'_> {
     fn drop(&mut self) {
         self.0.dropped.fetch_add(1, Ordering::SeqCst);
     }
@@ -121,7 +121,7 @@ impl Drop for Waits<'_> {
 impl Fake {
     async fn wait(&self) {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        let waits = Waits(self);
+        let waits = DropCounter(self);
         self.release.notified().await;
         std::mem::forget(waits);
     }
@@ -139,7 +139,7 @@ impl Fake {
             self.wait().await;
         }
         let value = if range.key == KEY_THAT_IS_LARGE {
-            self.large_answers.fetch_add(1, Ordering::SeqCst);
+            self.large_responses.fetch_add(1, Ordering::SeqCst);
             Bytes::from(vec![b'v'; range.limit as usize])
         } else {
             Bytes::from_static(b"value")
@@ -149,16 +149,16 @@ impl Fake {
         ReadResponse { revision, body: response.encode_to_vec().into(), next: None }
     }
 
-    /// Three messages, of which each has one key.
+    /// Three messages with one key each.
     async fn range_stream(&self, step: kv::RangeStreamStep) -> ReadResponse {
-        let mut answered = self.range(step.range.clone().unwrap_or_default()).await;
-        answered.revision = 7;
+        let mut response = self.range(step.range.clone().unwrap_or_default()).await;
+        response.revision = 7;
         if step.sent_count < 2 {
             let next = kv::RangeStreamStep { sent_count: step.sent_count + 1, ..step };
             let kind = kv::request::Kind::RangeStreamStep(next);
-            answered.next = Some(kv::Request { kind: Some(kind) }.encode_to_vec().into());
+            response.next = Some(kv::Request { kind: Some(kind) }.encode_to_vec().into());
         }
-        answered
+        response
     }
 }
 
@@ -236,12 +236,12 @@ impl Backend for Fake {
 
     async fn read_index(&self) -> Result<(), RequestError> {
         self.check_leader()?;
-        // As if all of them were confirmed by one round.
+        // Simulates one ReadIndex round for all pending reads.
         tokio::task::yield_now().await;
         Ok(())
     }
 
-    /// Even leases are there, and have as much time as their number says.
+    /// Leases with even IDs exist, and their TTL equals their ID.
     async fn renew_lease(&self, id: i64) -> Result<Option<i64>, RequestError> {
         self.check_leader()?;
         Ok((id % 2 == 0).then_some(id))
@@ -293,7 +293,7 @@ impl Backend for Fake {
     fn standing(&self) -> RaftStatus {
         let has_leader = !self.has_no_leader.load(Ordering::SeqCst);
         if !has_leader {
-            self.leaderless_looks.fetch_add(1, Ordering::SeqCst);
+            self.leaderless_checks.fetch_add(1, Ordering::SeqCst);
         }
         RaftStatus {
             raft_term: 2,
@@ -310,7 +310,7 @@ impl Backend for Fake {
     async fn out_of_service(&self) -> RequestError {
         let mut is_out = self.is_out_of_service.subscribe();
         drop(is_out.wait_for(|is_out| *is_out).await);
-        RequestError::Unavailable("it is sick".to_owned())
+        RequestError::Unavailable("out of service".to_owned())
     }
 
     fn status(&self) -> NodeStatus {
@@ -363,7 +363,7 @@ impl Backend for Fake {
     }
 }
 
-/// A server with two threads and one coordinator.
+/// A server with two threads that share one backend.
 pub(super) struct Running {
     pub(super) server: Server,
     pub(super) fake: Arc<Fake>,
@@ -380,7 +380,7 @@ pub(super) fn start_with(settings: Settings) -> Running {
     running
 }
 
-/// Without serving calls yet.
+/// Starts a server that does not accept calls yet.
 pub(super) fn start_closed(settings: Settings) -> Running {
     let url = Url::parse("http://127.0.0.1:0").unwrap();
     let listeners = Listeners::bind(&[url], "listen-client-urls").unwrap();
@@ -390,22 +390,22 @@ pub(super) fn start_closed(settings: Settings) -> Running {
     Running { server, fake, address }
 }
 
-/// Waits for a condition, which is asked again and again, for ten seconds.
+/// Polls a condition for up to ten seconds.
 pub(super) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain until {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// What came back for a call.
+/// The complete response to a call.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    /// The headers' own if the response had nothing else.
+    /// The headers, if the response was trailers-only.
     pub(super) trailers: HeaderMap,
 }
 
@@ -445,7 +445,7 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
 
 pub(super) type Sender = h2::client::SendRequest<Bytes>;
 
-/// An HTTP/2 connection of which nothing is hidden.
+/// Opens a raw HTTP/2 connection.
 pub(super) async fn connect(address: SocketAddr) -> Sender {
     let stream = TcpStream::connect(address).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
@@ -464,7 +464,7 @@ pub(super) fn grpc_request(path: &str) -> Request<()> {
         .unwrap()
 }
 
-/// Sends a request with these parts of a body, and collects the whole response.
+/// Sends a request with these body chunks and collects the response.
 pub(super) async fn exchange(
     sender: &Sender,
     request: Request<()>,
@@ -475,7 +475,7 @@ pub(super) async fn exchange(
     for (number, part) in body.iter().enumerate() {
         stream.reserve_capacity(part.len());
         let is_last = number + 1 == body.len();
-        // The server may answer, and not want the rest.
+        // The server may respond before it has read the whole request.
         if stream.send_data(part.clone(), is_last).is_err() {
             break;
         }
@@ -497,7 +497,7 @@ pub(super) async fn collect(
     Ok(Reply { status: head.status, headers: head.headers, body: bytes.freeze(), trailers })
 }
 
-/// One unary call on a connection of its own.
+/// Makes one unary call on a new connection.
 pub(super) async fn call(address: SocketAddr, path: &str, message: &impl Message) -> Reply {
     call_with(address, path, message, &[]).await
 }

@@ -1,4 +1,4 @@
-//! Streams in both directions.
+//! Tests of bidirectional streams.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -10,18 +10,18 @@ use instar_config::limits;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::api::grpc::backpressure::Unread;
-use crate::api::grpc::call::{Encoding, Gone, Responder};
+use crate::api::grpc::backpressure::SendBacklog;
+use crate::api::grpc::call::{Disconnected, Encoding, Responder};
 use crate::api::grpc::status::Status;
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::Frame;
 
-/// Answers every request with `times` copies of it.
+/// Responds to every request with `times` copies of it.
 async fn echo(
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
     times: usize,
-) -> Result<Result<(), Status>, Gone> {
+) -> Result<Result<(), Status>, Disconnected> {
     loop {
         tokio::select! {
             room = responses.drive() => room?,
@@ -44,25 +44,25 @@ async fn echoing(times: usize) -> SendRequest<Bytes> {
         let mut connection = builder.handshake::<_, Bytes>(far).await.unwrap();
         while let Some(Ok((request, response))) = connection.accept().await {
             tokio::spawn(async move {
-                let (unread, large) = (Unread::new(), Semaphore::new(4 << 10));
+                let (backlog, large) = (SendBacklog::new(), Semaphore::new(4 << 10));
                 let calls = Calls::new(Arc::default(), 1, false);
                 let meter = calls.begin(0, "/streams");
-                let mut responder = Responder::new(response, &unread, meter);
+                let mut responder = Responder::new(response, &backlog, meter);
                 let mut requests = Requests::new(
                     (request.into_body(), Encoding::Identity),
                     2 << 20,
-                    crate::api::grpc::call::LargeMessages { budget: &large, unread: &unread },
+                    crate::api::grpc::call::LargeMessages { budget: &large, backlog: &backlog },
                     meter,
                 );
                 let mut responses = Responses::new(&mut responder);
                 match echo(&mut requests, &mut responses, times).await {
                     Ok(result) => responder.finish(result),
-                    Err(Gone) => responder.reset(),
+                    Err(Disconnected) => responder.reset(),
                 }
             });
         }
     });
-    // What one stream leaves unread must not take up the connection's window.
+    // One stream's unread data must not fill the connection's window.
     let mut builder = h2::client::Builder::new();
     builder.initial_connection_window_size(1 << 20);
     let (client, connection) = builder.handshake::<_, Bytes>(near).await.unwrap();
@@ -97,7 +97,7 @@ async fn read_exactly(body: &mut RecvStream, bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn messages_go_both_ways_however_they_are_cut() {
+async fn messages_are_echoed_at_any_chunk_size() {
     let client = echoing(1).await;
     let (mut stream, response) = open(&client).await;
     let sent = [message(1, 0), message(2, 7), message(3, 300 << 10), message(4, 40)].concat();
@@ -121,7 +121,7 @@ async fn messages_go_both_ways_however_they_are_cut() {
 }
 
 #[tokio::test]
-async fn what_is_no_message_ends_the_stream_in_grpcs_words() {
+async fn invalid_message_ends_the_stream_with_grpc_status() {
     let client = echoing(1).await;
     for (sent, status, text) in [
         (
@@ -144,9 +144,10 @@ async fn what_is_no_message_ends_the_stream_in_grpcs_words() {
     }
 }
 
-/// A client that does not read is not listened to either: what is under way to it is bounded. Others go on.
+/// The server stops reading from a stream whose client does not read, so its queue stays bounded.
+/// Other streams continue.
 #[tokio::test]
-async fn a_reader_that_stops_holds_up_its_own_stream_only() {
+async fn slow_reader_blocks_only_its_own_stream() {
     let client = echoing(100).await;
     let (mut slow, _not_read) = open(&client).await;
     let flood = message(9, 1000);
@@ -181,5 +182,5 @@ async fn a_reader_that_stops_holds_up_its_own_stream_only() {
         quick.send_data(message(1, 10), false).unwrap();
     }
     let most = 2 * limits::CALL_WINDOW_BYTES as usize + limits::STREAM_QUEUE_BYTES;
-    assert!(taken <= most, "{taken} bytes were taken from a client that reads none");
+    assert!(taken <= most, "the server accepted {taken} bytes from a client that does not read");
 }

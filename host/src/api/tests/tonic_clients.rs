@@ -1,4 +1,4 @@
-//! tonic's own clients, which know nothing of how this server is made.
+//! Tests with tonic's generated clients, as an independent gRPC implementation.
 
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -8,7 +8,7 @@ use tonic::transport::Endpoint;
 use super::*;
 
 #[tokio::test]
-async fn tonic_is_served() {
+async fn tonic_clients_work() {
     let running = start();
     let url = format!("http://{}", running.address);
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();

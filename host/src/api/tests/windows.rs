@@ -11,7 +11,7 @@ async fn put_bytes(sender: &Sender, bytes: usize) {
     assert_eq!(reply.grpc(), (0, ""));
 }
 
-/// What a new call may send at once.
+/// The number of bytes that a new call may send at once.
 async fn window(sender: &Sender) -> usize {
     // Its response comes after all settings and window updates that earlier requests have caused.
     put_bytes(sender, 1).await;

@@ -1,14 +1,12 @@
-//! What users are given who have shown their password, and how they are known by it later.
+//! Auth tokens: issued to a user who presents a password, and checked on later calls.
 //!
-//! - A token says whose it is before anybody knows whether that is true: so the machine can be asked about that user
-//!   first, and what it says decides.
-//! - No token and no key is ever logged, nor part of an error.
+//! - A token names its user before it is verified. The host can therefore look the user up in the
+//!   state machine first, and verify the token against that record.
+//! - Tokens and keys never appear in logs or errors.
 
 mod jwt;
 mod last_used;
 mod simple;
-
-use std::path::PathBuf;
 
 use proto::instar::kv::{AuthUser, Identity};
 
@@ -20,24 +18,22 @@ use self::simple::Simple;
 use crate::api::grpc::status::{Code, Status};
 use crate::apply::TokenKey;
 
-/// The tokens of one kind.
+/// The token provider that `--auth-token` selects.
 pub(crate) enum Tokens {
     Simple(Simple),
     Jwt(Box<Jwt>),
-    /// Nobody is given any, and none is right.
+    /// Issues no tokens and accepts none.
     None,
 }
 
-/// Why tokens cannot be given out as the operator wants it. The first words are etcd's.
+/// Why the configured token provider cannot be used. Each message starts with etcd's text.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    #[error("auth: invalid auth options in --auth-token: {path} cannot be read: {error}")]
-    File { path: PathBuf, error: std::io::Error },
     #[error(transparent)]
     Jwt(#[from] JwtError),
 }
 
-/// Finds out whether there are keys for the tokens that the operator wants.
+/// Checks that the configured token keys can be loaded.
 ///
 /// # Errors
 /// As [`Tokens::new`].
@@ -45,14 +41,14 @@ pub fn check(config: &AuthConfig) -> Result<(), TokenError> {
     Tokens::new(config).map(drop)
 }
 
-/// What a token says, true or not.
+/// The contents of a token, not yet checked against the user's record.
 pub(crate) enum Claim {
     Simple(simple::Claim),
     Jwt(Identity),
 }
 
 impl Claim {
-    /// Whose token it claims to be.
+    /// The user that the token names.
     pub(crate) fn user(&self) -> &str {
         match self {
             Claim::Simple(claim) => &claim.user,
@@ -61,7 +57,7 @@ impl Claim {
     }
 }
 
-/// The cluster's part in a token, as this member knows it.
+/// This member's view of the cluster's signing key and clock.
 #[derive(Clone, Copy)]
 pub(crate) struct Cluster {
     pub(crate) key: Option<TokenKey>,
@@ -70,7 +66,7 @@ pub(crate) struct Cluster {
 
 impl Tokens {
     /// # Errors
-    /// Keys that are not there, or do not go with the method.
+    /// A key is missing or does not fit the sign method.
     pub(crate) fn new(config: &AuthConfig) -> Result<Tokens, TokenError> {
         Ok(match &config.token {
             AuthToken::Simple => Tokens::Simple(Simple::new(config.token_ttl)),
@@ -84,7 +80,8 @@ impl Tokens {
         matches!(self, Tokens::Simple(_))
     }
 
-    /// Reads a token; none if it is not one of these. Whether a simple one is right is for `identify` to say.
+    /// Parses a token. Returns `None` if it is not of this provider. Simple tokens are verified
+    /// later, by `identify`.
     pub(crate) fn read(&self, token: &str) -> Option<Claim> {
         match self {
             Tokens::Simple(_) => simple::Claim::read(token).map(Claim::Simple),
@@ -93,8 +90,8 @@ impl Tokens {
         }
     }
 
-    /// Who shows a token; none if that user was never given it, or it is over. `user` is what the machine knows of whom
-    /// it names.
+    /// Returns the identity that a token proves, or `None` if the token is invalid or expired.
+    /// `user` is the state machine's record of the user that the token names.
     pub(crate) fn identify(
         &self,
         claim: Claim,
@@ -103,18 +100,18 @@ impl Tokens {
     ) -> Option<Identity> {
         match (self, claim) {
             (Tokens::Simple(simple), Claim::Simple(claim)) => {
-                let is_right = user.exists && simple.accepts(&claim, user, cluster);
-                is_right.then_some(Identity { user: claim.user, auth_revision: user.auth_revision })
+                let is_valid = user.exists && simple.accepts(&claim, user, cluster);
+                is_valid.then_some(Identity { user: claim.user, auth_revision: user.auth_revision })
             }
             (Tokens::Jwt(_), Claim::Jwt(identity)) => Some(identity),
             _ => None,
         }
     }
 
-    /// A token for someone who has shown the password of `user`.
+    /// Issues a token to a client that has presented the password of `user`.
     ///
     /// # Errors
-    /// This member gives out none.
+    /// This member cannot issue tokens.
     pub(crate) fn assign(
         &self,
         name: &str,
@@ -123,7 +120,7 @@ impl Tokens {
     ) -> Result<String, Status> {
         match self {
             Tokens::Simple(_) => {
-                let message = "instar: there is no key yet to sign tokens with, try again";
+                let message = "instar: the token signing key is not available yet; retry";
                 let token = simple::sign(name, user, cluster);
                 token.ok_or_else(|| Status::new(Code::Unavailable, message))
             }

@@ -1,12 +1,13 @@
-//! Simple tokens. In etcd they are random words that each member keeps in its memory; here they are signed, so that every
-//! member knows them without being told, also after a restart.
+//! Simple tokens. In etcd these are random strings that each member keeps in memory. Here they are
+//! signed, so every member can verify them without coordination, even after a restart.
 //!
 //! ```text
-//! base64url( issued_ms: 8 bytes | random: 16 bytes | user's name | HMAC-SHA256 )
+//! base64url( issued_ms: 8 bytes | random: 16 bytes | user name | HMAC-SHA256 )
 //! ```
 //!
-//! Signed with these are the user's password hash, and when authentication was last turned off: so a token ends with its
-//! user's password, with the user, and with authentication. The key is the cluster's own.
+//! The MAC also covers the user's password hash and the revision at which authentication was last
+//! disabled. A token therefore becomes invalid when the password changes, the user is deleted or
+//! authentication is disabled. The key belongs to the cluster.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,17 +18,17 @@ use proto::instar::kv::AuthUser;
 use ring::hmac;
 
 use super::Cluster;
-use super::last_used::{LastUses, TokenId};
+use super::last_used::{LastUsed, TokenId};
 
 const TIME_BYTES: usize = 8;
 const RANDOM_BYTES: usize = 16;
 const MAC_BYTES: usize = 32;
 
-/// What a token says.
+/// The contents of a token.
 pub struct Claim {
     pub user: String,
     issued_ms: u64,
-    /// All but the MAC.
+    /// Everything except the MAC.
     payload: Vec<u8>,
     mac: [u8; MAC_BYTES],
 }
@@ -47,13 +48,13 @@ impl Claim {
     }
 }
 
-/// What is signed. The length comes first: no payload and hash are those of another pair.
+/// The input of the MAC. The length prefix keeps the boundary between payload and hash unambiguous.
 fn signed(payload: &[u8], user: &AuthUser) -> Vec<u8> {
     let (length, ended) = (payload.len() as u64, user.ended_revision);
     [&length.to_be_bytes(), payload, &ended.to_be_bytes(), &user.password_hash].concat()
 }
 
-/// A token for a user that the machine knows so. None without the cluster's key.
+/// Issues a token for the user with this record. Returns `None` if the cluster has no key yet.
 pub fn sign(name: &str, user: &AuthUser, cluster: Cluster) -> Option<String> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &cluster.key?);
     let random: [u8; RANDOM_BYTES] = rand::random();
@@ -63,18 +64,18 @@ pub fn sign(name: &str, user: &AuthUser, cluster: Cluster) -> Option<String> {
     Some(BASE64_URL_SAFE_NO_PAD.encode(token))
 }
 
-/// How long tokens are good.
+/// Verifies tokens and tracks their expiry.
 pub struct Simple {
-    last_uses: Mutex<LastUses>,
+    last_used: Mutex<LastUsed>,
 }
 
 impl Simple {
-    /// A token ends when it was not used for this time.
+    /// A token expires when it has not been used for `lifetime`.
     pub fn new(lifetime: Duration) -> Simple {
-        Simple { last_uses: Mutex::new(LastUses::new(lifetime)) }
+        Simple { last_used: Mutex::new(LastUsed::new(lifetime)) }
     }
 
-    /// Whether a token is right and not over. If it is, that is a use of it.
+    /// Whether a token is valid and unexpired. Accepting a token renews it.
     pub fn accepts(&self, claim: &Claim, user: &AuthUser, cluster: Cluster) -> bool {
         self.accepts_at(claim, user, cluster, Instant::now())
     }
@@ -92,7 +93,7 @@ impl Simple {
             return false;
         }
         let age = Duration::from_millis(cluster.time_ms.saturating_sub(claim.issued_ms));
-        let mut last_uses = self.last_uses.lock().unwrap_or_else(PoisonError::into_inner);
-        last_uses.renew(claim.id(), age, now)
+        let mut last_used = self.last_used.lock().unwrap_or_else(PoisonError::into_inner);
+        last_used.renew(claim.id(), age, now)
     }
 }

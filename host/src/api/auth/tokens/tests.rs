@@ -1,4 +1,4 @@
-//! Simple tokens: whose they are, and when they end.
+//! Tests of the identity and expiry of simple tokens.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ fn simple() -> Tokens {
     Tokens::Simple(Simple::new(Duration::from_secs(300)))
 }
 
-/// Whom a token stands for, where the machine knows this of its user.
+/// The user that a token identifies, given this user record.
 fn identify(tokens: &Tokens, token: &str, user: &AuthUser, cluster: Cluster) -> Option<String> {
     let identity = tokens.identify(tokens.read(token)?, user, cluster)?;
     assert_eq!(identity.auth_revision, user.auth_revision);
@@ -30,11 +30,11 @@ fn identify(tokens: &Tokens, token: &str, user: &AuthUser, cluster: Cluster) -> 
 }
 
 #[test]
-fn a_token_is_its_users_on_every_member() {
+fn token_is_valid_on_every_member() {
     let alice = user(b"hash");
     let token = simple().assign("alice", &alice, at(1_000)).expect("a token");
     assert!(token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)));
-    // This one never heard of it, and its clock is a little late.
+    // Another member, which has never seen the token and whose clock is slightly behind.
     let other = simple();
     assert_eq!(other.read(&token).expect("a token").user(), "alice");
     assert_eq!(identify(&other, &token, &alice, at(900)).as_deref(), Some("alice"));
@@ -42,7 +42,7 @@ fn a_token_is_its_users_on_every_member() {
 }
 
 #[test]
-fn a_token_ends_with_the_password_and_with_the_user() {
+fn password_change_or_user_deletion_invalidates_token() {
     let (tokens, alice) = (simple(), user(b"hash"));
     let token = tokens.assign("alice", &alice, at(0)).expect("a token");
     assert!(identify(&tokens, &token, &alice, at(0)).is_some());
@@ -51,26 +51,29 @@ fn a_token_ends_with_the_password_and_with_the_user() {
         identify(&tokens, &token, &AuthUser { exists: false, ..alice.clone() }, at(0)),
         None
     );
-    assert!(identify(&tokens, &token, &alice, at(0)).is_some(), "it was another member's view");
+    assert!(
+        identify(&tokens, &token, &alice, at(0)).is_some(),
+        "a rejection must not invalidate the token"
+    );
 }
 
 #[test]
-fn forged_tokens_are_worth_nothing() {
+fn forged_tokens_are_rejected() {
     let (tokens, alice) = (simple(), user(b"hash"));
     let token = tokens.assign("alice", &alice, at(0)).expect("a token");
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(&token).expect("its bytes");
-    // Any byte that is another one: of the time, the random ones, the name, the signature.
+    // Flip a bit in each byte of the time, the nonce, the name and the signature.
     for place in 0..bytes.len() {
         let mut forged = bytes.clone();
         forged[place] ^= 1;
         let forged = BASE64_URL_SAFE_NO_PAD.encode(forged);
         assert_eq!(identify(&tokens, &forged, &alice, at(0)), None, "byte {place}");
     }
-    // Of another cluster.
+    // Another cluster's key.
     let elsewhere = Cluster { key: Some([8; 32]), time_ms: 0 };
     assert_eq!(identify(&tokens, &token, &alice, elsewhere), None);
     assert_eq!(identify(&tokens, &token, &alice, Cluster { key: None, time_ms: 0 }), None);
-    // The beginning of a hash does not become the end of a name.
+    // Bytes cannot move from the start of the hash to the end of the name.
     let token = tokens.assign("al", &user(b"icehash"), at(0)).expect("a token");
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).expect("its bytes");
     let (payload, mac) = bytes.split_at(bytes.len() - 32);
@@ -83,18 +86,18 @@ fn forged_tokens_are_worth_nothing() {
 }
 
 #[test]
-fn a_token_that_is_not_used_ends() {
+fn unused_token_expires() {
     let (simple, alice) = (Simple::new(Duration::from_secs(300)), user(b"hash"));
     let sign = |time_ms| simple::sign("alice", &alice, at(time_ms)).expect("a token");
     let start = Instant::now();
-    let is_good = |token: &str, after_s: u64| {
+    let is_valid = |token: &str, after_s: u64| {
         let claim = simple::Claim::read(token).expect("a token");
         let now = start + Duration::from_secs(after_s);
         simple.accepts_at(&claim, &alice, at(after_s * 1_000), now)
     };
     let (used, forgotten) = (sign(0), sign(0));
-    assert!(is_good(&used, 200) && is_good(&used, 400) && is_good(&used, 600));
-    assert!(!is_good(&forgotten, 600));
-    assert!(!is_good(&used, 900) && !is_good(&used, 901));
-    assert!(is_good(&sign(900_000), 1_000));
+    assert!(is_valid(&used, 200) && is_valid(&used, 400) && is_valid(&used, 600));
+    assert!(!is_valid(&forgotten, 600));
+    assert!(!is_valid(&used, 900) && !is_valid(&used, 901));
+    assert!(is_valid(&sign(900_000), 1_000));
 }

@@ -1,4 +1,4 @@
-//! One call of the gateway: JSON values in, gRPC messages to and fro, JSON out.
+//! One gateway call: converts JSON requests to gRPC messages, and the responses back to JSON.
 
 use std::future::poll_fn;
 use std::time::Instant;
@@ -14,15 +14,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::json::{self, Values};
-use super::loopback::Loopback;
 use super::routes::Route;
-use crate::api::backend::Backend;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::FRAME_PREFIX_BYTES;
 use crate::api::http::body::RequestBody;
+use crate::api::http::loopback::Loopback;
 
-/// Where request messages come from.
+/// The source of a call's JSON requests.
 pub(crate) struct Source {
     chunks: Chunks,
     values: Values,
@@ -34,15 +33,15 @@ enum Chunks {
 }
 
 impl Source {
-    pub(crate) fn http(body: RequestBody, most_bytes: usize) -> Source {
-        Source { chunks: Chunks::Http(body), values: Values::new(most_bytes) }
+    pub(crate) fn http(body: RequestBody, max_bytes: usize) -> Source {
+        Source { chunks: Chunks::Http(body), values: Values::new(max_bytes) }
     }
 
-    pub(crate) fn websocket(messages: mpsc::Receiver<Bytes>, most_bytes: usize) -> Source {
-        Source { chunks: Chunks::Websocket(messages), values: Values::new(most_bytes) }
+    pub(crate) fn websocket(messages: mpsc::Receiver<Bytes>, max_bytes: usize) -> Source {
+        Source { chunks: Chunks::Websocket(messages), values: Values::new(max_bytes) }
     }
 
-    /// The next JSON value; none at the end.
+    /// The next JSON value, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(value) = self.values.next()? {
@@ -55,14 +54,14 @@ impl Source {
         }
     }
 
-    /// A body that breaks off ends: what is missing then, the JSON says.
+    /// Treats a broken body as ended. The JSON scanner reports a truncated value.
     async fn chunk(&mut self) -> Option<Bytes> {
         match &mut self.chunks {
             Chunks::Websocket(messages) => messages.recv().await,
             Chunks::Http(body) => loop {
                 match body.frame().await?.ok()?.into_data() {
                     Ok(data) => return Some(data),
-                    // Trailers mean nothing here.
+                    // Trailers are ignored.
                     Err(_) => {}
                 }
             },
@@ -70,16 +69,16 @@ impl Source {
     }
 }
 
-/// A line of a stream's answer.
+/// One line of a streamed response.
 pub(crate) enum Line {
-    /// With its line break.
+    /// Includes the newline.
     Result(Bytes),
-    /// The last one.
+    /// Always the last line.
     Error(Status),
 }
 
-/// A call that is open.
-pub(crate) struct Exchange {
+/// A call in flight.
+pub(crate) struct GatewayCall {
     route: &'static Route,
     requests: SendStream<Bytes>,
     response: ResponseFuture,
@@ -111,28 +110,28 @@ fn broken(error: h2::Error) -> Status {
     Status::new(Code::Unavailable, error.to_string())
 }
 
-impl Exchange {
-    pub(crate) async fn open<C: Backend>(
-        loopback: &Loopback<C>,
+impl GatewayCall {
+    pub(crate) async fn open(
+        loopback: &Loopback,
         route: &'static Route,
         metadata: HeaderMap,
-    ) -> Result<Exchange, Status> {
+    ) -> Result<GatewayCall, Status> {
         let mut sender = loopback.sender().await?;
         let deadline = Deadline::of(&metadata);
         let mut head = Request::new(());
         *head.method_mut() = http::Method::POST;
         *head.uri_mut() = format!("http://localhost{}", route.grpc_path)
             .parse()
-            .map_err(|_| Status::new(Code::Internal, "a path of gRPC is no path of HTTP"))?;
+            .map_err(|_| Status::new(Code::Internal, "the gRPC method path is not a valid URI"))?;
         *head.headers_mut() = metadata;
         let headers = head.headers_mut();
         headers.insert("content-type", HeaderValue::from_static("application/grpc"));
         headers.insert("te", HeaderValue::from_static("trailers"));
         let (response, requests) = sender.send_request(head, false).map_err(broken)?;
-        Ok(Exchange { route, requests, response, deadline })
+        Ok(GatewayCall { route, requests, response, deadline })
     }
 
-    /// Sends the only request. What follows the first JSON value is not read.
+    /// Sends the single request. Anything after the first JSON value is ignored.
     async fn send_one(&mut self, source: &mut Source) -> Result<(), Status> {
         let value = source.next().await?.unwrap_or_else(|| Bytes::from_static(b"{}"));
         let message = json::decode(self.route.method.input(), &value)?;
@@ -140,25 +139,25 @@ impl Exchange {
         Ok(())
     }
 
-    /// One message each way.
+    /// Runs a unary call.
     pub(crate) async fn unary(mut self, mut source: Source) -> Result<Vec<u8>, Status> {
         self.send_one(&mut source).await?;
         let mut messages = Messages::of(self.response, self.deadline).await?;
         let first = messages.next().await?;
-        // The status comes behind the message.
+        // The status follows the message.
         while messages.next().await?.is_some() {}
         let first = first.ok_or_else(|| Status::new(Code::Internal, "empty response"))?;
         json::encode(self.route.method.output(), first)
     }
 
-    /// Any number of messages back. The call ends when nobody receives any more.
+    /// Runs a call that streams responses. It ends when the receiver is dropped.
     pub(crate) async fn stream(
         mut self,
         mut source: Source,
     ) -> Result<mpsc::Receiver<Line>, Status> {
         let (lines, receiver) = mpsc::channel(limits::GATEWAY_LINES);
         let route = self.route;
-        // What is left to send ends with this.
+        // Dropping this aborts the sending task.
         let mut sending = JoinSet::new();
         if route.method.is_client_streaming() {
             sending.spawn(send_all(route, source, self.requests));
@@ -177,7 +176,7 @@ impl Exchange {
     }
 }
 
-/// Sends every value; what is no message ends the requests, and nothing else, as in grpc-gateway.
+/// Sends every value. As in grpc-gateway, an invalid one ends the request stream but not the call.
 async fn send_all(route: &Route, mut source: Source, mut requests: SendStream<Bytes>) {
     loop {
         let message = match source.next().await {
@@ -188,7 +187,7 @@ async fn send_all(route: &Route, mut source: Source, mut requests: SendStream<By
         match message {
             Ok(message) => send(&mut requests, Some(message), false).await,
             Err(status) => {
-                logging::debug!(error = status.message, "a request of a stream cannot be read");
+                logging::debug!(error = status.message, "invalid request on a gateway stream");
                 break;
             }
         }
@@ -196,7 +195,7 @@ async fn send_all(route: &Route, mut source: Source, mut requests: SendStream<By
     send(&mut requests, None, true).await;
 }
 
-/// Sends a message, as the server takes it. A call that is over, its response explains.
+/// Sends a message as flow control allows. If the call has ended, its response reports why.
 async fn send(requests: &mut SendStream<Bytes>, message: Option<Bytes>, is_last: bool) {
     let mut frame = BytesMut::new();
     if let Some(message) = message {
@@ -218,7 +217,7 @@ async fn send(requests: &mut SendStream<Bytes>, message: Option<Bytes>, is_last:
         }
     }
     if is_last && requests.send_data(Bytes::new(), true).is_err() {
-        // The end went with the last part.
+        // The last chunk already ended the stream.
     }
 }
 
@@ -238,7 +237,7 @@ async fn receive_all(
         Ok(())
     };
     if let Err(status) = received.await {
-        // Nobody may be there to be told.
+        // The receiver may have been dropped.
         drop(lines.send(Line::Error(status)).await);
     }
 }
@@ -257,10 +256,10 @@ impl Messages {
         Ok(Messages { headers: head.headers, body, buffer: BytesMut::new(), deadline })
     }
 
-    /// The next message; none at the end of a call that succeeded.
+    /// The next message, or `None` at the end of a successful call.
     ///
     /// # Errors
-    /// The status of one that failed.
+    /// The status of a failed call.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some([_, length @ ..]) = self.buffer.first_chunk::<FRAME_PREFIX_BYTES>() {
@@ -284,7 +283,7 @@ impl Messages {
     }
 }
 
-/// What trailers say.
+/// Parses the status in the trailers.
 fn status(trailers: &HeaderMap) -> Result<(), Status> {
     let text = |name| trailers.get(name).map_or("", |value| value.to_str().unwrap_or_default());
     match text("grpc-status").parse() {
@@ -302,7 +301,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reset_after_the_deadline_is_deadline_exceeded() {
+    async fn reset_after_deadline_is_deadline_exceeded() {
         let (near, far) = tokio::io::duplex(1 << 10);
         tokio::spawn(async move {
             let mut server = h2::server::handshake(far).await.unwrap();
@@ -324,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_statuses_survive() {
+    fn status_messages_round_trip() {
         for message in ["", "etcdserver: no leader", "100%", "\u{e4}\n%41"] {
             let sent = Status::new(Code::Unknown, message);
             let mut trailers = HeaderMap::new();

@@ -1,5 +1,5 @@
-//! Messages as JSON, by protobuf's rules (prost-reflect), with the choices that etcd makes: names as in the .proto
-//! files, fields without a value left out, unknown fields and enum values in requests ignored.
+//! Protobuf's JSON mapping (prost-reflect) with etcd's options: field names as in the .proto files,
+//! default values omitted, and unknown fields and enum values in requests ignored.
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
@@ -8,36 +8,36 @@ use serde_json::{Deserializer, Serializer, json};
 
 use crate::api::grpc::status::{Code, Status};
 
-/// Finds JSON objects in a sequence of bytes that arrives bit by bit. Each byte is looked at once, and only for where
-/// objects end: whether one is right, `decode` says.
+/// Splits a byte stream into JSON objects. It scans each byte once, and only to find where objects
+/// end. `decode` validates them.
 #[derive(Debug)]
 pub(crate) struct Values {
     buffer: BytesMut,
-    /// Of one value.
-    most_bytes: usize,
-    /// How far the buffer has been looked at.
+    /// The maximum size of one value.
+    max_bytes: usize,
+    /// The number of buffered bytes already scanned.
     scanned: usize,
-    /// Brackets that are open there.
+    /// The number of open brackets at that position.
     depth: usize,
     in_string: bool,
-    /// Whether the byte before was a backslash that counts.
+    /// Whether the previous byte started an escape sequence.
     escaped: bool,
 }
 
 impl Values {
-    pub(crate) fn new(most_bytes: usize) -> Values {
+    pub(crate) fn new(max_bytes: usize) -> Values {
         let buffer = BytesMut::new();
-        Values { buffer, most_bytes, scanned: 0, depth: 0, in_string: false, escaped: false }
+        Values { buffer, max_bytes, scanned: 0, depth: 0, in_string: false, escaped: false }
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next value, if it is there as a whole.
+    /// The next value, if it has arrived completely.
     ///
     /// # Errors
-    /// What can be no message, or is too long.
+    /// The input is not an object, or is too long.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if self.scanned == 0 {
             let blank = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
@@ -59,10 +59,10 @@ impl Values {
                 return Ok(Some(self.buffer.split_to(end).freeze()));
             }
         }
-        match self.buffer.len() > self.most_bytes {
+        match self.buffer.len() > self.max_bytes {
             true => Err(Status::new(
                 Code::ResourceExhausted,
-                format!("instar: a JSON value of more than {} bytes", self.most_bytes),
+                format!("instar: JSON value exceeds the limit of {} bytes", self.max_bytes),
             )),
             false => Ok(None),
         }
@@ -85,10 +85,10 @@ impl Values {
         false
     }
 
-    /// Says whether the bytes may end here.
+    /// Checks that the input may end here.
     ///
     /// # Errors
-    /// A value that has begun.
+    /// A value is incomplete.
     pub(crate) fn end(&self) -> Result<(), Status> {
         match self.buffer.is_empty() {
             true => Ok(()),
@@ -104,10 +104,10 @@ fn invalid(error: &serde_json::Error) -> Status {
     Status::new(Code::InvalidArgument, format!("proto: (line {line}:{column}): {text}"))
 }
 
-/// A request message from its JSON.
+/// Converts a request from JSON to protobuf.
 ///
 /// # Errors
-/// JSON that is no such message.
+/// The JSON does not match the message type.
 pub(crate) fn decode(descriptor: MessageDescriptor, value: &[u8]) -> Result<Bytes, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut deserializer = Deserializer::from_slice(value);
@@ -116,10 +116,10 @@ pub(crate) fn decode(descriptor: MessageDescriptor, value: &[u8]) -> Result<Byte
     Ok(message.encode_to_vec().into())
 }
 
-/// A response message as JSON.
+/// Converts a response from protobuf to JSON.
 ///
 /// # Errors
-/// Bytes that are no such message.
+/// The bytes do not match the message type.
 pub(crate) fn encode(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     let internal = |error: String| Status::new(Code::Internal, error);
     let message =
@@ -132,7 +132,7 @@ pub(crate) fn encode(descriptor: MessageDescriptor, message: Bytes) -> Result<Ve
     Ok(json)
 }
 
-/// A message of a stream: `{"result":…}` and a line break.
+/// One message of a stream: `{"result":…}` and a newline.
 pub(crate) fn result_line(json: &[u8]) -> Bytes {
     [b"{\"result\":", json, b"}\n"].concat().into()
 }
@@ -145,7 +145,7 @@ pub(crate) fn status(status: &Status) -> serde_json::Value {
     }
 }
 
-/// The end of a stream that failed.
+/// The last line of a failed stream.
 pub(crate) fn error_line(failure: &Status) -> String {
     format!("{}\n", json!({ "error": status(failure) }))
 }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read_as_etcd_reads_them() {
+    fn request_decoding_matches_etcd() {
         let expected = pb::RangeRequest {
             key: Bytes::from_static(b"foo"),
             range_end: Bytes::from_static(&[0xff]),
@@ -181,7 +181,7 @@ mod tests {
         ] {
             assert_eq!(range(json), Ok(expected.clone()), "{json}");
         }
-        // An enum value that nobody knows counts as none.
+        // An unknown enum value is treated as unset.
         assert_eq!(range(r#"{"sort_order":"UP"}"#), Ok(pb::RangeRequest::default()));
         for json in [
             "[]",
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_are_written_as_etcd_writes_them() {
+    fn response_encoding_matches_etcd() {
         let response = pb::StatusResponse {
             header: Some(pb::ResponseHeader { cluster_id: u64::MAX, ..Default::default() }),
             db_size: 20_480,
@@ -228,13 +228,13 @@ mod tests {
     }
 
     #[test]
-    fn values_are_found_however_they_are_cut() {
+    fn values_are_split_at_any_chunk_size() {
         let text = "{\"a\":1} \n{\"b\":\"}\\\\\\\"}\",\"c\":[{}]}{}  ";
         for cut in 1..text.len() {
             let mut values = Values::new(100);
             let mut found = Vec::new();
-            for piece in text.as_bytes().chunks(cut) {
-                values.push(piece);
+            for chunk in text.as_bytes().chunks(cut) {
+                values.push(chunk);
                 while let Some(value) = values.next().unwrap() {
                     found.push(String::from_utf8(value.to_vec()).unwrap().trim().to_owned());
                 }

@@ -1,16 +1,16 @@
-//! The JSON gateway: HTTP and JSON in, the same gRPC services, HTTP and JSON out, as grpc-gateway does it for etcd.
+//! The JSON gateway: serves the gRPC services over HTTP and JSON, as grpc-gateway does for etcd.
 //!
 //! ```text
 //! request ─> routes ─> json ─> loopback (HTTP/2 in memory) ─> grpc ─> … ─> lines ─> response, or websocket
 //! ```
 //!
-//! It knows no service. Paths come from the HTTP annotations of etcd's .proto files, messages are turned by their
-//! descriptors, and calls go to this process's own gRPC server over a connection in memory, as etcd's do: with its
-//! limits, deadlines, counts and texts, and to whatever service it serves.
+//! The gateway has no service-specific code. Paths come from the HTTP annotations in etcd's .proto
+//! files, and messages are converted by their descriptors. As in etcd, calls go to this process's
+//! gRPC server over a loopback connection, so the same limits, deadlines, metrics and error texts
+//! apply.
 
 mod call;
 mod json;
-mod loopback;
 mod routes;
 mod websocket;
 
@@ -25,15 +25,15 @@ use http_body_util::{BodyExt, StreamBody};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use self::call::{Exchange, Line, Source};
-pub(crate) use self::loopback::Loopback;
+use self::call::{GatewayCall, Line, Source};
 use super::body::RequestBody;
-use super::{Answer, Client, JSON, answer};
+use super::client::Client;
+use super::response::{HttpResponse, JSON, reply};
 use crate::api::backend::Backend;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
 
-/// The least time that a timer here tells; what is to be over before, is.
+/// The timer resolution. A shorter timeout counts as already expired.
 const TIMER_STEP: Duration = Duration::from_millis(1);
 
 const GRPC_CONTENT_TYPE: (HeaderName, HeaderValue) = (
@@ -46,30 +46,30 @@ pub(crate) async fn serve<C: Backend>(
     client: &Arc<Client<C>>,
     path: &str,
     mut request: Request<RequestBody>,
-) -> Answer {
+) -> HttpResponse {
     let Some(route) = routes::find(path) else {
         return refuse(&Status::new(Code::NotFound, "Not Found"));
     };
-    let most_bytes = client.service.most_json_bytes();
+    let max_bytes = client.service.max_json_bytes();
     if websocket::is_upgrade(&request) {
-        return websocket::serve(client.clone(), route, &mut request, most_bytes);
+        return websocket::serve(client.clone(), route, &mut request, max_bytes);
     }
     if method(&request) != Method::POST {
         return refuse(&Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let served = async {
         let metadata = metadata(request.headers())?;
-        let source = Source::http(request.into_body(), most_bytes);
-        let exchange = Exchange::open(&client.loopback, route, metadata).await?;
+        let source = Source::http(request.into_body(), max_bytes);
+        let call = GatewayCall::open(&client.loopback, route, metadata).await?;
         match route.streams_responses() {
-            true => stream(exchange, source).await,
-            false => exchange.unary(source).await.map(ok),
+            true => stream(call, source).await,
+            false => call.unary(source).await.map(ok),
         }
     };
     served.await.unwrap_or_else(|status| refuse(&status))
 }
 
-/// The method, which a form may replace by a header, as browsers without others had to.
+/// The request's method. A form POST may override it with a header.
 fn method(request: &Request<RequestBody>) -> Method {
     let header = |name: &str| request.headers().get(name).map_or(&b""[..], HeaderValue::as_bytes);
     let is_form = header(CONTENT_TYPE.as_str()) == b"application/x-www-form-urlencoded";
@@ -82,11 +82,12 @@ fn method(request: &Request<RequestBody>) -> Method {
     }
 }
 
-/// What goes to gRPC of the request's headers: the token, the deadline, and what is marked as metadata.
+/// The request headers that are forwarded to gRPC: the token, the timeout and those marked as
+/// metadata.
 fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
-    const MARK: &str = "grpc-metadata-";
-    /// Names that are gRPC's or HTTP/2's own.
-    const OWN: [&str; 8] = [
+    const PREFIX: &str = "grpc-metadata-";
+    /// Header names reserved by gRPC or HTTP/2.
+    const RESERVED: [&str; 8] = [
         "connection",
         "content-type",
         "host",
@@ -98,9 +99,9 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     ];
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
-        let Some(marked) = name.as_str().strip_prefix(MARK) else { continue };
+        let Some(marked) = name.as_str().strip_prefix(PREFIX) else { continue };
         if let Ok(name) = HeaderName::from_bytes(marked.as_bytes())
-            && !OWN.contains(&marked)
+            && !RESERVED.contains(&marked)
             && !marked.starts_with("grpc-")
         {
             metadata.append(name, value.clone());
@@ -122,38 +123,38 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     Ok(metadata)
 }
 
-fn ok(body: Vec<u8>) -> Answer {
-    let mut answer = answer(StatusCode::OK, JSON, body);
-    answer.headers_mut().extend([GRPC_CONTENT_TYPE]);
-    answer
+fn ok(body: Vec<u8>) -> HttpResponse {
+    let mut reply = reply(StatusCode::OK, JSON, body);
+    reply.headers_mut().extend([GRPC_CONTENT_TYPE]);
+    reply
 }
 
-/// An error as grpc-gateway writes it.
-pub(crate) fn refuse(status: &Status) -> Answer {
-    let mut answer = answer(http_status(status.code), JSON, json::status(status).to_string());
-    add_challenge(&mut answer, status);
-    answer
+/// An error response in grpc-gateway's format.
+pub(crate) fn refuse(status: &Status) -> HttpResponse {
+    let mut reply = reply(http_status(status.code), JSON, json::status(status).to_string());
+    add_challenge(&mut reply, status);
+    reply
 }
 
-/// Says why a client is not known, where HTTP has a place for it.
-fn add_challenge(answer: &mut Answer, status: &Status) {
+/// Adds `WWW-Authenticate` to an authentication failure.
+fn add_challenge(reply: &mut HttpResponse, status: &Status) {
     if status.code == Code::Unauthenticated as u32
         && let Ok(challenge) = HeaderValue::from_str(&status.message)
     {
-        answer.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+        reply.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     }
 }
 
-/// Answers with a line of JSON for each message. The first one decides on the status.
-async fn stream(exchange: Exchange, source: Source) -> Result<Answer, Status> {
-    let mut lines = exchange.stream(source).await?;
+/// Responds with one line of JSON per message. The first line determines the HTTP status.
+async fn stream(call: GatewayCall, source: Source) -> Result<HttpResponse, Status> {
+    let mut lines = call.stream(source).await?;
     let first = match lines.recv().await {
         None => return Ok(ok(Vec::new())),
         Some(Line::Error(status)) => {
-            let mut answer = answer(http_status(status.code), JSON, json::error_line(&status));
-            answer.headers_mut().extend([GRPC_CONTENT_TYPE]);
-            add_challenge(&mut answer, &status);
-            return Ok(answer);
+            let mut reply = reply(http_status(status.code), JSON, json::error_line(&status));
+            reply.headers_mut().extend([GRPC_CONTENT_TYPE]);
+            add_challenge(&mut reply, &status);
+            return Ok(reply);
         }
         Some(Line::Result(line)) => line,
     };
@@ -162,9 +163,9 @@ async fn stream(exchange: Exchange, source: Source) -> Result<Answer, Status> {
         Line::Error(status) => Bytes::from(json::error_line(&status)),
     });
     let frames = tokio_stream::once(first).chain(rest).map(|line| Ok(Frame::data(line)));
-    let mut answer = ok(Vec::new());
-    *answer.body_mut() = StreamBody::new(frames).boxed_unsync();
-    Ok(answer)
+    let mut reply = ok(Vec::new());
+    *reply.body_mut() = StreamBody::new(frames).boxed_unsync();
+    Ok(reply)
 }
 
 /// grpc-gateway's `HTTPStatusFromCode`.

@@ -7,7 +7,7 @@ use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 
 use crate::api::grpc::descriptors;
 
-/// Where a path leads.
+/// The gRPC method behind a gateway path.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) method: MethodDescriptor,
@@ -21,7 +21,7 @@ impl Route {
     }
 }
 
-/// The route of a path. All are reached by POST, with the whole message as the body.
+/// Looks up a path. Every route uses POST, with the whole message as the body.
 pub(crate) fn find(path: &str) -> Option<&'static Route> {
     static ROUTES: LazyLock<HashMap<String, Route>> = LazyLock::new(|| {
         let route = |method: MethodDescriptor| {
@@ -37,7 +37,7 @@ pub(crate) fn find(path: &str) -> Option<&'static Route> {
     ROUTES.get(path)
 }
 
-/// The paths that are annotated to a method: the first one, and those beside it.
+/// A method's annotated paths: the primary one and any additional bindings.
 fn paths(method: &MethodDescriptor) -> Vec<String> {
     let Some(annotation) = descriptors::pool().get_extension_by_name("google.api.http") else {
         return Vec::new();
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_paths_are_etcds() {
+    fn paths_match_etcd() {
         for (path, grpc_path) in [
             ("/v3/kv/range", "/etcdserverpb.KV/Range"),
             ("/v3/watch", "/etcdserverpb.Watch/Watch"),

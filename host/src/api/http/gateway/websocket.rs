@@ -1,5 +1,6 @@
-//! Streams over websockets, as etcd's grpc-websocket-proxy has them: each message is a JSON value of the request, each
-//! line of the answer a message. The token may come as the subprotocol "Bearer".
+//! Gateway streams over WebSockets, compatible with etcd's grpc-websocket-proxy. Each incoming
+//! message is a JSON request, and each response line is an outgoing message. The token may be
+//! passed in the "Bearer" subprotocol.
 
 use std::sync::Arc;
 
@@ -19,13 +20,14 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
-use super::call::{Exchange, Line, Source};
+use super::call::{GatewayCall, Line, Source};
 use super::json;
 use super::routes::Route;
 use crate::api::backend::Backend;
 use crate::api::grpc::status::Status;
 use crate::api::http::body::RequestBody;
-use crate::api::http::{Answer, Client, error};
+use crate::api::http::client::Client;
+use crate::api::http::response::{HttpResponse, error};
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
@@ -37,13 +39,13 @@ pub(crate) fn is_upgrade(request: &Request<RequestBody>) -> bool {
     has_token(headers, &CONNECTION, "upgrade") && has_token(headers, &UPGRADE, "websocket")
 }
 
-/// Answers the upgrade, and serves the stream on a task of its own.
+/// Accepts the upgrade and serves the stream in a new task.
 pub(crate) fn serve<C: Backend>(
     client: Arc<Client<C>>,
     route: &'static Route,
     request: &mut Request<RequestBody>,
-    most_bytes: usize,
-) -> Answer {
+    max_bytes: usize,
+) -> HttpResponse {
     let key = request.headers().get(SEC_WEBSOCKET_KEY).cloned();
     let is_current = has_token(request.headers(), &SEC_WEBSOCKET_VERSION, "13");
     let Some(key) = key.filter(|_| is_current) else {
@@ -53,9 +55,9 @@ pub(crate) fn serve<C: Backend>(
         Ok(metadata) => metadata,
         Err(status) => return super::refuse(&status),
     };
-    let mut answer = Answer::default();
-    *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let headers = answer.headers_mut();
+    let mut reply = HttpResponse::default();
+    *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = reply.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     if let Ok(accept) = HeaderValue::from_str(&derive_accept_key(key.as_bytes())) {
@@ -73,44 +75,44 @@ pub(crate) fn serve<C: Backend>(
     }
     let upgrade = hyper::upgrade::on(request);
     tokio::spawn(async move {
-        if let Some(socket) = upgraded(upgrade, most_bytes).await {
-            exchange(&client, route, metadata, socket, most_bytes).await;
+        if let Some(socket) = upgraded(upgrade, max_bytes).await {
+            relay(&client, route, metadata, socket, max_bytes).await;
         }
     });
-    answer
+    reply
 }
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-async fn upgraded(upgrade: OnUpgrade, most_bytes: usize) -> Option<Socket> {
+async fn upgraded(upgrade: OnUpgrade, max_bytes: usize) -> Option<Socket> {
     match upgrade.await {
         Ok(io) => {
             let config = WebSocketConfig::default()
-                .max_message_size(Some(most_bytes))
-                .max_frame_size(Some(most_bytes));
+                .max_message_size(Some(max_bytes))
+                .max_frame_size(Some(max_bytes));
             Some(
                 WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, Some(config))
                     .await,
             )
         }
         Err(error) => {
-            logging::debug!(%error, "a websocket did not begin");
+            logging::debug!(%error, "WebSocket upgrade failed");
             None
         }
     }
 }
 
-async fn exchange<C: Backend>(
+async fn relay<C: Backend>(
     client: &Client<C>,
     route: &'static Route,
     metadata: HeaderMap,
     socket: Socket,
-    most_bytes: usize,
+    max_bytes: usize,
 ) {
     let (mut sink, mut stream) = socket.split();
     let (requests, received) = mpsc::channel(limits::GATEWAY_LINES);
-    let source = Source::websocket(received, most_bytes);
-    let answering = async {
+    let source = Source::websocket(received, max_bytes);
+    let responding = async {
         let mut send = async |line: Bytes| {
             let text = line.trim_ascii_end();
             let text = Utf8Bytes::try_from(line.slice_ref(text));
@@ -120,10 +122,10 @@ async fn exchange<C: Backend>(
             }
         };
         let failed = |status: &Status| Bytes::from(json::error_line(status));
-        let opened = Exchange::open(&client.loopback, route, metadata).await;
+        let opened = GatewayCall::open(&client.loopback, route, metadata).await;
         let lines = match opened {
-            Ok(exchange) if route.streams_responses() => exchange.stream(source).await,
-            Ok(exchange) => match exchange.unary(source).await {
+            Ok(call) if route.streams_responses() => call.stream(source).await,
+            Ok(call) => match call.unary(source).await {
                 Ok(json) => {
                     send(json.into()).await;
                     return;
@@ -158,14 +160,14 @@ async fn exchange<C: Backend>(
                 Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
             };
             if requests.send(bytes).await.is_err() || requests.send("\n".into()).await.is_err() {
-                // The call takes nothing more; its answers go on.
+                // The call accepts no more requests, but its responses continue.
                 std::future::pending::<()>().await;
             }
         }
     };
-    // When the client goes, so does the call.
+    // The call ends when the client disconnects.
     tokio::select! {
-        () = answering => {}
+        () = responding => {}
         () = reading => {}
     }
 }

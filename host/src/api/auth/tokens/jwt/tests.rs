@@ -1,14 +1,20 @@
-//! Tokens as golang-jwt makes and takes them.
+//! Tests that tokens and keys are handled as golang-jwt handles them.
+
+use std::fs;
+use std::path::PathBuf;
 
 use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
 };
+use rustls::crypto::ring::sign::any_supported_type;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use tempfile::TempDir;
 
 use super::*;
 
-/// Nobody's.
+/// A key generated for these tests.
 const RSA: &[u8] = include_bytes!("testdata/rsa.pem");
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
@@ -34,11 +40,11 @@ fn private(method: &str) -> Vec<u8> {
 
 fn public(private: &[u8]) -> Vec<u8> {
     let key = PrivateKeyDer::from_pem_slice(private).expect("a key");
-    let key = any_supported_type(&key).expect("a key that is known");
-    pem("PUBLIC KEY", &key.public_key().expect("its other half"))
+    let key = any_supported_type(&key).expect("a supported key");
+    pem("PUBLIC KEY", &key.public_key().expect("a public key"))
 }
 
-/// Keys in files, as an operator has them.
+/// Key files and the configuration that names them.
 struct Files {
     directory: TempDir,
     config: JwtConfig,
@@ -78,27 +84,27 @@ impl Files {
 }
 
 #[test]
-fn a_token_says_who_it_is_until_it_is_over() {
+fn token_identifies_its_user_until_it_expires() {
     let methods = [
         "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256",
         "ES384", "EdDSA",
     ];
     for method in methods {
         let jwt = Files::new(method).private(&private(method)).read().expect(method);
-        // Numbers of ECDSA that begin with zeros come now and then.
+        // Several rounds, because some ECDSA signatures have leading zeros.
         for revision in 1..=20 {
             let token = jwt.sign_at("alice", revision, NOW).expect(method);
             let alice = Identity { user: "alice".to_owned(), auth_revision: revision };
             assert_eq!(jwt.verify_at(&token, NOW), Some(alice.clone()), "{method}");
             let before_end = NOW + TTL - Duration::from_millis(1);
             assert_eq!(jwt.verify_at(&token, before_end), Some(alice), "{method}");
-            assert_eq!(jwt.verify_at(&token, NOW + TTL), None, "{method}: it is over");
+            assert_eq!(jwt.verify_at(&token, NOW + TTL), None, "{method}: expired");
         }
     }
 }
 
 #[test]
-fn what_others_have_signed_is_worth_nothing() {
+fn foreign_and_forged_tokens_are_rejected() {
     for method in ["ES256", "EdDSA"] {
         let own = Files::new(method).private(&private(method)).read().expect(method);
         let other = Files::new(method).private(&private(method)).read().expect(method);
@@ -124,9 +130,9 @@ fn what_others_have_signed_is_worth_nothing() {
     }
 }
 
-/// A public key is known to many. Taken for a shared secret, it would let all of them sign.
+/// If the public key were accepted as an HMAC secret, anyone who has it could sign tokens.
 #[test]
-fn the_method_is_the_operators() {
+fn token_cannot_choose_the_algorithm() {
     let key = private("ES256");
     let jwt = Files::new("ES256").private(&key).read().expect("a key");
     let shared = Files::new("HS256").private(&public(&key)).read().expect("a key");
@@ -135,21 +141,21 @@ fn the_method_is_the_operators() {
 }
 
 #[test]
-fn a_member_with_the_public_key_takes_tokens_and_gives_none() {
+fn public_key_verifies_but_does_not_sign() {
     for method in ["RS256", "PS512", "ES256", "ES384", "EdDSA"] {
         let key = private(method);
         let signing = Files::new(method).private(&key).public(&public(&key)).read().expect(method);
-        let taking = Files::new(method).public(&public(&key)).read().expect(method);
+        let verifying = Files::new(method).public(&public(&key)).read().expect(method);
         let token = signing.sign_at("alice", 7, NOW).expect(method);
         let alice = Identity { user: "alice".to_owned(), auth_revision: 7 };
-        assert_eq!(taking.verify_at(&token, NOW), Some(alice), "{method}");
-        assert_eq!(taking.sign_at("alice", 7, NOW), None, "{method}");
+        assert_eq!(verifying.verify_at(&token, NOW), Some(alice), "{method}");
+        assert_eq!(verifying.sign_at("alice", 7, NOW), None, "{method}");
     }
 }
 
-/// Operators that have a certificate for TLS anyway give it out for tokens as well.
+/// Operators often reuse a TLS certificate for tokens.
 #[test]
-fn a_public_key_may_be_in_a_certificate() {
+fn public_key_is_read_from_a_certificate() {
     for method in ["RS256", "ES256", "EdDSA"] {
         let key = private(method);
         let text = String::from_utf8(key.clone()).expect("PEM");
@@ -157,29 +163,30 @@ fn a_public_key_may_be_in_a_certificate() {
         let params = rcgen::CertificateParams::new(Vec::new()).expect("no names");
         let certificate = params.self_signed(&pair).expect("a certificate").pem();
         let signing = Files::new(method).private(&key).public(certificate.as_bytes()).read();
-        let taking = Files::new(method).public(certificate.as_bytes()).read().expect(method);
+        let verifying = Files::new(method).public(certificate.as_bytes()).read().expect(method);
         let token = signing.expect(method).sign_at("alice", 7, NOW).expect(method);
-        assert!(taking.verify_at(&token, NOW).is_some(), "{method}");
+        assert!(verifying.verify_at(&token, NOW).is_some(), "{method}");
         let other = if method == "ES256" { "RS256" } else { "ES256" };
         assert!(Files::new(other).public(certificate.as_bytes()).read().is_err(), "{method}");
     }
 }
 
-/// As `openssl rsa -RSAPublicKey_out` writes it.
+/// The output format of `openssl rsa -RSAPublicKey_out`.
 #[test]
-fn a_public_key_of_rsa_may_come_without_its_algorithm() {
+fn pkcs1_public_key_is_accepted() {
     let info = SubjectPublicKeyInfoDer::from_pem_slice(&public(RSA)).expect("a key");
-    let bare = pem("RSA PUBLIC KEY", public_key(&info).expect("a key").1);
+    let bare =
+        pem("RSA PUBLIC KEY", &keys::raw_public_key(Algorithm::PS256, &info).expect("a key"));
     let signing = Files::new("PS256").private(RSA).public(&bare).read().expect("keys");
-    let taking = Files::new("PS256").public(&bare).read().expect("a key");
+    let verifying = Files::new("PS256").public(&bare).read().expect("a key");
     let token = signing.sign_at("alice", 7, NOW).expect("a token");
-    assert!(taking.verify_at(&token, NOW).is_some());
+    assert!(verifying.verify_at(&token, NOW).is_some());
     assert!(Files::new("ES256").public(&bare).read().is_err());
 }
 
 #[test]
-fn keys_have_to_go_with_the_method_and_each_other() {
-    let refusal = |files: Files| files.read().err().expect("it is refused");
+fn keys_must_match_the_method_and_each_other() {
+    let refusal = |files: Files| files.read().err().expect("an error");
     let missing = "auth: missing key data";
     for method in ["HS256", "RS256", "ES256", "EdDSA"] {
         assert!(refusal(Files::new(method)).starts_with(missing), "{method}");
@@ -189,15 +196,47 @@ fn keys_have_to_go_with_the_method_and_each_other() {
     assert!(refusal(two).starts_with("auth: public and private keys don't match"));
     for (method, key) in [("RS256", private("ES256")), ("ES256", private("ES384"))] {
         let wrong = refusal(Files::new(method).private(&key));
-        assert!(wrong.ends_with(&format!("no key in PEM that {method} signs with")), "{wrong}");
+        assert!(wrong.ends_with(&format!("no PEM key for {method}")), "{wrong}");
         let wrong = refusal(Files::new(method).public(&public(&key)));
-        assert!(wrong.ends_with(&format!("no key in PEM that {method} signs with")), "{wrong}");
+        assert!(wrong.ends_with(&format!("no PEM key for {method}")), "{wrong}");
     }
     for method in ["", "none", "ES512", "rs256"] {
         let refused = refusal(Files::new(method).private(RSA));
-        assert!(refused.contains(&format!("there is no sign-method={method};")), "{refused}");
+        assert!(refused.contains(&format!("unsupported sign-method={method};")), "{refused}");
     }
     let mut absent = Files::new("RS256");
     absent.config.private_key = Some("nowhere.pem".into());
     assert!(refusal(absent).contains("nowhere.pem cannot be read"));
+}
+
+/// The output formats of `openssl rsa -traditional` and `openssl ecparam -genkey`.
+#[test]
+fn pkcs1_and_sec1_private_keys_are_accepted() {
+    let pkcs1: &[u8] = include_bytes!("testdata/pkcs1.pem");
+    let sec1: &[u8] = include_bytes!("testdata/sec1.pem");
+    for (method, key) in [("RS256", pkcs1), ("PS384", pkcs1), ("ES256", sec1)] {
+        let signing = Files::new(method).private(key).read().expect(method);
+        let verifying = Files::new(method).public(&public(key)).read().expect(method);
+        let token = signing.sign_at("alice", 7, NOW).expect(method);
+        assert!(verifying.verify_at(&token, NOW).is_some(), "{method}");
+    }
+}
+
+#[test]
+fn tokens_of_other_issuers_may_have_extra_fields() {
+    let jwt = Files::new("HS256").private(b"secret").read().expect("a key");
+    let accepts = |header: Value, claims: &Value| {
+        let encode = |json: &Value| BASE64_URL_SAFE_NO_PAD.encode(json.to_string());
+        let signed = format!("{}.{}", encode(&header), encode(claims));
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"secret");
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+        jwt.verify_at(&format!("{signed}.{signature}"), NOW).is_some()
+    };
+    let mut claims = json!({ "username": "alice", "revision": 7.0, "aud": "etcd", "sub": [1] });
+    assert!(accepts(json!({ "alg": "HS256", "kid": 1 }), &claims));
+    assert!(!accepts(json!({ "alg": "HS384" }), &claims));
+    for (not_before, is_valid) in [(json!(1.5), true), (json!(2e9), false), (json!("1"), false)] {
+        claims["nbf"] = not_before;
+        assert_eq!(accepts(json!({ "alg": "HS256" }), &claims), is_valid, "{claims}");
+    }
 }

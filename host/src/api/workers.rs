@@ -1,9 +1,9 @@
-//! The threads that serve clients: one that accepts, and one for each coordinator, with a single-threaded runtime that
-//! keeps its connections until they end.
+//! The threads that serve clients: one acceptor, and one worker per backend. Each worker has a
+//! single-threaded runtime and keeps its connections until they close.
 //!
-//! Several runtimes of one thread take half of the processor time that one runtime of several threads does. Connections
-//! are dealt out in turn by one thread, and not by the kernel, because the kernel's way (SO_REUSEPORT) would let a
-//! second server share the ports.
+//! Several single-threaded runtimes use half the CPU time of one multi-threaded runtime. The
+//! acceptor assigns connections round-robin. The kernel could do that with SO_REUSEPORT, but a
+//! second server could then share the ports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,59 +18,61 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::sleep;
 
+use super::auth::passwords::Passwords;
+use super::auth::tokens::{TokenError, Tokens};
+use super::backend::Backend;
 use super::connection;
-use super::listener::{Listeners, Listening, Port, SocketFile};
-use super::socket::Detached;
-use crate::api::Settings;
-use crate::api::auth::passwords::Passwords;
-use crate::api::auth::tokens::{TokenError, Tokens};
-use crate::api::backend::Backend;
-use crate::api::grpc::otel::Export;
-use crate::api::grpc::{Service, descriptors};
+use super::context::Service;
+use super::grpc::descriptors;
+use super::grpc::otel::{Export, ExportError};
+use super::net::listener::{Listeners, Listening, Port, SocketFile};
+use super::net::socket::Detached;
+use super::settings::Settings;
 use crate::metrics::Calls;
 use crate::panics;
 
-/// A server that serves. Dropped, it stops as if it were killed.
+/// A running server. Dropping it stops it without a grace period.
 #[derive(Debug)]
 pub struct Server {
     addresses: Vec<SocketAddr>,
-    /// Whether calls are served.
+    /// Whether calls are accepted.
     open: watch::Sender<bool>,
     stopping: watch::Sender<bool>,
-    /// Told how long the connections may take to end.
+    /// Announces the grace period for shutdown.
     grace: watch::Sender<Option<Duration>>,
     threads: Vec<JoinHandle<()>>,
-    /// None if nothing is traced.
+    /// `None` if tracing is off.
     export: Option<Export>,
 }
 
-/// Why it cannot be served.
+/// Why the server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error(
-        "the threads that serve clients cannot be started: {0}; see the system's limits on threads and files"
+        "failed to start the client threads: {0}; check the system's limits on threads and open \
+         files"
     )]
     Threads(#[from] std::io::Error),
-    #[error("the collector of traces cannot be used: {0}; see --distributed-tracing-address")]
-    Collector(String),
+    #[error(transparent)]
+    Tracing(#[from] ExportError),
     #[error(transparent)]
     Tokens(#[from] TokenError),
-    #[error("there is no coordinator to serve clients with")]
-    NoCoordinator,
+    #[error("no backend to serve clients")]
+    NoBackend,
 }
 
-/// Serves clients on `listeners`, on one thread for each of the coordinators: at once what HTTP tells of the member, as its
-/// health, and calls from `Server::open` on.
+/// Serves clients on `listeners`, with one thread per backend. HTTP endpoints such as /health work
+/// at once; gRPC calls wait for `Server::open`.
 ///
 /// # Errors
-/// Threads that cannot be started.
+/// A thread cannot be started, or the token or tracing configuration is invalid.
 pub fn serve<C: Backend>(
     listeners: Listeners,
-    coordinators: Vec<Arc<C>>,
+    backends: Vec<Arc<C>>,
     settings: Settings,
 ) -> Result<Server, ServeError> {
-    if coordinators.is_empty() {
-        return Err(ServeError::NoCoordinator);
+    if backends.is_empty() {
+        return Err(ServeError::NoBackend);
     }
     let (addresses, acceptor) = (listeners.addresses(), listeners.acceptor());
     let (open, is_open) = watch::channel(false);
@@ -79,24 +81,24 @@ pub fn serve<C: Backend>(
     let settings = Arc::new(settings);
     let large_messages = Arc::new(Semaphore::new(limits::LARGE_MESSAGES_KIB));
     let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS));
-    let threads = coordinators.len();
+    let threads = backends.len();
     let calls =
         Arc::new(Calls::new(descriptors::methods(), threads, settings.grpc.extensive_metrics));
     let tokens = Arc::new(Tokens::new(&settings.auth)?);
-    // The other half is for those who have logged in.
+    // Leave half of the CPUs for authenticated clients.
     let passwords = Arc::new(Passwords::new(settings.auth.bcrypt_cost, threads / 2));
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let mut server = Server { addresses, open, stopping, grace, threads: Vec::new(), export };
     let mut queues = Vec::new();
-    for (number, coordinator) in coordinators.into_iter().enumerate() {
+    for (number, backend) in backends.into_iter().enumerate() {
         let (queue, accepted) = mpsc::channel(limits::ACCEPTED_CONNECTIONS);
         queues.push(queue);
         let service = Arc::new(Service {
-            coordinator,
+            backend,
             settings: settings.clone(),
             large_messages: large_messages.clone(),
             wide_connections: wide_connections.clone(),
-            own_queries: Semaphore::new(limits::HEAVY_QUERIES),
+            local_queries: Semaphore::new(limits::HEAVY_QUERIES),
             open: is_open.clone(),
             stopping: is_stopping.clone(),
             open_calls: AtomicUsize::new(0),
@@ -113,7 +115,8 @@ pub fn serve<C: Backend>(
             std::thread::Builder::new().name(format!("client-{number}")).spawn(move || {
                 panics::contain();
                 runtime.block_on(panics::lasting(serve_connections(service, accepted, grace)));
-                // Not waiting for what blocks, as a backup that is being written: its client is gone.
+                // Do not wait for blocking tasks, such as a backup in progress: their clients are
+                // disconnected.
                 runtime.shutdown_background();
             })?;
         server.threads.push(thread);
@@ -138,23 +141,23 @@ fn single_threaded_runtime() -> std::io::Result<Runtime> {
 }
 
 impl Server {
-    /// Where it is listened.
+    /// The TCP addresses that the server listens on.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Serves calls from now on, also those that clients have waited with.
+    /// Starts serving calls, including those that are already waiting.
     pub fn open(&self) {
         self.open.send_replace(true);
     }
 
-    /// Stops: accepts nothing more, tells clients to go elsewhere, and lets calls in work end within `grace`. Then what
-    /// is left is cut off. Blocks until all threads have ended.
+    /// Stops accepting, sends GOAWAY to clients and gives calls in flight `grace` to finish. Then
+    /// aborts the rest. Blocks until all threads have exited.
     pub fn stop(self, grace: Duration) {
         self.grace.send_replace(Some(grace));
         self.stopping.send_replace(true);
         for thread in self.threads {
-            // A thread that panicked has said so already.
+            // A panic has already been logged.
             let _ = thread.join();
         }
         if let Some(export) = self.export {
@@ -163,15 +166,15 @@ impl Server {
     }
 }
 
-/// A connection, and its place among those that there may be.
+/// A connection, with its permit under the connection limit.
 type Accepted = (Detached, Port, OwnedSemaphorePermit);
 
-/// A socket of the accepting thread's runtime.
+/// A listening socket registered with the acceptor's runtime.
 enum Accepting {
     Tcp(TcpListener),
     Unix {
         socket: UnixListener,
-        /// Removed at the end.
+        /// Removes the file on drop.
         _file: SocketFile,
     },
 }
@@ -186,7 +189,8 @@ impl Accepting {
         })
     }
 
-    /// A connection with its options, freed from this thread's runtime. None if it broke at once.
+    /// Accepts a connection, configures it and detaches it from this runtime. Returns `None` if it
+    /// failed immediately.
     async fn accept(&self) -> std::io::Result<Option<Detached>> {
         Ok(match self {
             Accepting::Tcp(socket) => prepare(socket.accept().await?.0).ok().map(Detached::Tcp),
@@ -204,52 +208,55 @@ async fn accept_all(
     mut stopping: watch::Receiver<bool>,
 ) {
     let queues: Arc<[mpsc::Sender<Accepted>]> = queues.into();
-    let turn = Arc::new(AtomicUsize::new(0));
-    let places = Arc::new(Semaphore::new(limits::CLIENT_CONNECTIONS));
+    let next_worker = Arc::new(AtomicUsize::new(0));
+    let permits = Arc::new(Semaphore::new(limits::CLIENT_CONNECTIONS));
     for (port, socket) in sockets {
-        tokio::spawn(accept((port, socket), queues.clone(), turn.clone(), places.clone()));
+        tokio::spawn(accept((port, socket), queues.clone(), next_worker.clone(), permits.clone()));
     }
-    // An error means that the server was dropped: that is a stop as well.
+    // An error means that the server was dropped, which also stops it.
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
 async fn accept(
     (port, socket): (Port, Accepting),
     queues: Arc<[mpsc::Sender<Accepted>]>,
-    turn: Arc<AtomicUsize>,
-    places: Arc<Semaphore>,
+    next_worker: Arc<AtomicUsize>,
+    permits: Arc<Semaphore>,
 ) {
     loop {
         let stream = match socket.accept().await {
             Ok(stream) => stream,
             Err(error) => {
-                if is_lasting(&error) {
-                    tracing::warn!(%error, "accepting a client failed, and is tried again");
+                if is_persistent(&error) {
+                    tracing::warn!(%error, "failed to accept a client connection; retrying");
                     sleep(limits::ACCEPT_PAUSE).await;
                 }
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            tracing::warn!(limit = limits::CLIENT_CONNECTIONS, "too many clients, one was refused");
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
+            tracing::warn!(
+                limit = limits::CLIENT_CONNECTIONS,
+                "rejected a client: too many connections"
+            );
             continue;
         };
         let Some(stream) = stream else { continue };
-        let queue = &queues[turn.fetch_add(1, Ordering::Relaxed) % queues.len()];
-        if queue.send((stream, port, place)).await.is_err() {
+        let queue = &queues[next_worker.fetch_add(1, Ordering::Relaxed) % queues.len()];
+        if queue.send((stream, port, permit)).await.is_err() {
             return;
         }
     }
 }
 
-/// Whether accepting is likely to fail again, as it does without a free file descriptor; the alternative is a client
-/// that went away before it was accepted.
-fn is_lasting(error: &std::io::Error) -> bool {
+/// Whether the error is likely to recur, such as running out of file descriptors. The others mean
+/// that one client disconnected before it was accepted.
+fn is_persistent(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     !matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }
 
-/// Gives a TCP connection its options, and frees it from this thread's runtime.
+/// Sets the TCP options and detaches the connection from this runtime.
 fn prepare(stream: TcpStream) -> std::io::Result<std::net::TcpStream> {
     stream.set_nodelay(true)?;
     let keepalive =
@@ -258,31 +265,31 @@ fn prepare(stream: TcpStream) -> std::io::Result<std::net::TcpStream> {
     stream.into_std()
 }
 
-/// One client thread: serves the connections it is dealt until the server stops.
+/// A worker thread: serves its connections until the server stops.
 async fn serve_connections<C: Backend>(
     service: Arc<Service<C>>,
     mut accepted: mpsc::Receiver<Accepted>,
     mut grace: watch::Receiver<Option<Duration>>,
 ) {
-    tokio::spawn(panics::lasting(service.coordinator.clone().run()));
-    // Every connection holds a sender: when all of them have ended, nothing can be received any more.
+    tokio::spawn(panics::lasting(service.backend.clone().run()));
+    // Every connection holds a sender, so the channel closes when the last one ends.
     let (connection_alive, mut connections_ended) = mpsc::channel::<()>(1);
-    while let Some((stream, port, place)) = accepted.recv().await {
+    while let Some((stream, port, permit)) = accepted.recv().await {
         let stream = match stream.attach() {
             Ok(stream) => stream,
             Err(error) => {
-                tracing::warn!(%error, "a client could not be taken over by its thread");
+                tracing::warn!(%error, "failed to register a client connection with its thread");
                 continue;
             }
         };
         let (service, alive) = (service.clone(), connection_alive.clone());
         tokio::spawn(async move {
             connection::serve(service, stream, port).await;
-            drop((alive, place));
+            drop((alive, permit));
         });
     }
     drop(connection_alive);
-    // Accepting has ended, because the server stops or was dropped.
+    // The acceptor has exited, because the server is stopping or was dropped.
     if let Ok(grace) = grace.wait_for(Option::is_some).await.map(|grace| *grace) {
         let all_ended = connections_ended.recv();
         let _ = tokio::time::timeout(grace.unwrap_or_default(), all_ended).await;

@@ -1,12 +1,13 @@
-//! Who asks: found out from what a call shows, and told to the machine with each request that the call makes of it.
+//! Identifies the caller from its token or certificate, and attaches that identity to each request
+//! for the state machine.
 //!
 //! ```text
-//! token ─> Tokens: whose does it claim to be? ─> machine: what is known of that user? ─> Tokens: is it right?
+//! token ─> Tokens: read the user name ─> state machine: look the user up ─> Tokens: verify
 //! ```
 //!
-//! - The machine decides who may do what. Here it is only found out who it is.
-//! - A call that shows nothing costs a look at its headers, and nothing stands behind its requests.
-//! - What the host asks on its own account is marked as such (`Asker::host`); a client's request never is.
+//! - The host only authenticates. The state machine authorises.
+//! - A call without credentials costs one header lookup, and nothing is appended to its requests.
+//! - The host's internal requests are flagged (`Principal::host`). A client's request never is.
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
@@ -17,21 +18,22 @@ use proto::instar::kv;
 use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 
-use super::tokens::Cluster;
-use crate::api::backend::{Backend, RequestError};
-use crate::api::grpc::Service;
-use crate::api::grpc::status::{Code, Status};
+use super::auth::tokens::Cluster;
+use super::backend::{Backend, RequestError};
+use super::context::Service;
+use super::grpc::status::{Code, Status};
 use crate::apply::{Standby, host_mark, internal_request};
 use crate::runtime::QueryError;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// The common name of a client's certificate, where that says who it is (`--client-cert-auth`). Whoever serves a connection
-/// that has one puts it into the extensions of each of its requests; the gateway's own connection has none.
+/// The common name of a client certificate, if that identifies the user (`--client-cert-auth`). The
+/// connection adds it to the extensions of each request. The gateway's loopback connection has
+/// none.
 #[derive(Debug, Clone)]
 pub(crate) struct CommonName(pub(crate) std::sync::Arc<str>);
 
-/// What a call shows of its client.
+/// The metadata and credentials of a call.
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
     pub(crate) headers: &'a HeaderMap,
@@ -43,7 +45,7 @@ impl<'a> Caller<'a> {
         Caller { headers: &head.headers, common_name: head.extensions.get() }
     }
 
-    /// A client over HTTP/1.1, which has no other way than a token.
+    /// An HTTP/1.1 client, which can authenticate only with a token.
     pub(crate) fn of_http1(headers: &'a HeaderMap) -> Caller<'a> {
         Caller { headers, common_name: None }
     }
@@ -53,35 +55,35 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// Who makes requests of the machine, as it is told behind each of them.
+/// The identity that is appended to each request for the state machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Asker {
-    /// An `instar.kv.Asker`; empty for somebody who has shown nothing.
+pub(crate) struct Principal {
+    /// An encoded `instar.kv.Asker`. Empty for an unauthenticated client.
     encoded: Bytes,
 }
 
-impl Asker {
-    /// The host itself, which needs nobody's permission.
-    pub(crate) fn host() -> Asker {
-        Asker { encoded: host_mark().into() }
+impl Principal {
+    /// The host itself, which needs no permission.
+    pub(crate) fn host() -> Principal {
+        Principal { encoded: host_mark().into() }
     }
 
-    fn user(identity: kv::Identity) -> Asker {
-        let asker = kv::Asker { identity: Some(identity), by_host: false };
-        Asker { encoded: asker.encode_to_vec().into() }
+    fn user(identity: kv::Identity) -> Principal {
+        let principal = kv::Asker { identity: Some(identity), by_host: false };
+        Principal { encoded: principal.encode_to_vec().into() }
     }
 
-    /// The request as this one makes it.
-    pub(crate) fn ask(&self, request: Bytes) -> Bytes {
+    /// Appends this identity to a request.
+    pub(crate) fn attach(&self, request: Bytes) -> Bytes {
         match self.encoded.is_empty() {
             true => request,
-            // Fields of a message may follow each other in any order.
+            // Protobuf fields may come in any order.
             false => [request, self.encoded.clone()].concat().into(),
         }
     }
 }
 
-/// The machine that is asked about users and permissions.
+/// The state machine to query about users and permissions.
 #[derive(Clone, Copy)]
 enum Authority<'a> {
     Active,
@@ -91,7 +93,7 @@ enum Authority<'a> {
 impl Authority<'_> {
     fn ask<C: Backend>(self, service: &Service<C>, request: &[u8]) -> Result<Bytes, RequestError> {
         match self {
-            Authority::Active => service.coordinator.ask(request),
+            Authority::Active => service.backend.ask(request),
             Authority::Standby(standby) => standby.ask(request).map_err(|error| match error {
                 QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
                 QueryError::Failed(error) => RequestError::Unavailable(error.to_string()),
@@ -100,27 +102,27 @@ impl Authority<'_> {
     }
 }
 
-/// Finds out who makes a call.
+/// Identifies the caller.
 ///
 /// # Errors
-/// A token that nobody was given, or that is over.
-pub(crate) async fn asker<C: Backend>(
+/// The token is invalid or expired.
+pub(crate) async fn principal<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
-) -> Result<Asker, Status> {
-    asker_by(service, Authority::Active, caller).await
+) -> Result<Principal, Status> {
+    principal_by(service, Authority::Active, caller).await
 }
 
-async fn asker_by<C: Backend>(
+async fn principal_by<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     caller: Caller<'_>,
-) -> Result<Asker, Status> {
+) -> Result<Principal, Status> {
     match (caller.token(), caller.common_name) {
-        // In a box: a call without a token needs no room for it.
+        // Boxed, to keep the future small for calls without a token.
         (Some(token), _) => Box::pin(by_token(service, by, token)).await,
         (None, Some(CommonName(name))) => by_common_name(service, by, name),
-        (None, None) => Ok(Asker::default()),
+        (None, None) => Ok(Principal::default()),
     }
 }
 
@@ -128,50 +130,51 @@ async fn by_token<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     token: &HeaderValue,
-) -> Result<Asker, Status> {
+) -> Result<Principal, Status> {
     let token = token.to_str().unwrap_or_default();
     let token = token.strip_prefix("Bearer ").unwrap_or(token);
-    let mut asker = judge(service, by, token)?;
-    // As in etcd, a token is good everywhere as soon as it is given out: this member may not know its user yet.
-    if asker.is_none() && service.coordinator.read_index().await.is_ok() {
-        asker = judge(service, by, token)?;
+    let mut principal = verify_token(service, by, token)?;
+    // As in etcd, a token is valid on all members once issued. This member may not have applied its
+    // user yet, so catch up and retry.
+    if principal.is_none() && service.backend.read_index().await.is_ok() {
+        principal = verify_token(service, by, token)?;
     }
-    asker.ok_or_else(|| {
-        // Of each client whose token is over, and whoever likes to can send them.
+    principal.ok_or_else(|| {
+        // Debug level: expired tokens are routine, and any client could flood the log.
         logging::debug!("invalid auth token");
         Status::new(Code::Unauthenticated, "etcdserver: invalid auth token")
     })
 }
 
-/// Who shows a token, as of this member's state; none if it is not right.
-fn judge<C: Backend>(
+/// Verifies a token against this member's state. Returns `None` if it is invalid.
+fn verify_token<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     token: &str,
-) -> Result<Option<Asker>, Status> {
+) -> Result<Option<Principal>, Status> {
     let claim = service.tokens.read(token);
     let user = user_by(service, by, claim.as_ref().map_or("", |claim| claim.user()))?;
     if !user.enabled {
-        return Ok(Some(Asker::default()));
+        return Ok(Some(Principal::default()));
     }
     let cluster = cluster(service)?;
     let identity = claim.and_then(|claim| service.tokens.identify(claim, &user, cluster));
-    Ok(identity.map(Asker::user))
+    Ok(identity.map(Principal::user))
 }
 
 fn by_common_name<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,
-) -> Result<Asker, Status> {
+) -> Result<Principal, Status> {
     let known = user_by(service, by, name)?;
     let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
-    Ok(if known.enabled { Asker::user(identity) } else { Asker::default() })
+    Ok(if known.enabled { Principal::user(identity) } else { Principal::default() })
 }
 
-/// The record that a password is checked against. While a machine is on probation, the previous one has the last word on its
-/// administrators, so that they can always log in to roll back.
-pub(crate) async fn user_to_log_in<C: Backend>(
+/// The record to check a password against. While a state machine is on probation, the previous one
+/// decides for its administrators, so that they can always log in to roll back.
+pub(crate) async fn login_record<C: Backend>(
     service: &Service<C>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
@@ -179,16 +182,16 @@ pub(crate) async fn user_to_log_in<C: Backend>(
         let by = Authority::Standby(&previous);
         let known = user_by(service, by, name).ok().filter(|known| known.enabled)?;
         let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
-        check(service, by, &Asker::user(identity), Right::Administer(true)).ok().map(|()| known)
+        check(service, by, &Principal::user(identity), Right::Administer(true)).ok().map(|()| known)
     };
-    let previous = service.coordinator.previous_machine().await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "the previous machine cannot be asked about a user");
+    let previous = service.backend.previous_machine().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to look up a user in the previous state machine");
         None
     });
     previous.and_then(administrator).map_or_else(|| user(service, name), Ok)
 }
 
-/// What the active machine knows of a user, and whether authentication is on at all.
+/// The active state machine's record of a user, which also says whether authentication is enabled.
 pub(crate) fn user<C: Backend>(
     service: &Service<C>,
     name: &str,
@@ -201,13 +204,13 @@ fn user_by<C: Backend>(
     by: Authority<'_>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
-    let question = internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
-    match by.ask(service, &question) {
+    let query = internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
+    match by.ask(service, &query) {
         Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
-            let message = format!("the machine says of a user what cannot be read: {error}");
+            let message = format!("the state machine returned a malformed user record: {error}");
             RequestError::Unavailable(message)
         }),
-        // A machine from before there was authentication.
+        // The state machine predates authentication.
         Err(RequestError::Rejected(rejection)) if rejection.code == Code::Unimplemented as u32 => {
             Ok(kv::AuthUser { auth_revision: 1, ..kv::AuthUser::default() })
         }
@@ -215,58 +218,58 @@ fn user_by<C: Backend>(
     }
 }
 
-/// What tokens are judged by, beside their users.
+/// The cluster's signing key and clock, for issuing and verifying tokens.
 pub(crate) fn cluster<C: Backend>(service: &Service<C>) -> Result<Cluster, RequestError> {
     let key = match service.tokens.need_key() {
-        true => service.coordinator.token_key()?,
+        true => service.backend.token_key()?,
         false => None,
     };
-    Ok(Cluster { key, time_ms: service.coordinator.time_ms() })
+    Ok(Cluster { key, time_ms: service.backend.time_ms() })
 }
 
-/// Refuses a call that the host serves itself, unless its client may have that done.
+/// Checks that the caller has a permission. For calls that the host serves itself.
 pub(crate) async fn require<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
 ) -> Result<(), Status> {
-    match service.coordinator.is_authentication_on()? {
-        // In a box: thousands of streams need no room for it.
-        true => Box::pin(ask_machine(service, caller, right)).await,
+    match service.backend.is_authentication_on()? {
+        // Boxed, to keep the futures of thousands of streams small.
+        true => Box::pin(check_with_machine(service, caller, right)).await,
         false => Ok(()),
     }
 }
 
-async fn ask_machine<C: Backend>(
+async fn check_with_machine<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
 ) -> Result<(), Status> {
-    Ok(check(service, Authority::Active, &asker(service, caller).await?, right)?)
+    Ok(check(service, Authority::Active, &principal(service, caller).await?, right)?)
 }
 
 fn check<C: Backend>(
     service: &Service<C>,
     by: Authority<'_>,
-    asker: &Asker,
+    principal: &Principal,
     right: Right,
 ) -> Result<(), RequestError> {
     let check = kv::AuthCheck { right: Some(right) };
-    let question = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
-    by.ask(service, &asker.ask(question.into())).map(drop)
+    let query = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
+    by.ask(service, &principal.attach(query.into())).map(drop)
 }
 
-/// Refuses a caller whom a machine that is not active would not let administer the cluster.
+/// Rejects a caller that an inactive state machine would not allow to administer the cluster.
 pub(crate) async fn require_root_by<C: Backend>(
     service: &Service<C>,
     machine: &Standby,
     caller: Caller<'_>,
 ) -> Result<(), Status> {
     let by = Authority::Standby(machine);
-    Ok(check(service, by, &asker_by(service, by, caller).await?, Right::Administer(true))?)
+    Ok(check(service, by, &principal_by(service, by, caller).await?, Right::Administer(true))?)
 }
 
-/// As [`require`], for the right to administer the cluster.
+/// [`require`] for the permission to administer the cluster.
 pub(crate) async fn require_root<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -274,8 +277,8 @@ pub(crate) async fn require_root<C: Backend>(
     require(service, caller, Right::Administer(true)).await
 }
 
-/// The same for anybody who has shown who it is.
-pub(crate) async fn require_known<C: Backend>(
+/// [`require`] for any authenticated user.
+pub(crate) async fn require_authenticated<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<(), Status> {
@@ -290,23 +293,26 @@ mod tests {
     use crate::api::grpc::wire::{EtcdRequest, etcd_request};
 
     #[test]
-    fn who_asks_stands_behind_the_request() {
+    fn identity_is_appended_to_the_request() {
         let put = pb::PutRequest { key: "k".into(), ..Default::default() };
         let request = etcd_request(EtcdRequest::Put, &put.encode_to_vec());
-        assert_eq!(Asker::default().ask(request.clone()), request, "byte for byte");
+        assert_eq!(Principal::default().attach(request.clone()), request, "byte for byte");
         let identity = kv::Identity { user: "alice".to_owned(), auth_revision: 3 };
-        for (asker, expected) in [
-            (Asker::host(), kv::Asker { identity: None, by_host: true }),
-            (Asker::user(identity.clone()), kv::Asker { identity: Some(identity), by_host: false }),
+        for (principal, expected) in [
+            (Principal::host(), kv::Asker { identity: None, by_host: true }),
+            (
+                Principal::user(identity.clone()),
+                kv::Asker { identity: Some(identity), by_host: false },
+            ),
         ] {
-            let asked = asker.ask(request.clone());
+            let asked = principal.attach(request.clone());
             assert_eq!(kv::Asker::decode(asked.clone()), Ok(expected));
             assert_eq!(kv::Request::decode(asked), kv::Request::decode(request.clone()));
         }
     }
 
     #[test]
-    fn a_token_comes_in_etcds_headers() {
+    fn token_is_read_from_etcd_headers() {
         let header = |name, value| (name, HeaderValue::from_static(value));
         let both = HeaderMap::from_iter([header(AUTHORIZATION, "Bearer a"), header(TOKEN, "b")]);
         assert_eq!(Caller::of_http1(&both).token(), Some(&HeaderValue::from_static("b")));

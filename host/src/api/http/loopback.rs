@@ -1,34 +1,30 @@
-//! The gateway's connection to the gRPC server of this process: HTTP/2 through memory, one for each client's connection,
-//! so that what bounds one client's calls bounds them here as well.
-
-use std::sync::Arc;
+//! The gateway's in-memory HTTP/2 connection to this process's gRPC server. Each client connection
+//! has its own, so the per-connection limits apply to gateway calls too.
 
 use bytes::Bytes;
 use h2::client::SendRequest;
 use instar_config::{limits, logging};
+use tokio::io::DuplexStream;
 use tokio::sync::Mutex;
 
-use crate::api::backend::Backend;
-use crate::api::grpc::Service;
 use crate::api::grpc::status::{Code, Status};
-use crate::api::net::connection;
-use crate::api::net::window::Windows;
 
-/// A connection that is made when it is first used.
-pub(crate) struct Loopback<C> {
-    service: Arc<Service<C>>,
+/// A connection that is established on first use.
+pub(crate) struct Loopback {
+    serve: Box<dyn Fn(DuplexStream) + Send + Sync>,
     sender: Mutex<Option<SendRequest<Bytes>>>,
 }
 
-impl<C: Backend> Loopback<C> {
-    pub(crate) fn new(service: Arc<Service<C>>) -> Loopback<C> {
-        Loopback { service, sender: Mutex::new(None) }
+impl Loopback {
+    /// `serve` starts serving gRPC on the server's end of a new connection.
+    pub(crate) fn new(serve: impl Fn(DuplexStream) + Send + Sync + 'static) -> Loopback {
+        Loopback { serve: Box::new(serve), sender: Mutex::new(None) }
     }
 
-    /// A handle that can take a request.
+    /// Returns a handle that is ready to send a request.
     ///
     /// # Errors
-    /// A server that stops.
+    /// The server is stopping.
     pub(crate) async fn sender(&self) -> Result<SendRequest<Bytes>, Status> {
         let mut sender = self.sender.lock().await;
         if let Some(open) = sender.clone()
@@ -38,18 +34,11 @@ impl<C: Backend> Loopback<C> {
         }
         let unavailable = |error: h2::Error| Status::new(Code::Unavailable, error.to_string());
         let (ours, theirs) = tokio::io::duplex(limits::GATEWAY_PIPE_BYTES);
-        let stopping = self.service.stopping.clone();
-        tokio::spawn(connection::serve_http2(
-            self.service.clone(),
-            theirs,
-            (None, None),
-            Windows::new(None),
-            stopping,
-        ));
+        (self.serve)(theirs);
         let (made, connection) = h2::client::handshake(ours).await.map_err(unavailable)?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                logging::debug!(%error, "the gateway's own connection broke");
+                logging::debug!(%error, "gateway loopback connection failed");
             }
         });
         let ready = made.ready().await.map_err(unavailable)?;

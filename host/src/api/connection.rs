@@ -1,7 +1,7 @@
-//! One client connection, from its first bytes to its end.
+//! Serves one client connection.
 //!
-//! As in etcd, HTTP/2 on a client port is gRPC and nothing else, and HTTP/1.1 is what `http1` serves; with TLS, HTTP/2 is
-//! both. Which of them a client speaks, its first bytes tell.
+//! As in etcd, plaintext HTTP/2 carries only gRPC, and HTTP/1.1 carries the HTTP endpoints. With
+//! TLS, HTTP/2 carries both. The client's first bytes determine the protocol.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -23,34 +23,36 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::listener::{Port, Protocols, Transport};
-use super::ping_policy::Guarded;
-use super::rewind::Prefixed;
-use super::socket::{ClientStream, begins_handshake, remote};
-use super::window::Windows;
-use super::write_coalescing::JoinedWrites;
-use crate::api::Settings;
-use crate::api::auth::identity::CommonName;
-use crate::api::backend::Backend;
-use crate::api::grpc::backpressure::Unread;
-use crate::api::grpc::poll_gate::Doorbell;
-use crate::api::grpc::{self, Service};
-use crate::api::http::body::RequestBody;
-use crate::api::http::gateway::Loopback;
-use crate::api::http::{self as http1, http2};
+use super::backend::Backend;
+use super::context::Service;
+use super::grpc::backpressure::SendBacklog;
+use super::grpc::poll_gate::PollGate;
+use super::http::body::RequestBody;
+use super::http::client::Client;
+use super::http::loopback::Loopback;
+use super::http::{self as endpoints, http2};
+use super::identity::CommonName;
+use super::net::listener::{Port, Protocols, Transport};
+use super::net::ping_policy::PingPolicy;
+use super::net::rewind::Rewind;
+use super::net::socket::{ClientStream, begins_handshake, remote};
+use super::net::window::Windows;
+use super::net::write_coalescing::CoalescingWriter;
+use super::router;
+use super::settings::Settings;
 
-/// What every HTTP/2 connection begins with.
+/// The first bytes of every HTTP/2 connection.
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A call that counts as open until this is dropped: among those of its connection, and of its thread.
-struct Open<C> {
+/// Counts a call as in flight, on its connection and on its thread, until dropped.
+struct InFlightCall<C> {
     calls: Arc<AtomicUsize>,
     service: Arc<Service<C>>,
 }
 
-impl<C> Open<C> {
-    /// None if the connection has all that it may have.
-    fn new(calls: &Arc<AtomicUsize>, service: &Arc<Service<C>>) -> Option<Open<C>> {
+impl<C> InFlightCall<C> {
+    /// Returns `None` if the connection has reached its share of calls.
+    fn new(calls: &Arc<AtomicUsize>, service: &Arc<Service<C>>) -> Option<InFlightCall<C>> {
         let own = calls.load(Ordering::Relaxed);
         let others = service.open_calls.load(Ordering::Relaxed) - own;
         if own >= limits::fair_share(limits::OPEN_CALLS, others, limits::LEAST_CALLS) {
@@ -58,18 +60,19 @@ impl<C> Open<C> {
         }
         calls.fetch_add(1, Ordering::Relaxed);
         service.open_calls.fetch_add(1, Ordering::Relaxed);
-        Some(Open { calls: calls.clone(), service: service.clone() })
+        Some(InFlightCall { calls: calls.clone(), service: service.clone() })
     }
 }
 
-impl<C> Drop for Open<C> {
+impl<C> Drop for InFlightCall<C> {
     fn drop(&mut self) {
         self.calls.fetch_sub(1, Ordering::Relaxed);
         self.service.open_calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Serves a connection until it ends. What goes wrong with it is its client's affair, and logged at debug level.
+/// Serves a connection until it closes. Errors concern only that client, and are logged at debug
+/// level.
 pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientStream, port: Port) {
     let mut stopping = service.stopping.clone();
     let secured = tokio::select! {
@@ -81,26 +84,34 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     let Some((prefix, is_http2)) = first_bytes(&mut stream, stopping.clone()).await else { return };
     let is_secure = stream.is_secured();
     let common_name = stream.common_name().map(|name| CommonName(name.into()));
-    let io = Prefixed::new(prefix, stream);
+    let io = Rewind::new(prefix, stream);
     let client = || {
-        let loopback = Loopback::new(service.clone());
-        let (service, purpose) = (service.clone(), port.purpose);
-        Arc::new(http1::Client { loopback, service, purpose, is_secure })
+        let loopback = loopback(service.clone());
+        let (service, protocols) = (service.clone(), port.protocols);
+        Arc::new(Client { loopback, service, protocols, is_secure })
     };
-    match (is_http2, port.purpose) {
-        // As in etcd, what speaks the wrong protocol is hung up on.
+    match (is_http2, port.protocols) {
+        // As in etcd, a client that uses the wrong protocol is disconnected.
         (true, Protocols::HttpOnly | Protocols::MetricsOnly) if !is_secure => {}
         (false, Protocols::GrpcOnly) => {}
         (true, _) => {
-            let pages = is_secure.then(client);
+            let http_client = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
-            serve_http2(service, io, (common_name, pages), windows, stopping).await;
+            serve_http2(service, io, (common_name, http_client), windows, stopping).await;
         }
         (false, _) => serve_http1(client(), io, stopping).await,
     }
 }
 
-/// Does what the port asks for before anything is said. None if that failed.
+/// The gateway's connection to the gRPC server on this thread.
+fn loopback<C: Backend>(service: Arc<Service<C>>) -> Loopback {
+    Loopback::new(move |io| {
+        let stopping = service.stopping.clone();
+        tokio::spawn(serve_http2(service.clone(), io, (None, None), Windows::new(None), stopping));
+    })
+}
+
+/// Performs the TLS handshake if the port calls for one. Returns `None` if that fails.
 async fn secure<C>(
     service: &Service<C>,
     stream: ClientStream,
@@ -117,11 +128,11 @@ async fn secure<C>(
         return Some(ServerStream::Plain(stream));
     }
     let remote = remote(&stream);
-    // In a box: connections without TLS need no room for it.
+    // Boxed, to keep the future small for plaintext connections.
     Box::pin(service.acceptor.as_ref()?.accept(stream, remote)).await
 }
 
-/// Reads until it is clear whether this is HTTP/2. None if there is nothing to serve.
+/// Reads enough to tell whether this is HTTP/2. Returns `None` on EOF, error, timeout or shutdown.
 async fn first_bytes(
     stream: &mut ServerStream<ClientStream>,
     mut stopping: watch::Receiver<bool>,
@@ -150,7 +161,7 @@ async fn first_bytes(
     }
 }
 
-/// Waits until calls are served. False if that takes too long, or the server stops.
+/// Waits until the server accepts calls. Returns false on timeout or shutdown.
 async fn is_open(mut open: watch::Receiver<bool>, stopping: &mut watch::Receiver<bool>) -> bool {
     tokio::select! {
         biased;
@@ -161,18 +172,18 @@ async fn is_open(mut open: watch::Receiver<bool>, stopping: &mut watch::Receiver
     }
 }
 
-/// Returns when the server stops, or is gone.
+/// Waits until the server stops or is dropped.
 async fn has_stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
 async fn serve_http1<C: Backend>(
-    client: Arc<http1::Client<C>>,
-    io: Prefixed<ServerStream<ClientStream>>,
+    client: Arc<Client<C>>,
+    io: Rewind<ServerStream<ClientStream>>,
     mut stopping: watch::Receiver<bool>,
 ) {
     let handler = hyper::service::service_fn(move |request: Request<Incoming>| {
-        http1::serve(client.clone(), request.map(RequestBody::Http1))
+        endpoints::serve(client.clone(), request.map(RequestBody::Http1))
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -191,50 +202,52 @@ async fn serve_http1<C: Backend>(
         }
     };
     if let Err(error) = ended {
-        logging::debug!(%error, "an HTTP/1.1 connection broke");
+        logging::debug!(%error, "HTTP/1.1 connection failed");
     }
 }
 
-/// What an HTTP/2 connection reacts to, other than a new call.
+/// Events of an HTTP/2 connection other than a new call.
 enum Interruption {
-    ClientDied,
+    KeepaliveTimeout,
     LargeRequest,
     Stopping,
 }
 
-/// Serves gRPC, and `pages` beside it where there are any: a client's connection, or the gateway's. `common_name` is the
-/// client's as its certificate has it.
-pub(crate) async fn serve_http2<C: Backend>(
+/// Serves gRPC on a client's or the gateway's connection, and the HTTP endpoints too if
+/// `http_client` is set. `common_name` comes from the client's certificate.
+async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    (common_name, pages): (Option<CommonName>, Option<Arc<http1::Client<C>>>),
+    (common_name, http_client): (Option<CommonName>, Option<Arc<Client<C>>>),
     mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
-    // Without the server's settings a client takes the connection for one that is not there yet, and calls another member.
+    // Until a client receives SETTINGS it considers the connection not ready, and uses another
+    // member.
     if !is_open(service.open.clone(), &mut stopping).await {
         return;
     }
     let settings = service.settings.clone();
     let calls = Arc::new(AtomicUsize::new(0));
     let min_time = settings.grpc.keepalive_min_time;
-    let io = Guarded::new(JoinedWrites::new(io), HTTP2_PREFACE.len(), min_time, calls.clone());
+    let io =
+        PingPolicy::new(CoalescingWriter::new(io), HTTP2_PREFACE.len(), min_time, calls.clone());
     let handshake = http2_settings(&settings).handshake::<_, Bytes>(io);
     let mut connection = match timeout(limits::FIRST_BYTES_TIMEOUT, handshake).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return logging::debug!(%error, "an HTTP/2 connection did not begin"),
+        Ok(Err(error)) => return logging::debug!(%error, "HTTP/2 handshake failed"),
         Err(_) => return,
     };
-    let mut client_died = pin!(client_died(connection.ping_pong(), &settings));
+    let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
     let mut stopped = pin!(has_stopped(&mut stopping));
     let mut is_stopping = false;
-    let mut bell = Doorbell::default();
-    let unread = Arc::new(Unread::new());
-    let mut large_request = pin!(unread.large_request.notified());
+    let mut gate = PollGate::default();
+    let backlog = Arc::new(SendBacklog::new());
+    let mut large_request = pin!(backlog.large_request.notified());
     loop {
         let interrupted = poll_fn(|cx| {
-            bell.poll(cx, |cx| match client_died.as_mut().poll(cx) {
-                Poll::Ready(()) => Poll::Ready(Interruption::ClientDied),
+            gate.poll(cx, |cx| match keepalive_timeout.as_mut().poll(cx) {
+                Poll::Ready(()) => Poll::Ready(Interruption::KeepaliveTimeout),
                 Poll::Pending if large_request.as_mut().poll(cx).is_ready() => {
                     Poll::Ready(Interruption::LargeRequest)
                 }
@@ -246,21 +259,21 @@ pub(crate) async fn serve_http2<C: Backend>(
             biased;
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, response))) => {
-                    let Some(open) = Open::new(&calls, &service) else {
-                        grpc::refuse(&service, &unread, &request, response);
+                    let Some(open) = InFlightCall::new(&calls, &service) else {
+                        router::refuse(&service, &backlog, &request, response);
                         continue;
                     };
-                    spawn_call(open, &unread, (&common_name, &pages), request, response);
+                    spawn_call(open, &backlog, (&common_name, &http_client), request, response);
                 }
-                Some(Err(error)) => return logging::debug!(%error, "an HTTP/2 connection broke"),
+                Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
                 None => return,
             },
             interruption = interrupted => match interruption {
-                Interruption::ClientDied => {
-                    return logging::debug!("a client does not answer any more");
+                Interruption::KeepaliveTimeout => {
+                    return logging::debug!("client keepalive timed out");
                 }
                 Interruption::LargeRequest => {
-                    large_request.set(unread.large_request.notified());
+                    large_request.set(backlog.large_request.notified());
                     windows.widen(&mut connection);
                 }
                 Interruption::Stopping => {
@@ -272,31 +285,31 @@ pub(crate) async fn serve_http2<C: Backend>(
     }
 }
 
-/// Serves a request in a task of its own: as a page if it is one, else as gRPC.
+/// Serves a gRPC or plain HTTP request in a new task.
 fn spawn_call<C: Backend>(
-    open: Open<C>,
-    unread: &Arc<Unread>,
-    (common_name, pages): (&Option<CommonName>, &Option<Arc<http1::Client<C>>>),
+    open: InFlightCall<C>,
+    backlog: &Arc<SendBacklog>,
+    (common_name, http_client): (&Option<CommonName>, &Option<Arc<Client<C>>>),
     mut request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
-    if let Some(client) = pages
-        && http2::are_meant(client, &request)
+    if let Some(client) = http_client
+        && http2::is_plain_http(client, &request)
     {
         let length = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
         let length = length.and_then(|length| length.parse::<u64>().ok());
         if length.is_some_and(|length| length > limits::CALL_WINDOW_BYTES.into()) {
-            unread.large_request.notify_one();
+            backlog.large_request.notify_one();
         }
-        let page = http2::serve(client.clone(), request, response);
-        tokio::spawn(page.map(move |()| drop(open)));
+        let served = http2::serve(client.clone(), request, response).boxed();
+        tokio::spawn(served.map(move |()| drop(open)));
         return;
     }
     if let Some(name) = common_name {
         request.extensions_mut().insert(name.clone());
     }
-    let call = grpc::serve(open.service.clone(), unread.clone(), request, response);
-    // An `async` block would have room for the call twice, and copy all of it.
+    let call = router::serve(open.service.clone(), backlog.clone(), request, response);
+    // An `async` block would reserve space for the call's future twice, and copy it.
     tokio::spawn(call.map(move |()| drop(open)));
 }
 
@@ -313,8 +326,8 @@ fn http2_settings(settings: &Settings) -> h2::server::Builder {
     builder
 }
 
-/// Returns when the client has not answered a ping in time.
-async fn client_died(ping_pong: Option<PingPong>, settings: &Settings) {
+/// Returns when the client fails to acknowledge a ping in time.
+async fn keepalive_timeout(ping_pong: Option<PingPong>, settings: &Settings) {
     let Some(mut ping_pong) = ping_pong else { return std::future::pending().await };
     loop {
         sleep(settings.grpc.keepalive_interval).await;

@@ -1,5 +1,5 @@
-//! What a web page may ask of the HTTP endpoints: `--cors` and `--host-whitelist`. Texts and headers match etcd
-//! (server/embed/serve.go).
+//! Protection against requests from web pages: `--cors` and `--host-whitelist`. Texts and headers
+//! match etcd (server/embed/serve.go).
 //!
 //! CORS headers only keep a page from reading a response. A browser sends a `text/plain` POST or a websocket handshake to any
 //! server without asking first, so the server itself must reject those of an origin that is not listed.
@@ -11,7 +11,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use instar_config::HttpConfig;
 
-use crate::api::http::{Answer, error};
+use super::response::{HttpResponse, error};
 
 /// Whether a request has headers that browsers add, and that health probes and metrics scrapers do not.
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
@@ -21,8 +21,8 @@ pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
         || agent.starts_with(b"Mozilla/")
 }
 
-/// Refuses a request to a name that the operator has not listed: a browser that was led here by a forged DNS answer.
-pub(crate) fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<Answer> {
+/// Rejects a request whose Host is not listed, to prevent DNS rebinding.
+pub(crate) fn check_host(http: &HttpConfig, headers: &HeaderMap) -> Option<HttpResponse> {
     let host = headers.get(HOST).map_or("", |host| host.to_str().unwrap_or_default());
     // Without the port, and without the brackets of an IPv6 address.
     let name = match host.strip_prefix('[') {
@@ -50,7 +50,7 @@ pub(crate) fn check_origin(
     http: &HttpConfig,
     method: &Method,
     headers: &HeaderMap,
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     let origin = headers.get(ORIGIN)?;
     let only_reads = method.is_safe() && !headers.contains_key(UPGRADE);
     if only_reads || allowed_origin(http, headers).is_some() {
@@ -61,7 +61,7 @@ pub(crate) fn check_origin(
     Some(error(StatusCode::FORBIDDEN, &body))
 }
 
-/// What CORS is answered with: any origin, or the one that asks if it is listed.
+/// The value of `Access-Control-Allow-Origin`: `*`, or the request's origin if it is listed.
 pub(crate) fn allowed_origin(http: &HttpConfig, headers: &HeaderMap) -> Option<HeaderValue> {
     if http.cors.is_empty() {
         return Some(HeaderValue::from_static("*"));

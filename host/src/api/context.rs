@@ -1,0 +1,72 @@
+//! The per-thread context that every service and HTTP handler receives.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use instar_config::limits;
+use instar_net::tls::Acceptor;
+use prost::Message;
+use tokio::sync::{Semaphore, watch};
+
+use super::auth::passwords::Passwords;
+use super::auth::tokens::Tokens;
+use super::backend::Backend;
+use super::grpc::otel::Spans;
+use super::grpc::wire::{Frame, ResponseHeader};
+use super::settings::Settings;
+use crate::metrics::Calls;
+
+/// The state shared by all calls on one client runtime.
+pub(crate) struct Service<C> {
+    pub(crate) backend: Arc<C>,
+    pub(crate) settings: Arc<Settings>,
+    /// The server-wide budget for large messages, in KiB.
+    pub(crate) large_messages: Arc<Semaphore>,
+    /// Server-wide permits for wide receive windows.
+    pub(crate) wide_connections: Arc<Semaphore>,
+    /// Limits the heavy queries that the Lock and Election services make.
+    pub(crate) local_queries: Semaphore,
+    /// True once the server accepts calls.
+    pub(crate) open: watch::Receiver<bool>,
+    /// True once shutdown has begun.
+    pub(crate) stopping: watch::Receiver<bool>,
+    /// Calls in flight on this thread.
+    pub(crate) open_calls: AtomicUsize,
+    /// Call metrics of all threads.
+    pub(crate) calls: Arc<Calls>,
+    /// `None` if tracing is off.
+    pub(crate) spans: Option<Spans>,
+    /// Shared by the whole server.
+    pub(crate) tokens: Arc<Tokens>,
+    pub(crate) passwords: Arc<Passwords>,
+    /// The index of this thread.
+    pub(crate) thread: usize,
+    /// `None` if the server has no TLS certificate.
+    pub(crate) acceptor: Option<Arc<Acceptor>>,
+}
+
+impl<C: Backend> Service<C> {
+    /// The header of a response at `revision`.
+    pub(crate) fn header(&self, revision: u64) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.settings.cluster_id,
+            member_id: self.settings.member_id,
+            revision,
+            raft_term: self.backend.raft_term(),
+        }
+    }
+
+    /// Frames a response message with its header.
+    pub(crate) fn response(&self, revision: u64, message: &impl Message) -> Frame {
+        Frame::response(&self.header(revision), message.encode_to_vec().into())
+    }
+
+    /// The maximum size of a JSON request to the gateway.
+    pub(crate) fn max_json_bytes(&self) -> usize {
+        self.max_message_bytes() * limits::GATEWAY_JSON_FACTOR
+    }
+
+    pub(crate) fn max_message_bytes(&self) -> usize {
+        self.settings.max_request_bytes as usize + limits::GRPC_OVERHEAD_BYTES
+    }
+}

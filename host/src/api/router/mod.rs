@@ -1,0 +1,371 @@
+//! Routes a gRPC call: validates its headers, finds the method and runs it under the client's
+//! deadline. If the client disconnects, the call's future is dropped.
+
+mod stream_abort;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::header::CONTENT_TYPE;
+use http::{Method as HttpMethod, Request, StatusCode, request};
+use instar_config::limits;
+
+use self::stream_abort::interrupted;
+use super::backend::{Backend, RequestError};
+use super::context::Service;
+use super::grpc::backpressure::{SendBacklog, SendPermit};
+use super::grpc::call::{
+    self, Disconnected, Encoding, LargeMessages, Responder, unless_disconnected,
+};
+use super::grpc::method::{Method, no_such_method};
+use super::grpc::poll_gate::PollGate;
+use super::grpc::status::{Code, Status};
+use super::grpc::streaming::{self, Requests, Responses};
+use super::grpc::wire::Frame;
+use super::identity::{self, Caller};
+use super::services::checks::check_stream_metadata;
+use super::services::{
+    auth, cluster, election, health, kv, lease, lock, machine, maintenance, module, watch,
+};
+use crate::metrics::Call;
+
+/// Rejects a call because its connection has too many in flight.
+pub(crate) fn refuse<C: Backend>(
+    service: &Service<C>,
+    backlog: &SendBacklog,
+    request: &Request<RecvStream>,
+    response: SendResponse<Bytes>,
+) {
+    let meter = service.calls.begin(service.thread, request.uri().path());
+    let status = Status::from(RequestError::TooManyRequests);
+    meter.handled(status.code, Duration::ZERO);
+    Responder::new(response, backlog, meter).finish(Err(status));
+}
+
+/// Serves one call to completion.
+pub(crate) async fn serve<C: Backend>(
+    service: Arc<Service<C>>,
+    backlog: Arc<SendBacklog>,
+    request: Request<RecvStream>,
+    response: SendResponse<Bytes>,
+) {
+    let (head, body) = request.into_parts();
+    let meter = service.calls.begin(service.thread, head.uri.path());
+    let mut responder = Responder::new(response, &backlog, meter);
+    let content_type = head.headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
+    let Some(subtype) = content_subtype(content_type) else {
+        return responder
+            .refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, &invalid_content_type(content_type));
+    };
+    if !subtype.is_empty() {
+        responder.set_subtype(subtype);
+    }
+    let deadline = match check_head(&head) {
+        Ok(deadline) => deadline,
+        Err((code, status)) => return responder.refuse(code, &status),
+    };
+    let started = Instant::now();
+    let outcome = {
+        let mut run = pin!(run(&service, &head, body, &mut responder, meter));
+        match deadline {
+            Some(deadline) => match tokio::time::timeout(deadline, run.as_mut()).await {
+                Ok(outcome) => outcome,
+                Err(_) => Ok(Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded"))),
+            },
+            None => run.await,
+        }
+    };
+    let took = started.elapsed();
+    let code = match &outcome {
+        Ok(Ok(())) => 0,
+        Ok(Err(status)) => status.code,
+        Err(Disconnected) => Code::Cancelled as u32,
+    };
+    meter.handled(code, took);
+    if let Some(spans) = &service.spans {
+        let message = match &outcome {
+            Ok(Err(status)) => status.message.as_str(),
+            _ => "",
+        };
+        spans.record(&head, took, code, message);
+    }
+    if took > service.settings.grpc.warning_duration && meter.is_unary() {
+        // Matches etcd's text, which log alerts search for.
+        let path = head.uri.path();
+        tracing::warn!("response type" = path, "time spent" = ?took, code, "request stats");
+    }
+    match outcome {
+        Ok(result) => responder.finish(result),
+        Err(Disconnected) => responder.reset(),
+    }
+}
+
+/// The part of a content type after `application/grpc`. `None` if it is not gRPC.
+fn content_subtype(content_type: &[u8]) -> Option<&[u8]> {
+    let rest = content_type.strip_prefix(b"application/grpc")?;
+    match rest.split_first() {
+        None => Some(rest),
+        Some((b'+' | b';', subtype)) => Some(subtype),
+        Some(_) => None,
+    }
+}
+
+fn invalid_content_type(content_type: &[u8]) -> Status {
+    let content_type = String::from_utf8_lossy(content_type);
+    let message = format!("invalid gRPC request content-type {content_type:?}");
+    Status::new(Code::InvalidArgument, message)
+}
+
+/// Validates the request headers in the same order as grpc-go. Returns the client's timeout.
+fn check_head(head: &request::Parts) -> Result<Option<Duration>, (StatusCode, Status)> {
+    let deadline = match head.headers.get("grpc-timeout").map(call::parse_timeout) {
+        None => None,
+        Some(Ok(deadline)) => Some(deadline),
+        Some(Err(reason)) => {
+            let status = Status::new(Code::Internal, format!("malformed grpc-timeout: {reason}"));
+            return Err((StatusCode::BAD_REQUEST, status));
+        }
+    };
+    if head.method != HttpMethod::POST {
+        let message = format!(
+            "Received a HEADERS frame with :method {:?} which should be POST",
+            head.method.as_str()
+        );
+        return Err((StatusCode::METHOD_NOT_ALLOWED, Status::new(Code::Internal, message)));
+    }
+    if deadline == Some(Duration::ZERO) {
+        let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
+        return Err((StatusCode::OK, status));
+    }
+    Ok(deadline)
+}
+
+async fn run<C: Backend>(
+    service: &Service<C>,
+    head: &request::Parts,
+    mut body: RecvStream,
+    responder: &mut Responder<'_>,
+    meter: Call<'_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let (path, caller) = (head.uri.path(), Caller::of(head));
+    let Some(method) = Method::find(path) else { return Ok(Err(no_such_method(path))) };
+    let encoding = match Encoding::of(&head.headers) {
+        Ok(encoding) => encoding,
+        Err(status) => return Ok(Err(status)),
+    };
+    if method.is_stream() {
+        let with = (responder, meter);
+        return Box::pin(stream(service, method, caller, (body, encoding), with)).await;
+    }
+    let backlog = responder.backlog();
+    let receive = async {
+        let permit = backlog.permit().await;
+        let max_bytes = service.max_message_bytes();
+        let large = LargeMessages { budget: &service.large_messages, backlog };
+        let message = call::receive(&mut body, max_bytes, large, encoding).await?;
+        Ok::<_, Status>((permit, message))
+    };
+    // The permit is held until the call ends.
+    let (mut permit, message) = match unless_disconnected(responder, pin!(receive)).await? {
+        Ok(received) => received,
+        Err(status) => {
+            let is_streamed = matches!(method, Method::RangeStream | Method::Snapshot);
+            let is_missing = is_streamed && status.message == "EOF";
+            return Ok(Err(if is_missing { streaming::no_request() } else { status }));
+        }
+    };
+    meter.received(message.bytes.len());
+    let message = &message.bytes;
+    match method {
+        Method::RangeStream => {
+            Box::pin(kv::range_stream(service, caller, message, &mut permit, responder)).await
+        }
+        Method::Snapshot => {
+            Box::pin(maintenance::snapshot(service, caller, message, responder)).await
+        }
+        unary => {
+            let response = pin!(dispatch_unary(service, unary, caller, message, &mut permit));
+            match unless_disconnected(responder, response).await? {
+                Ok(frame) => responder.message(frame).await.map(Ok),
+                Err(status) => Ok(Err(status)),
+            }
+        }
+    }
+}
+
+/// Runs a streaming method until it ends or the server stops.
+async fn stream<C: Backend>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+    (body, encoding): (RecvStream, Encoding),
+    (responder, meter): (&mut Responder<'_>, Call<'_>),
+) -> Result<Result<(), Status>, Disconnected> {
+    let max_bytes = service.max_message_bytes();
+    let large = LargeMessages { budget: &service.large_messages, backlog: responder.backlog() };
+    let mut requests = Requests::new((body, encoding), max_bytes, large, meter);
+    let mut responses = Responses::new(responder);
+    serve_stream(service, method, caller, &mut requests, &mut responses).await
+}
+
+/// Runs a streaming method while this member is in service and the server is not stopping.
+async fn serve_stream<C: Backend>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    if let Err(status) = check_stream_metadata(service, caller, false) {
+        return Ok(Err(status));
+    }
+    let mut stopping = service.stopping.clone();
+    let result = {
+        let mut serve = serve_method(service, method, caller, requests, responses);
+        // Boxed, to keep it out of the memory that each message touches.
+        let mut aborted = Box::pin(async {
+            tokio::select! {
+                biased;
+                status = interrupted(service, method, caller.headers) => Some(status),
+                // An error means that the server was dropped, which also ends the stream.
+                _ = stopping.wait_for(|stopping| *stopping) => None,
+            }
+        });
+        let mut gate = PollGate::default();
+        tokio::select! {
+            biased;
+            status = poll_fn(|cx| gate.poll(cx, |cx| aborted.as_mut().poll(cx))) => match status {
+                Some(status) => Err(status),
+                // Poll once more: a method that sends a final message may not have seen the
+                // shutdown yet.
+                None => match serve.as_mut().now_or_never() {
+                    Some(result) => result?,
+                    None => Err(RequestError::Stopped.into()),
+                },
+            },
+            // The method may have ended because of the abort condition, whose status is more
+            // precise.
+            result = serve.as_mut() => match aborted.as_mut().now_or_never() {
+                Some(Some(status)) => Err(status),
+                _ => result?,
+            },
+        }
+    };
+    responses.flush().await.map(|()| result)
+}
+
+/// Boxes each future separately, so that ten thousand watches do not pay for the size of rare
+/// methods.
+fn serve_method<'c, C: Backend>(
+    service: &'c Service<C>,
+    method: Method,
+    caller: Caller<'c>,
+    requests: &'c mut Requests<'_>,
+    responses: &'c mut Responses<'_, '_>,
+) -> BoxFuture<'c, Result<Result<(), Status>, Disconnected>> {
+    match method {
+        Method::Watch => watch::serve(service, caller, requests, responses).boxed(),
+        Method::LeaseKeepAlive => lease::keep_alive(service, caller, requests, responses).boxed(),
+        other => serve_rare(service, other, caller, requests, responses).boxed(),
+    }
+}
+
+async fn serve_rare<C: Backend>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    if method.requires_root()
+        && let Err(status) = identity::require_root(service, caller).await
+    {
+        return Ok(Err(status));
+    }
+    match method {
+        Method::HealthWatch => health::watch(service, requests, responses).await,
+        Method::MachinePut => machine::put(service, requests, responses).await,
+        Method::MachineShadow => machine::shadow(service, requests, responses).await,
+        Method::ModulePut => module::put(service, requests, responses).await,
+        Method::ModuleLogs => module::logs(service, requests, responses).await,
+        Method::Observe => election::observe(service, caller, requests, responses).await,
+        other => Ok(Err(no_such_method(&format!("/{other:?}")))),
+    }
+}
+
+async fn dispatch_unary<C: Backend>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+    message: &Bytes,
+    permit: &mut SendPermit<'_>,
+) -> Result<Frame, Status> {
+    let frame = match method {
+        Method::Put | Method::Range | Method::Txn | Method::DeleteRange => {
+            kv::unary(service, method, caller, message, permit).await
+        }
+        rare => Box::pin(dispatch_rare(service, rare, caller, message, permit)).await,
+    }?;
+    if frame.bytes() > limits::ANSWER_MESSAGE_BYTES {
+        let message = format!(
+            "grpc: trying to send message larger than max ({} vs. {})",
+            frame.bytes(),
+            limits::ANSWER_MESSAGE_BYTES
+        );
+        return Err(Status::new(Code::ResourceExhausted, message));
+    }
+    Ok(frame)
+}
+
+/// Separate and boxed, so that these large futures are not copied with every put.
+async fn dispatch_rare<C: Backend>(
+    service: &Service<C>,
+    method: Method,
+    caller: Caller<'_>,
+    message: &Bytes,
+    permit: &mut SendPermit<'_>,
+) -> Result<Frame, Status> {
+    match method {
+        Method::HealthCheck => health::check(service, caller, message),
+        Method::HealthList => health::list(service, caller, message),
+        Method::Status => maintenance::status(service, caller, message).await,
+        Method::Defragment => maintenance::defragment(service, caller, message).await,
+        Method::Downgrade => maintenance::downgrade(service, caller, message).await,
+        Method::MemberList => cluster::member_list(service, caller, message).await,
+        Method::MemberAdd
+        | Method::MemberRemove
+        | Method::MemberUpdate
+        | Method::MemberPromote
+        | Method::MoveLeader => cluster::unary(service, method, caller, message).await,
+        Method::MachineList
+        | Method::MachinePrepare
+        | Method::MachineActivate
+        | Method::MachineRollback
+        | Method::MachineFinalise
+        | Method::UpgradeStatus
+        | Method::UpgradeFinalise => machine::unary(service, method, caller, message).await,
+        Method::ModuleList
+        | Method::ModuleActivate
+        | Method::ModuleDisable
+        | Method::ModuleRemove
+        | Method::ModuleStatistics
+        | Method::ModuleCall => module::unary(service, method, caller, message).await,
+        Method::Lock | Method::Unlock => lock::unary(service, method, caller, message).await,
+        Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {
+            election::unary(service, method, caller, message).await
+        }
+        Method::LeaseGrant
+        | Method::LeaseRevoke
+        | Method::LeaseTimeToLive
+        | Method::LeaseLeases => lease::unary(service, method, caller, message, permit).await,
+        Method::Auth(method) => auth::unary(service, method, caller, message, permit).await,
+        _ => kv::unary_admin(service, method, caller, message, permit).await,
+    }
+}

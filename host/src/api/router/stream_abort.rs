@@ -1,0 +1,49 @@
+//! Ends a stream when this member goes out of service, or when it loses its leader and the client
+//! requires one.
+
+use std::future::pending;
+
+use http::HeaderMap;
+use tokio::time::sleep;
+
+use crate::api::backend::{Backend, RequestError};
+use crate::api::context::Service;
+use crate::api::grpc::method::Method;
+use crate::api::grpc::status::Status;
+use crate::api::services::checks::requires_leader;
+
+/// Consecutive checks without a leader after which such a stream ends (etcd's maxNoLeaderCnt).
+const MAX_LEADERLESS_CHECKS: u32 = 3;
+
+/// Waits until the stream must be aborted, and returns the status to end it with.
+pub(crate) async fn interrupted<C: Backend>(
+    service: &Service<C>,
+    method: Method,
+    headers: &HeaderMap,
+) -> Status {
+    let out_of_service = async {
+        match method.needs_service() {
+            true => service.backend.out_of_service().await,
+            false => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        error = out_of_service => error.into(),
+        () = leader_lost(service, headers) => RequestError::NoLeader.into(),
+    }
+}
+
+/// Waits until this member has had no leader for etcd's grace period, which outlasts a normal
+/// election. Never returns unless the client requires a leader.
+async fn leader_lost<C: Backend>(service: &Service<C>, headers: &HeaderMap) {
+    if !requires_leader(headers) {
+        return pending().await;
+    }
+    let mut leaderless = 0;
+    while leaderless < MAX_LEADERLESS_CHECKS {
+        sleep(service.settings.election_timeout).await;
+        let has_leader = service.backend.standing().leader != 0;
+        leaderless = if has_leader { 0 } else { leaderless + 1 };
+    }
+}

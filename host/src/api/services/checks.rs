@@ -1,0 +1,68 @@
+//! The checks that every call passes, as in etcd's interceptors
+//! (server/etcdserver/api/v3rpc/interceptor.go).
+
+use http::HeaderMap;
+
+use crate::api::backend::{Backend, RaftStatus};
+use crate::api::context::Service;
+use crate::api::grpc::status::{Code, Status};
+use crate::api::identity::Caller;
+use crate::metrics::Shape;
+
+/// The checks that etcd's interceptors apply to every call. It also counts the call, so run it once
+/// per call.
+///
+/// `for_learners` says whether a learner serves the call.
+pub(crate) fn check_metadata<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    for_learners: bool,
+) -> Result<(), Status> {
+    check_call(service, caller, for_learners, Shape::Unary)
+}
+
+/// [`check_metadata`] for a streaming call.
+pub(crate) fn check_stream_metadata<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    for_learners: bool,
+) -> Result<(), Status> {
+    check_call(service, caller, for_learners, Shape::Stream)
+}
+
+fn check_call<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    for_learners: bool,
+    shape: Shape,
+) -> Result<(), Status> {
+    let standing = service.backend.standing();
+    if !for_learners {
+        refuse_learner(standing)?;
+    }
+    let headers = caller.headers;
+    let version = headers.get("client-api-version").map(|version| version.as_bytes());
+    let Ok(version) = std::str::from_utf8(version.unwrap_or(b"unknown")) else {
+        let message = "etcdserver: invalid client api version";
+        return Err(Status::new(Code::InvalidArgument, message));
+    };
+    service.calls.checked(service.thread, shape, version);
+    if requires_leader(headers) && standing.leader == 0 {
+        return Err(Status::new(Code::Unavailable, "etcdserver: no leader"));
+    }
+    Ok(())
+}
+
+/// Fails if this member is a learner.
+pub(crate) fn refuse_learner(standing: RaftStatus) -> Result<(), Status> {
+    if standing.is_learner {
+        let message = "etcdserver: rpc not supported for learner";
+        return Err(Status::new(Code::FailedPrecondition, message));
+    }
+    Ok(())
+}
+
+/// Whether the client asks to be rejected by a member that has no leader.
+pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|value| value == "true")
+}

@@ -1,0 +1,25 @@
+//! The API's static configuration.
+
+use std::time::Duration;
+
+use instar_config::{AuthConfig, GrpcConfig, HttpConfig};
+
+/// This member's IDs, and the flags that the API needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    /// The maximum size of the log entry for a client request.
+    pub max_request_bytes: u32,
+    /// The flag's value; 0 means etcd's default.
+    pub quota_backend_bytes: i64,
+    /// The interval at which a stream that requires a leader checks for one.
+    pub election_timeout: Duration,
+    pub http: HttpConfig,
+    pub grpc: GrpcConfig,
+    pub auth: AuthConfig,
+    /// Shorter TTLs are raised to this.
+    pub minimum_lease_ttl_s: i64,
+    /// Whether clients may replace the state machine.
+    pub machine_upgrades: bool,
+}
