@@ -21,9 +21,20 @@ const ATTEMPTS: usize = 2;
 /// The size limit of a UDP response without EDNS. A truncated response is retried over TCP.
 pub const DATAGRAM_BYTES_MAX: usize = 512;
 
+/// A failed lookup, worded as by Go's resolver.
+#[derive(Debug, thiserror::Error)]
+pub enum LookupError {
+    #[error("lookup {name} on {server}: no such host")]
+    NoSuchHost { name: String, server: SocketAddr },
+    #[error("lookup {name} on {server}: {}", reason(.error))]
+    Io { name: String, server: SocketAddr, error: io::Error },
+    #[error("no DNS server is configured")]
+    NoServers,
+}
+
 /// The target of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SrvTarget {
     /// Without a trailing dot.
     pub host: String,
     pub port: u16,
@@ -38,7 +49,7 @@ pub struct Resolver {
 
 impl Resolver {
     /// Reads this host's resolver configuration.
-    pub fn of_system() -> Self {
+    pub fn from_system() -> Self {
         Self::read(&std::fs::read_to_string(CONFIGURATION).unwrap_or_default())
     }
 
@@ -64,18 +75,18 @@ impl Resolver {
     /// Looks up SRV records, ordered by priority and weight. The result is never empty.
     ///
     /// # Errors
-    /// The last failed lookup, worded as by Go's resolver.
-    pub fn places(&self, name: &str) -> Result<Vec<Place>, String> {
-        let mut places = self.lookup_srv(name);
+    /// The error of the last name that was tried.
+    pub fn targets(&self, name: &str) -> Result<Vec<SrvTarget>, LookupError> {
+        let mut targets = self.lookup_srv(name);
         for suffix in self.suffixes.iter().filter(|_| !name.ends_with('.')) {
-            if places.is_err() {
-                places = self.lookup_srv(&format!("{name}.{suffix}"));
+            if targets.is_err() {
+                targets = self.lookup_srv(&format!("{name}.{suffix}"));
             }
         }
-        places
+        targets
     }
 
-    fn lookup_srv(&self, name: &str) -> Result<Vec<Place>, String> {
+    fn lookup_srv(&self, name: &str) -> Result<Vec<SrvTarget>, LookupError> {
         let mut found = self.records(name, TYPE::SRV, |record| match record {
             RData::SRV(record) => {
                 let host = record.target.to_string();
@@ -84,7 +95,7 @@ impl Resolver {
             _ => None,
         })?;
         found.sort();
-        Ok(found.into_iter().map(|(_, _, host, port)| Place { host, port }).collect())
+        Ok(found.into_iter().map(|(_, _, host, port)| SrvTarget { host, port }).collect())
     }
 
     /// Looks up records of one type, and maps them with `read`. The result is never empty.
@@ -93,15 +104,15 @@ impl Resolver {
         name: &str,
         kind: TYPE,
         read: fn(&RData<'_>) -> Option<T>,
-    ) -> Result<Vec<T>, String> {
-        let mut last = String::new();
-        for server in self.servers.iter().cycle().take(self.servers.len() * ATTEMPTS) {
-            match exchange(*server, name, kind, read) {
+    ) -> Result<Vec<T>, LookupError> {
+        let mut last = LookupError::NoServers;
+        for &server in self.servers.iter().cycle().take(self.servers.len() * ATTEMPTS) {
+            match exchange(server, name, kind, read) {
                 Ok(found) if found.is_empty() => {
-                    return Err(format!("lookup {name} on {server}: no such host"));
+                    return Err(LookupError::NoSuchHost { name: name.to_owned(), server });
                 }
                 Ok(found) => return Ok(found),
-                Err(error) => last = format!("lookup {name} on {server}: {}", reason(&error)),
+                Err(error) => last = LookupError::Io { name: name.to_owned(), server, error },
             }
         }
         Err(last)
@@ -116,7 +127,7 @@ pub fn names(address: IpAddr) -> Vec<String> {
         return known;
     }
     let found =
-        Resolver::of_system().records(&reversed(address), TYPE::PTR, |record| match record {
+        Resolver::from_system().records(&reversed(address), TYPE::PTR, |record| match record {
             RData::PTR(name) => Some(name.0.to_string()),
             _ => None,
         });

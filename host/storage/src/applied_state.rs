@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn encoding_round_trips() {
-        let mark = AppliedState {
+        let applied_state = AppliedState {
             applied: Some(AppliedId { term: 3, leader_id: u64::MAX, index: 77 }),
             membership: Bytes::from_static(b"members"),
             time_ms: 5,
@@ -87,7 +87,7 @@ mod tests {
             digest: u128::MAX - 1,
             machine: [7; 32],
         };
-        assert_eq!(AppliedState::decode(&mark.encode()), Some(mark));
+        assert_eq!(AppliedState::decode(&applied_state.encode()), Some(applied_state));
         assert_eq!(
             AppliedState::decode(&AppliedState::default().encode()),
             Some(AppliedState::default())

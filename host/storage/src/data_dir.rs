@@ -29,12 +29,11 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::file::{remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
-use crate::restore::builder::{self, RESTORED};
-use crate::state_file::{create_database, sync_directory};
-use crate::tables::TableSpec;
-use crate::{AppliedState, LogBatch, RestoreBuilder, State, StorageError, files};
+use crate::state::database::{create_database, replace_from};
+use crate::{LogBatch, State, StorageError, files};
 
 /// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,6 +124,8 @@ const LOG: &str = log::FILE;
 const STATE: &str = "state.redb";
 const STATE_UNFINISHED: &str = "state.new";
 const STATE_DEFRAGMENTED: &str = "state.defragmented";
+/// The restored rows. The file is removed once the state has been built from it.
+pub(crate) const RESTORED: &str = "state.restored";
 /// The magic number of the state file.
 const REDB: &[u8] = b"redb";
 const SNAPSHOTS: &str = "snapshot";
@@ -182,10 +183,10 @@ impl DataDir {
         if found.is_some() {
             check_magic(&member, LOG, log::MAGIC)?;
             first_machine(&member)?;
-            builder::make_state(&member).map_err(|error| restore_error(&member, error))?;
+            build_restored_state(&member).map_err(|error| restore_error(&member, error))?;
             match check_magic(&member, STATE, REDB) {
                 Ok(()) => {
-                    builder::forget(&member).map_err(|error| restore_error(&member, error))?
+                    remove_restored(&member).map_err(|error| restore_error(&member, error))?
                 }
                 Err(DataDirError::Damaged { .. }) if state == StateFile::Optional => {}
                 Err(error) => return Err(error),
@@ -199,22 +200,8 @@ impl DataDir {
         Ok(directory)
     }
 
-    /// Atomically creates a data directory from the rows that `fill` provides. The directory must
-    /// not contain a member. `applied_state` lacks only the revision and the digest; `tables` are
-    /// the durable tables.
-    pub fn create(
-        path: &Path,
-        identity: &Identity,
-        (mark, tables): (AppliedState, Vec<TableSpec>),
-        fill: impl FnOnce(RestoreBuilder) -> Result<(), DataDirError>,
-    ) -> Result<(), DataDirError> {
-        create_atomically(path, identity, |member| {
-            fill(RestoreBuilder::create(member, mark, tables)?)
-        })
-    }
-
-    /// Like `create`, with the rows of another restored directory that has never been opened.
-    pub fn copy(
+    /// Atomically creates a data directory with the rows of a restored one that was never opened.
+    pub(crate) fn copy(
         path: &Path,
         identity: &Identity,
         other: &Path,
@@ -406,6 +393,26 @@ fn check_magic(member: &Path, name: &str, magic: &[u8]) -> Result<(), DataDirErr
     Err(DataDirError::Damaged { path, reason: reason.to_owned() })
 }
 
+/// Builds the state of a restored member, if it has none yet. A failure leaves no partial state.
+fn build_restored_state(member: &Path) -> Result<(), StorageError> {
+    let (restored, state) = (member.join(RESTORED), member.join(STATE));
+    if !restored.exists() || state.exists() {
+        return Ok(());
+    }
+    replace_from(&restored, &state)
+}
+
+/// Removes the restored rows. Call it after checking the state file.
+fn remove_restored(member: &Path) -> Result<(), StorageError> {
+    let restored = member.join(RESTORED);
+    if !restored.exists() {
+        return Ok(());
+    }
+    // The rename of the state file must be durable first.
+    sync_directory(&restored).map_err(|error| StorageError::path(member, error))?;
+    remove_if_exists(&restored)
+}
+
 /// Converts an error from building the state of a restored directory.
 fn restore_error(member: &Path, error: StorageError) -> DataDirError {
     let path = member.join(RESTORED);
@@ -422,7 +429,7 @@ fn create_empty(member: &Path) -> Result<(), DataDirError> {
 }
 
 /// Atomically creates a member in a directory that has none.
-fn create_atomically(
+pub(crate) fn create_atomically(
     path: &Path,
     identity: &Identity,
     fill: impl FnOnce(&Path) -> Result<(), DataDirError>,

@@ -1,7 +1,7 @@
-//! File backends for the log and the state.
+//! File backends for the log and the state, and shared file operations.
 
 use std::fmt::Debug;
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -11,6 +11,7 @@ use redb::StorageBackend;
 use redb::backends::{FileBackend, InMemoryBackend};
 use rustix::fs::{Advice, OFlags};
 
+use crate::StorageError;
 use crate::private::FILE_MODE;
 
 /// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
@@ -86,4 +87,20 @@ impl StorageBackend for Unsynced {
     fn close(&self) -> Result<(), io::Error> {
         self.0.close()
     }
+}
+
+/// Removes a file, unless it is already missing.
+pub(crate) fn remove_if_exists(path: &Path) -> Result<(), StorageError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(StorageError::path(path, error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Makes a rename durable: `path` is the new name.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    let directory = path.parent().unwrap_or_else(|| Path::new("."));
+    File::open(directory)?.sync_all()
 }

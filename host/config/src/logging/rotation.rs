@@ -60,7 +60,7 @@ impl RotatingFile {
 
 impl Write for RotatingFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.bytes > 0 && self.bytes + line.len() as u64 > self.rotation.most_bytes {
+        if self.bytes > 0 && self.bytes + line.len() as u64 > self.rotation.max_bytes {
             if let Err(error) = self.rotate() {
                 tracing::warn!(%error, "failed to rotate the log file; it keeps growing");
             }
@@ -128,13 +128,13 @@ impl Backups {
 
     /// Removes files that exceed the count or age limit, and compresses the others.
     fn clear(&self, rotation: &LogRotation, now: OffsetDateTime) -> io::Result<()> {
-        let days = i64::try_from(rotation.most_days).unwrap_or(i64::MAX);
+        let days = i64::try_from(rotation.max_age_days).unwrap_or(i64::MAX);
         let oldest = now.checked_sub(Duration::days(days.min(100_000))).map(timestamp);
         for (number, (time, path)) in (1..).zip(self.files()?) {
             let is_old = days > 0 && oldest.as_ref().is_some_and(|oldest| time < *oldest);
-            if is_old || (rotation.most_files > 0 && number > rotation.most_files) {
+            if is_old || (rotation.max_backups > 0 && number > rotation.max_backups) {
                 fs::remove_file(path)?;
-            } else if rotation.compresses && !path.to_string_lossy().ends_with(COMPRESSED) {
+            } else if rotation.compress && !path.to_string_lossy().ends_with(COMPRESSED) {
                 compress(&path)?;
             }
         }
@@ -197,13 +197,13 @@ mod tests {
 
     #[test]
     fn full_file_is_rotated() {
-        let all = LogRotation { most_bytes: 25, most_days: 0, most_files: 0, compresses: false };
+        let all = LogRotation { max_bytes: 25, max_age_days: 0, max_backups: 0, compress: false };
         let (_directory, files) = rotated(&all);
         let texts: Vec<_> = files.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
         assert_eq!(texts.len(), 4);
         assert_eq!((&*texts[0], &*texts[3]), ("line 0006\nline 0007\n", "line 0000\nline 0001\n"));
 
-        let few = LogRotation { most_files: 2, compresses: true, ..all };
+        let few = LogRotation { max_backups: 2, compress: true, ..all };
         let (_directory, files) = rotated(&few);
         assert_eq!(files.len(), 2);
         let mut text = String::new();
@@ -221,7 +221,7 @@ mod tests {
             fs::write(backups.path_at(now - Duration::days(days)), "").unwrap();
         }
         let three_days =
-            LogRotation { most_bytes: 1, most_days: 3, most_files: 0, compresses: false };
+            LogRotation { max_bytes: 1, max_age_days: 3, max_backups: 0, compress: false };
         backups.clear(&three_days, now).unwrap();
         assert_eq!(backups.files().unwrap().len(), 2);
     }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::duration::parse_duration;
 use super::error::ConfigError;
-use super::parse::{Given, Notice};
-use super::{parse_duration, text, unsigned};
+use super::parse::{FlagValues, Notice, text, unsigned};
 
 /// etcd's TTL of a simple token, in seconds, if the flag is 0.
 const DEFAULT_TTL_S: u64 = 300;
@@ -49,7 +49,7 @@ pub struct JwtConfig {
 
 impl AuthConfig {
     pub(super) fn read(
-        given: &Given,
+        given: &FlagValues,
         notices: &mut Vec<Notice>,
     ) -> Result<AuthConfig, ConfigError> {
         let token = text(given, "auth-token");

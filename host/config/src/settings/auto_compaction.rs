@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::ConfigError;
+use super::error::ConfigError;
 
 /// What automatic compaction retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::parse::Given;
-use super::{boolean, duration, text};
+use super::parse::{FlagValues, boolean, duration, text};
 
 /// How to discover the members of a new cluster. A member that has data skips discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,17 +66,17 @@ impl fmt::Debug for Credentials {
 
 impl Discovery {
     /// Returns `None` if no discovery flag is set.
-    pub(super) fn read(given: &Given) -> Result<Option<Discovery>, ConfigError> {
+    pub(super) fn read(given: &FlagValues) -> Result<Option<Discovery>, ConfigError> {
         let domain = text(given, "discovery-srv");
         let service_name = text(given, "discovery-srv-name");
         let (token, endpoints) =
             (text(given, "discovery-token"), text(given, "discovery-endpoints"));
         let ways = [&text(given, "initial-cluster"), &domain, &endpoints];
         if ways.iter().filter(|way| !way.is_empty()).count() > 1 {
-            return Err(ConfigError::SeveralBootstraps);
+            return Err(ConfigError::MultipleBootstrapFlags);
         }
         if token.is_empty() != endpoints.is_empty() {
-            return Err(ConfigError::HalfOfRegistry);
+            return Err(ConfigError::IncompleteRegistry);
         }
         if domain.is_empty() && !service_name.is_empty() {
             return Err(ConfigError::ServiceWithoutDomain);
@@ -104,7 +103,7 @@ impl Discovery {
 }
 
 impl RegistryDiscovery {
-    fn read(given: &Given, token: String, endpoints: &str) -> Result<Self, ConfigError> {
+    fn read(given: &FlagValues, token: String, endpoints: &str) -> Result<Self, ConfigError> {
         let endpoints: Vec<String> =
             endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect();
         if endpoints.iter().any(String::is_empty) {
@@ -131,7 +130,7 @@ impl RegistryDiscovery {
 }
 
 /// Reads `name:password`, or a separate name and password.
-fn credentials(given: &Given) -> Result<Option<Credentials>, ConfigError> {
+fn credentials(given: &FlagValues) -> Result<Option<Credentials>, ConfigError> {
     let (user, password) = (text(given, "discovery-user"), text(given, "discovery-password"));
     let (user, password) = match user.split_once(':') {
         _ if user.is_empty() => return Ok(None),

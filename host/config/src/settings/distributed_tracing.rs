@@ -1,8 +1,7 @@
 //! The distributed tracing flags.
 
 use super::error::ConfigError;
-use super::parse::Given;
-use super::{boolean, signed, text};
+use super::parse::{FlagValues, boolean, signed, text};
 
 /// The maximum sampling rate.
 const MILLION: i64 = 1_000_000;
@@ -20,7 +19,7 @@ pub struct DistributedTracing {
 
 impl DistributedTracing {
     /// Returns `None` if tracing is off. As in etcd, the other flags are then not validated.
-    pub(super) fn read(given: &Given) -> Result<Option<DistributedTracing>, ConfigError> {
+    pub(super) fn read(given: &FlagValues) -> Result<Option<DistributedTracing>, ConfigError> {
         if !boolean(given, "enable-distributed-tracing") {
             return Ok(None);
         }

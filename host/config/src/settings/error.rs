@@ -58,9 +58,9 @@ pub enum ConfigError {
     )]
     ElectionTooShort { election_ms: u32, heartbeat_ms: u32 },
     #[error(
-        "--election-timeout[{election_ms}ms] is too long, and should be set less than {most_ms}ms"
+        "--election-timeout[{election_ms}ms] is too long, and should be set less than {max_ms}ms"
     )]
-    ElectionTooLong { election_ms: u32, most_ms: u32 },
+    ElectionTooLong { election_ms: u32, max_ms: u32 },
     #[error("--max-request-bytes[{bytes}] is too large; it can be at most {most}")]
     RequestBytes { bytes: u32, most: u32 },
     #[error(
@@ -83,9 +83,9 @@ pub enum ConfigError {
         "multiple discovery or bootstrap flags are set. \
          Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\""
     )]
-    SeveralBootstraps,
+    MultipleBootstrapFlags,
     #[error("both --discovery-token and --discovery-endpoints must be set")]
-    HalfOfRegistry,
+    IncompleteRegistry,
     #[error("--discovery-endpoints must not contain empty endpoints")]
     EmptyDiscoveryEndpoint,
     #[error("--discovery-srv-name requires --discovery-srv")]
@@ -121,7 +121,7 @@ pub enum ConfigError {
         "KeyFile and CertFile must both be present[key: {key_file}, cert: {cert_file}]; give both {flags}",
         key_file = .key.display(), cert_file = .cert.display()
     )]
-    HalfOfCertificate { cert: PathBuf, key: PathBuf, flags: String },
+    IncompleteKeyPair { cert: PathBuf, key: PathBuf, flags: String },
     #[error(
         "--{prefix}auto-tls uses a self-signed certificate, so it cannot be combined with \
          --{prefix}client-cert-auth or --{prefix}trusted-ca-file; set --{prefix}cert-file and \

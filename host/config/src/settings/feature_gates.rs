@@ -5,23 +5,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::parse::{Given, Notice};
+use super::parse::{FlagValues, Notice, duration, text};
 use super::url::Url;
-use super::{duration, text};
-
-const GATES: [&str; 11] = [
-    "AllAlpha",
-    "AllBeta",
-    "CompactHashCheck",
-    "FastLeaseKeepAlive",
-    "InitialCorruptCheck",
-    "LeaseCheckpoint",
-    "LeaseCheckpointPersist",
-    "PriorityRequest",
-    "SetMemberLocalAddr",
-    "StopGRPCServiceOnDefrag",
-    "TxnModeWriteWithSharedBuffer",
-];
+use super::value::parse_bool;
 
 /// Makes a member connect to its peers from its advertised address.
 const SET_LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
@@ -41,7 +27,7 @@ pub struct HashChecksConfig {
     pub after_compaction: Option<Duration>,
 }
 
-pub(super) fn hash_checks(given: &Given) -> HashChecksConfig {
+pub(super) fn hash_checks(given: &FlagValues) -> HashChecksConfig {
     let gates = text(given, "feature-gates");
     let interval = |flag| Some(duration(given, flag)).filter(|interval| !interval.is_zero());
     HashChecksConfig {
@@ -58,7 +44,7 @@ pub(super) fn hash_checks(given: &Given) -> HashChecksConfig {
 /// # Errors
 /// A combination of gates that etcd rejects.
 pub(super) fn local_address(
-    given: &Given,
+    given: &FlagValues,
     advertised: &[Url],
     notices: &mut Vec<Notice>,
 ) -> Result<Option<IpAddr>, ConfigError> {
@@ -83,7 +69,9 @@ pub(super) fn local_address(
 /// Whether an alpha gate (one that is off by default) is enabled, by name or by `AllAlpha`.
 fn is_on(text: &str, gate: &str) -> bool {
     let last = |name: &str| pairs(text).filter(|(other, _)| *other == name).last();
-    last(gate).or_else(|| last("AllAlpha")).is_some_and(|(_, value)| TRUE.contains(&value))
+    last(gate)
+        .or_else(|| last("AllAlpha"))
+        .is_some_and(|(_, value)| parse_bool(value) == Some(true))
 }
 
 /// Iterates over the names and values of an already validated flag.
@@ -92,42 +80,10 @@ fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
     pairs.map(|(name, value)| (name.trim(), value.trim()))
 }
 
-const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
-const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
-
-/// # Errors
-/// The problem with `text`, worded as in etcd's featuregate package.
-pub(super) fn check(text: &str) -> Result<(), String> {
-    for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
-        let Some((name, value)) = pair.split_once('=') else {
-            return Err(format!("missing bool value for {pair}"));
-        };
-        let (name, value) = (name.trim(), value.trim());
-        if !TRUE.contains(&value) && !FALSE.contains(&value) {
-            return Err(format!(
-                "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
-            ));
-        }
-        if !GATES.contains(&name) {
-            return Err(format!("unrecognized feature gate: {name}"));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::settings::{parse, url};
-
-    #[test]
-    fn unknown_or_malformed_gates_are_rejected() {
-        assert_eq!(check(""), Ok(()));
-        assert_eq!(check("InitialCorruptCheck=true, PriorityRequest=0,"), Ok(()));
-        assert_eq!(check("Foo=true"), Err("unrecognized feature gate: Foo".to_owned()));
-        assert_eq!(check("AllBeta"), Err("missing bool value for AllBeta".to_owned()));
-        assert!(check("AllBeta=maybe").is_err());
-    }
 
     /// The cases are those of etcd's `TestInferLocalAddr`, plus an IPv4-mapped IPv6 address.
     #[test]

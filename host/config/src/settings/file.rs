@@ -12,8 +12,8 @@ use serde_saphyr::DuplicateKeyPolicy;
 
 use super::error::ConfigError;
 use super::flags::{self, Flag};
-use super::parse::{Given, Notice};
-use super::value::Kind;
+use super::parse::{FlagValues, Notice};
+use super::value::{Kind, ValueError};
 use crate::limits;
 
 /// The keys of nested groups, each with the prefix of its flags.
@@ -42,11 +42,27 @@ const RENAMED: [(&str, &str); 7] = [
 /// Flags that cannot be set in a file.
 const NO_KEYS: [&str; 5] = ["config-file", "discovery-fallback", "test-module", "version", "help"];
 
+/// Why the content of a file is invalid.
+#[derive(Debug, thiserror::Error)]
+enum ContentError {
+    /// The first line of the parser's message.
+    #[error("{0}")]
+    Yaml(String),
+    #[error("it is not a mapping of keys to values")]
+    NotAMapping,
+    #[error("invalid {0}: expected a mapping")]
+    Group(String),
+    #[error("cannot unmarshal {found} into {key}, which is {wanted}")]
+    Type { found: &'static str, key: &'static str, wanted: &'static str },
+    #[error("invalid value {text:?} for {key}: {reason}")]
+    Value { key: &'static str, text: String, reason: ValueError },
+}
+
 /// Reads the file. Returns the values, and the notices to log.
 ///
 /// # Errors
 /// The file cannot be read, or a key has an invalid value.
-pub(super) fn read(path: &str) -> Result<(Given, Vec<Notice>), ConfigError> {
+pub(super) fn read(path: &str) -> Result<(FlagValues, Vec<Notice>), ConfigError> {
     let failed = |reason: String| ConfigError::File { path: path.to_owned(), reason };
     let bytes =
         std::fs::metadata(Path::new(path)).map_err(|error| failed(error.to_string()))?.len();
@@ -55,24 +71,24 @@ pub(super) fn read(path: &str) -> Result<(Given, Vec<Notice>), ConfigError> {
         return Err(failed(format!("it has {bytes} bytes, but the limit is {most}")));
     }
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-    let (given, mut notices) = parse(&text).map_err(failed)?;
+    let (given, mut notices) = parse(&text).map_err(|error| failed(error.to_string()))?;
     notices.insert(0, Notice::File { path: path.to_owned() });
     Ok((given, notices))
 }
 
-fn parse(text: &str) -> Result<(Given, Vec<Notice>), String> {
-    let mut given = Given::from_file();
+fn parse(text: &str) -> Result<(FlagValues, Vec<Notice>), ContentError> {
+    let mut given = FlagValues::from_file();
     let mut notices = Vec::new();
     match first_document(text)? {
         None | Some(Tree::Null) => {}
         Some(Tree::Object(keys)) => read_keys(&keys, "", &mut given, &mut notices)?,
-        Some(_) => return Err("it is not a mapping of keys to values".to_owned()),
+        Some(_) => return Err(ContentError::NotAMapping),
     }
     Ok((given, notices))
 }
 
 /// Returns `None` for an empty file. Later YAML documents are ignored.
-fn first_document(text: &str) -> Result<Option<Tree>, String> {
+fn first_document(text: &str) -> Result<Option<Tree>, ContentError> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         legacy_octal_numbers: true,
@@ -81,23 +97,23 @@ fn first_document(text: &str) -> Result<Option<Tree>, String> {
     let document = serde_saphyr::read_with_options(&mut bytes, options).next();
     document.transpose().map_err(|error| {
         let text = error.to_string();
-        text.lines().next().unwrap_or_default().to_owned()
+        ContentError::Yaml(text.lines().next().unwrap_or_default().to_owned())
     })
 }
 
 fn read_keys(
     keys: &Map<String, Tree>,
     prefix: &str,
-    given: &mut Given,
+    given: &mut FlagValues,
     notices: &mut Vec<Notice>,
-) -> Result<(), String> {
+) -> Result<(), ContentError> {
     for (key, value) in keys {
         let full = format!("{prefix}{}", key.to_ascii_lowercase());
         if let Some((_, prefix)) = GROUPS.iter().find(|(group, _)| *group == full) {
             match value {
                 Tree::Null => {}
                 Tree::Object(keys) => read_keys(keys, prefix, given, notices)?,
-                _ => return Err(format!("invalid {key}: expected a mapping")),
+                _ => return Err(ContentError::Group(key.clone())),
             }
             continue;
         }
@@ -111,9 +127,9 @@ fn read_keys(
     Ok(())
 }
 
-fn set(flag: &'static Flag, value: &Tree, given: &mut Given) -> Result<(), String> {
-    let wrong_type = |wanted: &str| {
-        Err(format!("cannot unmarshal {} into {}, which is {wanted}", type_of(value), flag.name))
+fn set(flag: &'static Flag, value: &Tree, given: &mut FlagValues) -> Result<(), ContentError> {
+    let wrong_type = |wanted: &'static str| {
+        Err(ContentError::Type { found: type_of(value), key: flag.name, wanted })
     };
     let text = match (flag.kind, value) {
         (_, Tree::Null) => return Ok(()),
@@ -141,9 +157,8 @@ fn set(flag: &'static Flag, value: &Tree, given: &mut Given) -> Result<(), Strin
     if text.is_empty() {
         return Ok(());
     }
-    let parsed = flag
-        .parse(&text)
-        .map_err(|reason| format!("invalid value {text:?} for {}: {reason}", flag.name))?;
+    let parsed =
+        flag.parse(&text).map_err(|reason| ContentError::Value { key: flag.name, text, reason })?;
     given.set(flag, parsed);
     Ok(())
 }

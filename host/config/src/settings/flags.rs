@@ -8,7 +8,7 @@ mod discovery;
 mod security;
 mod unused;
 
-use super::value::{Kind, Value};
+use super::value::{Kind, Value, ValueError};
 
 /// A section of the help, named as in etcd. Variants are in help order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,9 +99,7 @@ impl Flag {
         if self.default.is_empty() { self.shown_default } else { self.default }
     }
 
-    /// # Errors
-    /// The problem with `text`, worded as in etcd.
-    pub(super) fn parse(&self, text: &str) -> Result<Value, String> {
+    pub(super) fn parse(&self, text: &str) -> Result<Value, ValueError> {
         self.kind.parse(text)
     }
 }

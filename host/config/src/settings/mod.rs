@@ -45,9 +45,8 @@ pub use url::{Url, UrlError};
 
 use crate::limits;
 use flags::DEFAULT_NAME;
-use parse::Given;
-use security::Listened;
-use value::Value;
+use parse::{FlagValues, boolean, duration, path, signed, text, unsigned, unsigned32, urls};
+use security::ListenUrls;
 
 /// The etcd version that Instar is compatible with, as `Maintenance.Status` and `/version` report
 /// it.
@@ -127,7 +126,7 @@ pub struct Config {
     pub auto_compaction: Option<AutoCompaction>,
     /// In log entries.
     pub snapshot_count: u64,
-    pub upkeep: UpkeepConfig,
+    pub upkeep: MaintenanceConfig,
     /// Whether to set `SO_REUSEPORT`.
     pub shares_ports: bool,
     /// Whether to lock the process's memory with `mlockall`.
@@ -193,7 +192,7 @@ pub struct LogConfig {
 
 /// Settings for background maintenance of the log and the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UpkeepConfig {
+pub struct MaintenanceConfig {
     /// Entries kept after a snapshot, for slightly lagging followers.
     pub kept_entries: u64,
     /// Entries that take longer to apply are logged.
@@ -258,7 +257,7 @@ impl Config {
         Ok(Invocation::Serve(Box::new(Config::check(&given, notices)?)))
     }
 
-    fn check(given: &Given, mut notices: Vec<Notice>) -> Result<Config, ConfigError> {
+    fn check(given: &FlagValues, mut notices: Vec<Notice>) -> Result<Config, ConfigError> {
         let log = log_config(given)?;
         let listen_peer_urls =
             without_sockets("listen-peer-urls", bindable(given, "listen-peer-urls")?)?;
@@ -283,9 +282,9 @@ impl Config {
             check_peer_urls(&initial_cluster, &name, &advertise_peer_urls)?;
         }
         let http = http_config(given)?;
-        let listened = Listened::new(&listen_client_urls, &http, &listen_peer_urls);
-        let security = Security::read(given, &listened, &data_dir)?;
-        notices.extend(security.notices(&listened));
+        let listen_urls = ListenUrls::new(&listen_client_urls, &http, &listen_peer_urls);
+        let security = Security::read(given, &listen_urls, &data_dir)?;
+        notices.extend(security.notices(&listen_urls));
         Ok(Config {
             name,
             data_dir,
@@ -313,7 +312,7 @@ impl Config {
                 &text(given, "auto-compaction-retention"),
             )?,
             snapshot_count: snapshot_count(given),
-            upkeep: upkeep_config(given),
+            upkeep: maintenance_config(given),
             shares_ports: boolean(given, "socket-reuse-port"),
             locks_memory: boolean(given, "memory-mlock"),
             heartbeat_interval_ms,
@@ -335,7 +334,7 @@ impl Config {
 }
 
 /// The configuration file, if there is one.
-fn config_file(given: &Given, environment: &[(OsString, OsString)]) -> Option<String> {
+fn config_file(given: &FlagValues, environment: &[(OsString, OsString)]) -> Option<String> {
     let flag = text(given, "config-file");
     if !flag.is_empty() {
         return Some(flag);
@@ -344,7 +343,7 @@ fn config_file(given: &Given, environment: &[(OsString, OsString)]) -> Option<St
     variable.map(|(_, path)| path.to_string_lossy().into_owned()).filter(|path| !path.is_empty())
 }
 
-fn http_config(given: &Given) -> Result<HttpConfig, ConfigError> {
+fn http_config(given: &FlagValues) -> Result<HttpConfig, ConfigError> {
     // A wildcard is stored as an empty list.
     let list = |flag: &str| -> Vec<String> {
         let text = text(given, flag);
@@ -364,7 +363,7 @@ fn http_config(given: &Given) -> Result<HttpConfig, ConfigError> {
 /// etcd's `minWatchProgressInterval`. Smaller values are raised to it.
 const MIN_WATCH_PROGRESS_NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 
-fn grpc_config(given: &Given) -> Result<GrpcConfig, ConfigError> {
+fn grpc_config(given: &FlagValues) -> Result<GrpcConfig, ConfigError> {
     // As in etcd, 0 selects grpc-go's default.
     let or = |flag: &str, default: u64| match duration(given, flag) {
         Duration::ZERO => Duration::from_secs(default),
@@ -386,15 +385,15 @@ fn grpc_config(given: &Given) -> Result<GrpcConfig, ConfigError> {
     })
 }
 
-fn snapshot_count(given: &Given) -> u64 {
+fn snapshot_count(given: &FlagValues) -> u64 {
     match unsigned(given, "snapshot-count") {
         0 => DEFAULT_SNAPSHOT_COUNT,
         count => count,
     }
 }
 
-fn upkeep_config(given: &Given) -> UpkeepConfig {
-    UpkeepConfig {
+fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
+    MaintenanceConfig {
         // Frequent snapshots imply a short log, unless the flag is set explicitly.
         kept_entries: match unsigned(given, "snapshot-catchup-entries") {
             entries if entries > 0 && given.is_set("snapshot-catchup-entries") => entries,
@@ -409,12 +408,12 @@ fn upkeep_config(given: &Given) -> UpkeepConfig {
     }
 }
 
-fn request_bytes(given: &Given) -> Result<u32, ConfigError> {
+fn request_bytes(given: &FlagValues) -> Result<u32, ConfigError> {
     let (bytes, most) = (unsigned32(given, "max-request-bytes"), limits::REQUEST_BYTES);
     if bytes > most { Err(ConfigError::RequestBytes { bytes, most }) } else { Ok(bytes) }
 }
 
-fn intervals(given: &Given) -> Result<(u32, u32), ConfigError> {
+fn intervals(given: &FlagValues) -> Result<(u32, u32), ConfigError> {
     let heartbeat_ms = unsigned32(given, "heartbeat-interval");
     let election_ms = unsigned32(given, "election-timeout");
     for (flag, interval) in
@@ -428,12 +427,12 @@ fn intervals(given: &Given) -> Result<(u32, u32), ConfigError> {
         return Err(ConfigError::ElectionTooShort { election_ms, heartbeat_ms });
     }
     if election_ms > MAX_ELECTION_TIMEOUT_MS {
-        return Err(ConfigError::ElectionTooLong { election_ms, most_ms: MAX_ELECTION_TIMEOUT_MS });
+        return Err(ConfigError::ElectionTooLong { election_ms, max_ms: MAX_ELECTION_TIMEOUT_MS });
     }
     Ok((heartbeat_ms, election_ms))
 }
 
-fn cluster_state(given: &Given) -> ClusterState {
+fn cluster_state(given: &FlagValues) -> ClusterState {
     match text(given, "initial-cluster-state").as_str() {
         "existing" => ClusterState::Existing,
         _ => ClusterState::New,
@@ -442,7 +441,7 @@ fn cluster_state(given: &Given) -> ClusterState {
 
 /// Returns the initial cluster, and this member's ID in it.
 fn initial_cluster(
-    given: &Given,
+    given: &FlagValues,
     name: &str,
     discovery: Option<&Discovery>,
 ) -> Result<(InitialCluster, u64), ConfigError> {
@@ -492,7 +491,7 @@ fn check_peer_urls(
 }
 
 /// Checks that `--listen-client-urls` comes with `--advertise-client-urls`.
-fn check_is_advertised(given: &Given) -> Result<(), ConfigError> {
+fn check_is_advertised(given: &FlagValues) -> Result<(), ConfigError> {
     let is_listening = given.is_set("listen-client-urls") && !given.is_from_file();
     match is_listening && !given.is_set("advertise-client-urls") {
         true => Err(ConfigError::UnsetAdvertiseClientUrls),
@@ -501,7 +500,7 @@ fn check_is_advertised(given: &Given) -> Result<(), ConfigError> {
 }
 
 /// Reads listen URLs. As in etcd, each must have an IP address, `localhost` or a socket path.
-fn bindable(given: &Given, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
+fn bindable(given: &FlagValues, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = urls(given, flag);
     let is_bindable = |url: &Url| url.socket_path().is_some() || url.bind_address().is_some();
     match urls.iter().find(|url| !is_bindable(url)) {
@@ -519,7 +518,7 @@ fn without_sockets(flag: &'static str, urls: Vec<Url>) -> Result<Vec<Url>, Confi
 }
 
 /// Reads advertised URLs. Each must have a host or a socket path.
-fn reachable(given: &Given, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
+fn reachable(given: &FlagValues, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = urls(given, flag);
     match urls.iter().find(|url| url.host().is_empty() && url.socket_path().is_none()) {
         Some(url) => {
@@ -530,7 +529,7 @@ fn reachable(given: &Given, flag: &'static str) -> Result<Vec<Url>, ConfigError>
     }
 }
 
-fn log_config(given: &Given) -> Result<LogConfig, ConfigError> {
+fn log_config(given: &FlagValues) -> Result<LogConfig, ConfigError> {
     let level = match text(given, "log-level").as_str() {
         "debug" => LogLevel::Debug,
         "warn" => LogLevel::Warn,
@@ -564,7 +563,10 @@ fn log_config(given: &Given) -> Result<LogConfig, ConfigError> {
     Ok(LogConfig { level, format, outputs, rotation })
 }
 
-fn log_rotation(given: &Given, outputs: &[LogOutput]) -> Result<Option<LogRotation>, ConfigError> {
+fn log_rotation(
+    given: &FlagValues,
+    outputs: &[LogOutput],
+) -> Result<Option<LogRotation>, ConfigError> {
     if !boolean(given, "enable-log-rotation") {
         return Ok(None);
     }
@@ -572,57 +574,5 @@ fn log_rotation(given: &Given, outputs: &[LogOutput]) -> Result<Option<LogRotati
         return Err(ConfigError::LogRotationOutputs);
     }
     let rotation = LogRotation::parse(&text(given, "log-rotation-config-json"));
-    rotation.map(Some).map_err(ConfigError::LogRotation)
-}
-
-// Typed accessors. The flag table fixes each flag's type, so the fallback arms are reached only for
-// flags without a default.
-
-fn text(given: &Given, flag: &str) -> String {
-    match given.value(flag) {
-        Some(Value::Text(text)) => text,
-        _ => String::new(),
-    }
-}
-
-/// Returns `None` if the flag is empty.
-fn path(given: &Given, flag: &str) -> Option<PathBuf> {
-    Some(text(given, flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
-}
-
-fn boolean(given: &Given, flag: &str) -> bool {
-    given.value(flag) == Some(Value::Boolean(true))
-}
-
-fn unsigned(given: &Given, flag: &str) -> u64 {
-    match given.value(flag) {
-        Some(Value::Unsigned(number)) => number,
-        _ => 0,
-    }
-}
-
-/// For a flag of kind `Unsigned32`.
-fn unsigned32(given: &Given, flag: &str) -> u32 {
-    u32::try_from(unsigned(given, flag)).unwrap_or(u32::MAX)
-}
-
-fn signed(given: &Given, flag: &str) -> i64 {
-    match given.value(flag) {
-        Some(Value::Signed(number)) => number,
-        _ => 0,
-    }
-}
-
-fn duration(given: &Given, flag: &str) -> Duration {
-    match given.value(flag) {
-        Some(Value::Duration(duration)) => duration,
-        _ => Duration::ZERO,
-    }
-}
-
-fn urls(given: &Given, flag: &str) -> Vec<Url> {
-    match given.value(flag) {
-        Some(Value::Urls(urls)) => urls,
-        _ => Vec::new(),
-    }
+    rotation.map(Some).map_err(|error| ConfigError::LogRotation(error.to_string()))
 }

@@ -8,14 +8,17 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use super::error::ConfigError;
 use super::flags::{self, Effect, Flag};
+use super::url::Url;
 use super::value::{Kind, Value};
 
 /// The explicitly set values, by flag name.
 #[derive(Debug)]
-pub(super) struct Given {
+pub(super) struct FlagValues {
     values: BTreeMap<&'static str, Value>,
     from_file: bool,
 }
@@ -55,10 +58,10 @@ const PROXIES: [&str; 2] = ["gateway", "grpc-proxy"];
 /// Flags whose values are never logged.
 const SECRETS: [&str; 2] = ["discovery-password", "discovery-user"];
 
-impl Given {
+impl FlagValues {
     /// Creates an empty set for a configuration file to fill.
-    pub(super) fn from_file() -> Given {
-        Given { values: BTreeMap::new(), from_file: true }
+    pub(super) fn from_file() -> FlagValues {
+        FlagValues { values: BTreeMap::new(), from_file: true }
     }
 
     pub(super) fn is_from_file(&self) -> bool {
@@ -98,7 +101,7 @@ impl Given {
 /// The first invalid argument.
 pub(super) fn arguments(
     arguments: impl IntoIterator<Item = OsString>,
-) -> Result<(Given, Vec<Notice>), ConfigError> {
+) -> Result<(FlagValues, Vec<Notice>), ConfigError> {
     let mut values = BTreeMap::new();
     let mut notices = Vec::new();
     let mut rest = arguments.into_iter();
@@ -131,7 +134,7 @@ pub(super) fn arguments(
         };
         values.insert(flag.name, parse(flag, &text)?);
     }
-    Ok((Given { values, from_file: false }, notices))
+    Ok((FlagValues { values, from_file: false }, notices))
 }
 
 fn unknown(name: &str) -> ConfigError {
@@ -145,7 +148,11 @@ fn unknown(name: &str) -> ConfigError {
 fn parse(flag: &'static Flag, text: &str) -> Result<Value, ConfigError> {
     flag.parse(text).map_err(|reason| match flag.kind {
         Kind::Boolean => ConfigError::Boolean { flag: flag.name, text: text.to_owned() },
-        _ => ConfigError::Value { flag: flag.name, text: text.to_owned(), reason },
+        _ => ConfigError::Value {
+            flag: flag.name,
+            text: text.to_owned(),
+            reason: reason.to_string(),
+        },
     })
 }
 
@@ -176,7 +183,7 @@ fn into_text(argument: OsString) -> Result<String, ConfigError> {
 /// # Errors
 /// A variable has an invalid value, or its flag is set too.
 pub(super) fn environment(
-    given: &mut Given,
+    given: &mut FlagValues,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<Notice>, ConfigError> {
     let variables: BTreeMap<String, OsString> = environment
@@ -198,7 +205,7 @@ pub(super) fn environment(
                 let parsed = flag.parse(&value).map_err(|reason| ConfigError::Variable {
                     variable: variable.clone(),
                     text: value.clone(),
-                    reason,
+                    reason: reason.to_string(),
                 })?;
                 from_environment.push((flag.name, parsed));
                 let is_secret = SECRETS.contains(&flag.name);
@@ -210,4 +217,56 @@ pub(super) fn environment(
     }
     given.values.extend(from_environment);
     Ok(notices)
+}
+
+// Typed accessors. The flag table fixes each flag's type, so the fallback arms are reached only for
+// flags without a default.
+
+pub(super) fn text(given: &FlagValues, flag: &str) -> String {
+    match given.value(flag) {
+        Some(Value::Text(text)) => text,
+        _ => String::new(),
+    }
+}
+
+/// Returns `None` if the flag is empty.
+pub(super) fn path(given: &FlagValues, flag: &str) -> Option<PathBuf> {
+    Some(text(given, flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+pub(super) fn boolean(given: &FlagValues, flag: &str) -> bool {
+    given.value(flag) == Some(Value::Boolean(true))
+}
+
+pub(super) fn unsigned(given: &FlagValues, flag: &str) -> u64 {
+    match given.value(flag) {
+        Some(Value::Unsigned(number)) => number,
+        _ => 0,
+    }
+}
+
+/// For a flag of kind `Unsigned32`.
+pub(super) fn unsigned32(given: &FlagValues, flag: &str) -> u32 {
+    u32::try_from(unsigned(given, flag)).unwrap_or(u32::MAX)
+}
+
+pub(super) fn signed(given: &FlagValues, flag: &str) -> i64 {
+    match given.value(flag) {
+        Some(Value::Signed(number)) => number,
+        _ => 0,
+    }
+}
+
+pub(super) fn duration(given: &FlagValues, flag: &str) -> Duration {
+    match given.value(flag) {
+        Some(Value::Duration(duration)) => duration,
+        _ => Duration::ZERO,
+    }
+}
+
+pub(super) fn urls(given: &FlagValues, flag: &str) -> Vec<Url> {
+    match given.value(flag) {
+        Some(Value::Urls(urls)) => urls,
+        _ => Vec::new(),
+    }
 }

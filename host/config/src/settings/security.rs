@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use super::HttpConfig;
 use super::error::ConfigError;
-use super::parse::{Given, Notice};
+use super::parse::{FlagValues, Notice, boolean, path, text, unsigned32};
 use super::url::Url;
-use super::{HttpConfig, boolean, path, text, unsigned32};
 
 /// The supported cipher suites, by their Go names.
 pub const CIPHER_SUITES: [&str; 9] = [
@@ -105,15 +105,19 @@ impl Default for TlsProtocol {
 }
 
 /// The listen URLs, by side.
-pub(super) struct Listened<'a> {
+pub(super) struct ListenUrls<'a> {
     clients: Vec<&'a Url>,
     metrics: &'a [Url],
     peers: Vec<&'a Url>,
 }
 
-impl<'a> Listened<'a> {
-    pub(super) fn new(clients: &'a [Url], http: &'a HttpConfig, peers: &'a [Url]) -> Listened<'a> {
-        Listened {
+impl<'a> ListenUrls<'a> {
+    pub(super) fn new(
+        clients: &'a [Url],
+        http: &'a HttpConfig,
+        peers: &'a [Url],
+    ) -> ListenUrls<'a> {
+        ListenUrls {
             clients: clients.iter().chain(&http.listen_http_urls).collect(),
             metrics: &http.listen_metrics_urls,
             peers: peers.iter().collect(),
@@ -124,19 +128,19 @@ impl<'a> Listened<'a> {
 impl Security {
     /// Self-signed certificates are placed in `data_dir`.
     pub(super) fn read(
-        given: &Given,
-        listened: &Listened<'_>,
+        given: &FlagValues,
+        listen_urls: &ListenUrls<'_>,
         data_dir: &Path,
     ) -> Result<Security, ConfigError> {
         let security = Security {
             clients: TransportSecurity {
-                certificate: own_certificate(given, "", &listened.clients, data_dir)?,
+                certificate: own_certificate(given, "", &listen_urls.clients, data_dir)?,
                 crl_file: path(given, "client-crl-file"),
                 allowed_names: allowed_names(given, "client")?,
                 ..TransportSecurity::read(given, "")?
             },
             peers: TransportSecurity {
-                certificate: own_certificate(given, "peer-", &listened.peers, data_dir)?,
+                certificate: own_certificate(given, "peer-", &listen_urls.peers, data_dir)?,
                 client_certificate: files(given, "peer-client-cert-file", "peer-client-key-file")?,
                 crl_file: path(given, "peer-crl-file"),
                 allowed_names: allowed_names(given, "peer")?,
@@ -144,23 +148,25 @@ impl Security {
                 ..TransportSecurity::read(given, "peer-")?
             },
         };
-        security.check(listened)?;
+        security.check(listen_urls)?;
         Ok(security)
     }
 
     /// Rejects TLS URLs on a side that has no certificate.
-    fn check(&self, listened: &Listened<'_>) -> Result<(), ConfigError> {
+    fn check(&self, listen_urls: &ListenUrls<'_>) -> Result<(), ConfigError> {
         let secure =
             |urls: &[&Url]| urls.iter().find(|url| url.is_secure()).map(ToString::to_string);
         let has_certificate = |side: &TransportSecurity| side.certificate != OwnCertificate::None;
-        match (secure(&listened.clients), secure(&listened.peers)) {
+        match (secure(&listen_urls.clients), secure(&listen_urls.peers)) {
             (Some(url), _) if !has_certificate(&self.clients) => {
                 Err(ConfigError::NoClientCertificate(url))
             }
             (_, Some(url)) if !has_certificate(&self.peers) => {
                 Err(ConfigError::NoPeerCertificate(url))
             }
-            _ if !has_certificate(&self.clients) && listened.metrics.iter().any(Url::is_secure) => {
+            _ if !has_certificate(&self.clients)
+                && listen_urls.metrics.iter().any(Url::is_secure) =>
+            {
                 Err(ConfigError::NoMetricsCertificate)
             }
             _ => Ok(()),
@@ -168,9 +174,11 @@ impl Security {
     }
 
     /// Warns about plaintext URLs on a side that has a certificate, as etcd does.
-    pub(super) fn notices(&self, listened: &Listened<'_>) -> Vec<Notice> {
-        let sides =
-            [("client", &self.clients, &listened.clients), ("peer", &self.peers, &listened.peers)];
+    pub(super) fn notices(&self, listen_urls: &ListenUrls<'_>) -> Vec<Notice> {
+        let sides = [
+            ("client", &self.clients, &listen_urls.clients),
+            ("peer", &self.peers, &listen_urls.peers),
+        ];
         let has_certificate = |side: &TransportSecurity| side.certificate != OwnCertificate::None;
         let sides = sides.into_iter().filter(|(_, security, _)| has_certificate(security));
         sides
@@ -183,7 +191,7 @@ impl Security {
 
 impl TransportSecurity {
     /// Reads the flags that both sides have, which differ only in their prefix.
-    fn read(given: &Given, prefix: &'static str) -> Result<TransportSecurity, ConfigError> {
+    fn read(given: &FlagValues, prefix: &'static str) -> Result<TransportSecurity, ConfigError> {
         let trusted_ca_file = path(given, &format!("{prefix}trusted-ca-file"));
         let is_wanted = boolean(given, &format!("{prefix}client-cert-auth"));
         Ok(TransportSecurity {
@@ -196,9 +204,9 @@ impl TransportSecurity {
 }
 
 fn own_certificate(
-    given: &Given,
+    given: &FlagValues,
     prefix: &'static str,
-    listened: &[&Url],
+    listen_urls: &[&Url],
     data_dir: &Path,
 ) -> Result<OwnCertificate, ConfigError> {
     let flag = |name: &str| format!("{prefix}{name}");
@@ -213,7 +221,7 @@ fn own_certificate(
         return Err(ConfigError::SelfSignedAuthority { prefix });
     }
     let side = if prefix.is_empty() { "client" } else { "peer" };
-    let hosts = listened.iter().map(|url| url.host().to_owned()).filter(|host| !host.is_empty());
+    let hosts = listen_urls.iter().map(|url| url.host().to_owned()).filter(|host| !host.is_empty());
     Ok(OwnCertificate::SelfSigned(SelfSigned {
         directory: data_dir.join("fixtures").join(side),
         hosts: hosts.collect(),
@@ -223,14 +231,14 @@ fn own_certificate(
 
 /// Reads a certificate and key pair. Both flags must be set, or neither.
 fn files(
-    given: &Given,
+    given: &FlagValues,
     cert_flag: &str,
     key_flag: &str,
 ) -> Result<Option<CertificateFiles>, ConfigError> {
     match (path(given, cert_flag), path(given, key_flag)) {
         (None, None) => Ok(None),
         (Some(cert), Some(key)) => Ok(Some(CertificateFiles { cert, key })),
-        (cert, key) => Err(ConfigError::HalfOfCertificate {
+        (cert, key) => Err(ConfigError::IncompleteKeyPair {
             cert: cert.unwrap_or_default(),
             key: key.unwrap_or_default(),
             flags: format!("--{cert_flag} and --{key_flag}"),
@@ -238,12 +246,12 @@ fn files(
     }
 }
 
-fn list(given: &Given, flag: &str) -> Vec<String> {
+fn list(given: &FlagValues, flag: &str) -> Vec<String> {
     let text = text(given, flag);
     text.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
-fn allowed_names(given: &Given, side: &'static str) -> Result<AllowedNames, ConfigError> {
+fn allowed_names(given: &FlagValues, side: &'static str) -> Result<AllowedNames, ConfigError> {
     let common_names = list(given, &format!("{side}-cert-allowed-cn"));
     let hostnames = list(given, &format!("{side}-cert-allowed-hostname"));
     match (common_names.is_empty(), hostnames.is_empty()) {
@@ -255,7 +263,7 @@ fn allowed_names(given: &Given, side: &'static str) -> Result<AllowedNames, Conf
 }
 
 impl TlsProtocol {
-    fn read(given: &Given) -> Result<TlsProtocol, ConfigError> {
+    fn read(given: &FlagValues) -> Result<TlsProtocol, ConfigError> {
         let version = |flag: &'static str, default| match text(given, flag).as_str() {
             "" => Ok(default),
             "TLS1.2" => Ok(TlsVersion::Tls12),

@@ -59,12 +59,12 @@ fn log_rotation_flags_parse() {
     };
     let mebibytes = |number: u64| number << 20;
     let expected =
-        LogRotation { most_bytes: mebibytes(100), most_days: 0, most_files: 0, compresses: false };
+        LogRotation { max_bytes: mebibytes(100), max_age_days: 0, max_backups: 0, compress: false };
     assert_eq!(rotated(&[]), expected);
     let given =
         r#"--log-rotation-config-json={"maxsize":1,"maxage":2,"maxbackups":3,"compress":true}"#;
     let expected =
-        LogRotation { most_bytes: mebibytes(1), most_days: 2, most_files: 3, compresses: true };
+        LogRotation { max_bytes: mebibytes(1), max_age_days: 2, max_backups: 3, compress: true };
     assert_eq!(rotated(&[given]), expected);
     for (arguments, message) in [
         (

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-pub use self::records::client_endpoints;
+pub use self::records::{EndpointsError, client_endpoints};
 pub use self::tls::{Tls, TlsError};
 use instar_config::{ClusterError, ClusterState, Config, Discovery, DnsDiscovery, InitialCluster};
 
@@ -108,7 +108,7 @@ async fn query_dns(domain: &DnsDiscovery, config: &Config) -> Result<String, Dis
         let advertised = config.advertise_peer_urls.clone();
         // The lookup blocks.
         let members = tokio::task::spawn_blocking(move || {
-            records::members(&Resolver::of_system(), &domain, &name, &advertised)
+            records::members(&Resolver::from_system(), &domain, &name, &advertised)
         });
         match members.await.map_err(io::Error::from)? {
             Err(DiscoveryError::Records(reason)) if Instant::now() < deadline => {

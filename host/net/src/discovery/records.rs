@@ -6,30 +6,46 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use instar_config::{DnsDiscovery, Url};
 
 use super::DiscoveryError;
-use crate::dns::{Place, Resolver};
+use crate::dns::{LookupError, Resolver, SrvTarget};
+
+/// Both the TLS and the plaintext SRV lookup failed.
+#[derive(Debug, thiserror::Error)]
+#[error("dns lookup errors: {secure} and {plain}")]
+pub struct EndpointsError {
+    secure: Box<LookupError>,
+    plain: Box<LookupError>,
+}
+
+impl From<EndpointsError> for String {
+    fn from(error: EndpointsError) -> Self {
+        error.to_string()
+    }
+}
 
 /// Looks up a domain's client endpoints, those with TLS first. `name` distinguishes several
 /// clusters in the domain, and may be empty.
 ///
 /// # Errors
 /// Both the TLS and the plaintext lookup fail.
-pub fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, String> {
-    endpoints(&Resolver::of_system(), domain, name)
+pub fn client_endpoints(domain: &str, name: &str) -> Result<Vec<String>, EndpointsError> {
+    endpoints(&Resolver::from_system(), domain, name)
 }
 
 pub(super) fn endpoints(
     resolver: &Resolver,
     domain: &str,
     name: &str,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, EndpointsError> {
     let find = |service: &str, scheme: &str| {
-        let places = resolver.places(&record(service, name, domain))?;
+        let targets = resolver.targets(&record(service, name, domain))?;
         // Go's client keeps the trailing dot, and prints endpoints with it.
-        let endpoint = |place: &Place| format!("{scheme}://{}.:{}", place.host, place.port);
-        Ok::<Vec<String>, String>(places.iter().map(endpoint).collect())
+        let endpoint = |target: &SrvTarget| format!("{scheme}://{}.:{}", target.host, target.port);
+        Ok::<Vec<String>, LookupError>(targets.iter().map(endpoint).collect())
     };
     match (find("etcd-client-ssl", "https"), find("etcd-client", "http")) {
-        (Err(secure), Err(plain)) => Err(format!("dns lookup errors: {secure} and {plain}")),
+        (Err(secure), Err(plain)) => {
+            Err(EndpointsError { secure: secure.into(), plain: plain.into() })
+        }
         (secure, plain) => Ok([secure.unwrap_or_default(), plain.unwrap_or_default()].concat()),
     }
 }
@@ -46,11 +62,11 @@ pub(super) fn members(
     advertised: &[Url],
 ) -> Result<String, DiscoveryError> {
     let find = |service: &str, scheme: &'static str| {
-        let places =
-            resolver.places(&record(service, &discovery.service_name, &discovery.domain))?;
-        Ok::<Vec<_>, String>(places.into_iter().map(|place| (scheme, place)).collect())
+        let targets =
+            resolver.targets(&record(service, &discovery.service_name, &discovery.domain))?;
+        Ok::<Vec<_>, LookupError>(targets.into_iter().map(|target| (scheme, target)).collect())
     };
-    let places = match (find("etcd-server-ssl", "https"), find("etcd-server", "http")) {
+    let targets = match (find("etcd-server-ssl", "https"), find("etcd-server", "http")) {
         (Err(secure), Err(plain)) => {
             return Err(DiscoveryError::Records(format!("{secure}; {plain}")));
         }
@@ -58,20 +74,20 @@ pub(super) fn members(
     };
     let own: Vec<SocketAddr> =
         advertised.iter().filter_map(|url| address(url.host(), url.port())).collect();
-    let is_own = |place: &Place| {
+    let is_own = |target: &SrvTarget| {
         let is_named =
-            |url: &Url| url.port() == place.port && url.host().eq_ignore_ascii_case(&place.host);
+            |url: &Url| url.port() == target.port && url.host().eq_ignore_ascii_case(&target.host);
         advertised.iter().any(is_named)
-            || address(&place.host, place.port).is_some_and(|address| own.contains(&address))
+            || address(&target.host, target.port).is_some_and(|address| own.contains(&address))
     };
     let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|number| number != name);
     let mut members = Vec::new();
-    for (scheme, place) in &places {
-        let name = match is_own(place) {
+    for (scheme, target) in &targets {
+        let name = match is_own(target) {
             true => name.to_owned(),
             false => numbers.next().unwrap_or_default(),
         };
-        let member = format!("{name}={scheme}://{}:{}", place.host, place.port);
+        let member = format!("{name}={scheme}://{}:{}", target.host, target.port);
         tracing::info!(node = member, "got bootstrap from DNS for etcd-server");
         members.push(member);
     }

@@ -119,13 +119,13 @@ fn endpoint(
 ) -> Result<Endpoint, DiscoveryError> {
     let invalid =
         |reason: String| DiscoveryError::Endpoint { endpoint: address.to_owned(), reason };
-    let (scheme, place) = match address.split_once("://") {
+    let (scheme, target) = match address.split_once("://") {
         None if tls.is_some() => ("https", address),
         None => ("http", address),
-        Some((scheme @ ("http" | "https"), place)) => (scheme, place),
+        Some((scheme @ ("http" | "https"), target)) => (scheme, target),
         Some(_) => return Err(invalid("its scheme must be http or https".to_owned())),
     };
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{place}"))
+    let endpoint = Endpoint::from_shared(format!("{scheme}://{target}"))
         .map_err(|error| invalid(root_cause(&error)))?
         .http2_keep_alive_interval(registry.keepalive_time.max(MIN_PING_INTERVAL))
         .keep_alive_timeout(registry.keepalive_timeout);

@@ -79,7 +79,9 @@ fn server() -> SocketAddr {
 fn endpoints_are_ordered_by_priority() {
     let server = server();
     let resolver = Resolver { servers: vec![server], suffixes: vec!["test".to_owned()] };
-    let endpoints = |domain: &str, name: &str| records::endpoints(&resolver, domain, name);
+    let endpoints = |domain: &str, name: &str| {
+        records::endpoints(&resolver, domain, name).map_err(|error| error.to_string())
+    };
     let expected =
         ["http://node.example.test.:22379", "http://node.example.test.:2379"].map(str::to_owned);
     assert_eq!(endpoints("example.test", "blue").as_deref(), Ok(&expected[..]));

@@ -11,13 +11,13 @@ use rustls::pki_types::pem::PemObject;
 use thiserror::Error;
 use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
-use crate::tls::{Authorities, Servers};
+use crate::tls::{Authorities, ServerVerifier};
 
 /// Why the client TLS flags are invalid.
 #[derive(Debug, Error)]
 pub enum TlsError {
     #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
-    HalfOfIdentity { key: String, cert: String },
+    IncompleteKeyPair { key: String, cert: String },
     #[error("open {path}: {error}")]
     File { path: String, error: io::Error },
 }
@@ -52,7 +52,7 @@ impl Tls {
             ("", "") => {}
             ("", _) | (_, "") => {
                 let (key, cert) = (flags.key.clone(), flags.cert.clone());
-                return Err(TlsError::HalfOfIdentity { key, cert });
+                return Err(TlsError::IncompleteKeyPair { key, cert });
             }
             (cert, key) => config = config.identity(Identity::from_pem(file(cert)?, file(key)?)),
         }
@@ -65,14 +65,14 @@ impl Tls {
         };
         let provider = crypto::ring::default_provider();
         let servers = match flags.skip_verify {
-            true => Some(Servers::all(&provider)),
+            true => Some(ServerVerifier::all(&provider)),
             false => {
                 let trusted = match authorities {
-                    None => Authorities::of_system(),
+                    None => Authorities::from_system(),
                     // Skip certificates that cannot be parsed.
                     Some(file) => CertificateDer::pem_slice_iter(&file).flatten().collect(),
                 };
-                Servers::known_to(trusted, provider.into()).ok()
+                ServerVerifier::trusting(trusted, provider.into()).ok()
             }
         };
         let servers = servers.map(|servers| Arc::new(servers) as _);

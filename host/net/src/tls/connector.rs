@@ -14,7 +14,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::names::Rules;
 use super::reload::Watched;
-use super::trusted::Servers;
+use super::trusted::ServerVerifier;
 use super::{CertificateError, files, protocol};
 
 /// Opens TLS connections to peers.
@@ -68,11 +68,11 @@ fn client_config(
     let peers = match security.certificate {
         // As in etcd, assume that the peers' certificates are self-signed too.
         OwnCertificate::SelfSigned(_) => {
-            PeerVerifier { servers: Servers::all(&provider), rules: None }
+            PeerVerifier { servers: ServerVerifier::all(&provider), rules: None }
         }
         _ => {
             let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
-            let servers = Servers::known_to(authorities, provider.clone())
+            let servers = ServerVerifier::trusting(authorities, provider.clone())
                 .map_err(|error| CertificateError::Authorities(error.to_string()))?;
             PeerVerifier { servers, rules: Some(Rules::names_only(security)) }
         }
@@ -98,7 +98,7 @@ fn client_config(
 /// Verifies a peer's server certificate, and then applies the `Rules`.
 #[derive(Debug)]
 struct PeerVerifier {
-    servers: Servers,
+    servers: ServerVerifier,
     /// `None` with self-signed certificates.
     rules: Option<Rules>,
 }

@@ -32,7 +32,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateErro
 
 /// Reads the trusted certificates from the file, or from the system if there is no file.
 pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, CertificateError> {
-    let Some(path) = path else { return Ok(Authorities::of_system()) };
+    let Some(path) = path else { return Ok(Authorities::from_system()) };
     let mut authorities = Authorities::default();
     for certificate in certificates(path)? {
         authorities.add(certificate).map_err(|error| CertificateError::Certificate {

@@ -28,7 +28,7 @@ pub use acceptor::Acceptor;
 pub use connector::Connector;
 pub use public_key::PublicKey;
 pub use stream::ServerStream;
-pub use trusted::{Authorities, Servers};
+pub use trusted::{Authorities, ServerVerifier};
 
 /// Why TLS cannot be set up. The messages start like Go's.
 #[derive(Debug, Error)]

@@ -135,14 +135,25 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
+#[derive(Debug, Error)]
+pub(super) enum AddressError {
+    #[error(transparent)]
+    Certificate(#[from] Error),
+    #[error(
+        "tls: \"{address}\" does not match any of DNSNames {hosts:?} and addresses {addresses:?}; \
+         --peer-skip-client-san-verification disables this check"
+    )]
+    Mismatch { address: IpAddr, hosts: Vec<String>, addresses: Vec<IpAddr> },
+}
+
 /// Checks that a certificate matches the connection's source address, as etcd does for peers: by IP
 /// address, forward lookup or reverse lookup. A certificate without alternative names matches any
 /// address.
 pub(super) async fn check_address(
     certificate: &CertificateDer<'_>,
     address: IpAddr,
-) -> Result<(), String> {
-    let names = Names::of(&parse(certificate).map_err(|error| error.to_string())?);
+) -> Result<(), AddressError> {
+    let names = Names::of(&parse(certificate)?);
     let is_for_all = names.hosts.is_empty() && names.addresses.is_empty();
     if is_for_all || names.addresses.contains(&address) {
         return Ok(());
@@ -163,11 +174,9 @@ pub(super) async fn check_address(
     };
     match own.iter().any(|own| names.hosts.iter().any(|host| covers(host, own))) {
         true => Ok(()),
-        false => Err(format!(
-            "tls: \"{address}\" does not match any of DNSNames {:?} and addresses {:?}; \
-             --peer-skip-client-san-verification disables this check",
-            names.hosts, names.addresses
-        )),
+        false => {
+            Err(AddressError::Mismatch { address, hosts: names.hosts, addresses: names.addresses })
+        }
     }
 }
 

@@ -35,7 +35,7 @@ impl Default for Authorities {
 
 impl Authorities {
     /// Loads the system's trusted certificates, skipping invalid ones.
-    pub fn of_system() -> Self {
+    pub fn from_system() -> Self {
         rustls_native_certs::load_native_certs().certs.into_iter().collect()
     }
 
@@ -130,7 +130,7 @@ pub(super) fn check_validity(
 
 /// Verifies server certificates.
 #[derive(Debug)]
-pub struct Servers {
+pub struct ServerVerifier {
     /// `None` accepts any certificate.
     trusted: Option<Trusted>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -143,31 +143,31 @@ struct Trusted {
     signatures: Option<Arc<WebPkiServerVerifier>>,
 }
 
-impl Servers {
+impl ServerVerifier {
     /// Accepts a certificate that matches the server name, and is signed by a CA or directly
     /// trusted.
     ///
     /// # Errors
     /// There are no trusted certificates.
-    pub fn known_to(
+    pub fn trusting(
         authorities: Authorities,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Servers, VerifierBuilderError> {
+    ) -> Result<ServerVerifier, VerifierBuilderError> {
         let algorithms = provider.signature_verification_algorithms;
         let signatures = authorities
             .signers()
             .map(|signers| WebPkiServerVerifier::builder_with_provider(signers, provider).build());
         let trusted = Trusted { signatures: signatures.transpose()?, authorities };
-        Ok(Servers { trusted: Some(trusted), algorithms })
+        Ok(ServerVerifier { trusted: Some(trusted), algorithms })
     }
 
     /// Accepts any certificate for any name.
-    pub fn all(provider: &CryptoProvider) -> Servers {
-        Servers { trusted: None, algorithms: provider.signature_verification_algorithms }
+    pub fn all(provider: &CryptoProvider) -> ServerVerifier {
+        ServerVerifier { trusted: None, algorithms: provider.signature_verification_algorithms }
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

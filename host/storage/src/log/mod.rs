@@ -113,19 +113,19 @@ impl std::fmt::Display for Gap {
 impl Log {
     /// Opens or creates the log in a directory. An existing log is modified only to correct flipped
     /// bits.
-    pub fn open(directory: &Path, backends: &FileOpener) -> Result<(Self, LogState), StorageError> {
-        Self::open_with_segments(directory, backends, limits::LOG_SEGMENT_BYTES)
+    pub fn open(directory: &Path, opener: &FileOpener) -> Result<(Self, LogState), StorageError> {
+        Self::open_with_segments(directory, opener, limits::LOG_SEGMENT_BYTES)
     }
 
     /// Like `open`, with the segment size for a new log, which must be a multiple of the sector
     /// size.
     pub(super) fn open_with_segments(
         directory: &Path,
-        backends: &FileOpener,
+        opener: &FileOpener,
         segment_bytes: u64,
     ) -> Result<(Self, LogState), StorageError> {
         let path = directory.join(FILE);
-        let file = backends(&path).map_err(|error| StorageError::path(&path, error))?;
+        let file = opener(&path).map_err(|error| StorageError::path(&path, error))?;
         if file.len().map_err(failed)? == 0 {
             let header = FileHeader { segment_bytes, salt: rand::random() };
             file.write(0, &header.encode()).map_err(failed)?;
@@ -197,7 +197,12 @@ impl Log {
         let rows = encode(batch, &mut frame, self.segments.position());
         let head = self.header.encode_frame(self.sequence + 1, &frame[FRAME_HEAD_BYTES..]);
         frame[..FRAME_HEAD_BYTES].copy_from_slice(&head);
+        assert_eq!(frame.len(), FRAME_HEAD_BYTES + payload_bytes, "wrong log frame size");
         frame.resize(frame_bytes(payload_bytes) as usize, 0);
+        assert!(
+            self.segments.has_room(with_seal(payload_bytes)),
+            "log frame would overwrite the next segment"
+        );
 
         let started = Instant::now();
         self.shared.file.write(self.segments.position(), &frame).map_err(failed)?;

@@ -15,10 +15,10 @@ use std::thread::{self, JoinHandle};
 use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::builder::RESTORED;
 use crate::StorageError;
-use crate::chunk::Portion;
+use crate::data_dir::RESTORED;
 use crate::private::FILE_MODE;
+use crate::state::chunk::Chunk;
 
 fn failed(error: io::Error) -> StorageError {
     StorageError::io(RESTORED, error)
@@ -26,9 +26,9 @@ fn failed(error: io::Error) -> StorageError {
 
 /// The thread that writes rows.
 pub struct RowWriter {
-    filled: SyncSender<Portion>,
+    filled: SyncSender<Chunk>,
     /// Written chunks are returned for reuse.
-    emptied: Receiver<Portion>,
+    emptied: Receiver<Chunk>,
     thread: JoinHandle<Result<RestoredFile, StorageError>>,
 }
 
@@ -36,16 +36,16 @@ impl RowWriter {
     /// Creates the file, and reserves `head_bytes` for the header.
     pub fn start(path: &Path, head_bytes: u64) -> Result<Self, StorageError> {
         let mut file = RestoredFile::create(path, head_bytes)?;
-        let (filled, portions) = sync_channel::<Portion>(1);
+        let (filled, chunks) = sync_channel::<Chunk>(1);
         let (written, emptied) = sync_channel(2);
         // Double buffering: one chunk is filled while the other is written.
-        let _ = written.send(Portion::default());
+        let _ = written.send(Chunk::default());
         let write = move || {
-            for mut portion in portions {
-                file.append_rows(&portion)?;
-                portion.clear();
+            for mut chunk in chunks {
+                file.append_rows(&chunk)?;
+                chunk.clear();
                 // The last chunk is not reused.
-                let _ = written.send(portion);
+                let _ = written.send(chunk);
             }
             Ok(file)
         };
@@ -55,8 +55,8 @@ impl RowWriter {
 
     /// Queues a chunk, and returns an empty one. Returns `None` after a write error, which `finish`
     /// reports.
-    pub fn write(&self, portion: Portion) -> Option<Portion> {
-        self.filled.send(portion).ok()?;
+    pub fn write(&self, chunk: Chunk) -> Option<Chunk> {
+        self.filled.send(chunk).ok()?;
         self.emptied.recv().ok()
     }
 
@@ -86,9 +86,9 @@ impl RestoredFile {
         Ok(Self { file, end: head_bytes, sum: Xxh3::new(), write_back })
     }
 
-    fn append_rows(&mut self, portion: &Portion) -> Result<(), StorageError> {
-        self.sum.update(portion.bytes());
-        self.append(portion.bytes())?;
+    fn append_rows(&mut self, chunk: &Chunk) -> Result<(), StorageError> {
+        self.sum.update(chunk.bytes());
+        self.append(chunk.bytes())?;
         self.write_back.request_sync();
         Ok(())
     }
@@ -122,9 +122,9 @@ struct WriteBack {
 
 impl WriteBack {
     fn start(file: File) -> Result<Self, StorageError> {
-        let (more, portions) = sync_channel(1);
+        let (more, chunks) = sync_channel(1);
         let sync = move || {
-            for () in portions {
+            for () in chunks {
                 // Stop at the first error: the kernel reports it once, and the next fsync would
                 // succeed.
                 file.sync_data()?;

@@ -22,7 +22,10 @@ pub struct InitialLog {
     pub log: LogBatch,
 }
 
-/// Returns the same for every member of a cluster. The first new entry follows `index`.
+/// Returns the same log for every member of a cluster. The first new entry follows `index`.
+///
+/// The membership is valid because `InitialCluster::parse` rejects an empty cluster and duplicate
+/// IDs, and every member is a voter.
 pub fn initial_log(cluster: &InitialCluster, index: u64) -> InitialLog {
     let members: BTreeMap<_, _> = cluster.members.iter().map(|it| (it.id, record(it))).collect();
     let voters = pb::membership::Voters { member_ids: members.keys().copied().collect() };

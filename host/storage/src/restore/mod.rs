@@ -5,13 +5,14 @@
 //! detect.
 
 pub(crate) mod builder;
-pub(crate) mod file;
+mod file;
 pub(crate) mod initial_log;
 
 use std::path::Path;
 
 use instar_config::InitialCluster;
 
+use self::builder::create_data_dir;
 use crate::{AppliedState, DataDir, DataDirError, Identity, RestoreBuilder, TableSpec};
 
 /// A member whose data directory is to be created.
@@ -46,8 +47,8 @@ pub fn restore(
         incarnation: rand::random(),
     };
     let (applied, membership) = (Some(initial.applied), initial.membership);
-    let mark = AppliedState { applied, membership, time_ms, ..AppliedState::default() };
-    DataDir::create(first.data_dir, &identity(first), (mark, tables), |mut builder| {
+    let applied_state = AppliedState { applied, membership, time_ms, ..AppliedState::default() };
+    create_data_dir(first.data_dir, &identity(first), (applied_state, tables), |mut builder| {
         let revision = source(&mut builder).map_err(DataDirError::Source)?;
         Ok(builder.finish(revision, &initial.log)?)
     })?;

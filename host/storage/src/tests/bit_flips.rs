@@ -17,7 +17,8 @@ use rand::{Rng, SeedableRng};
 
 use super::pages::{flip, scrub_pass};
 use super::power_loss_log::{LogModel, random_batch};
-use super::{OTHER, ROWS, mark, scratch, seed, specs};
+use super::{OTHER, ROWS, applied_state, scratch, seed, specs};
+use crate::restore::builder::create_data_dir;
 use crate::{
     DataDir, Identity, Log, LogBatch, State, TableId, TableKind, Tables, View, files, snapshot,
 };
@@ -78,7 +79,10 @@ impl Member {
         let index = state.view().mark().applied_index() as usize;
         assert!(index + 2 >= model.states.len(), "the state fell back to commit {index}");
         // A restored state has the digest of its rows.
-        assert!(index == 0 || *state.view().mark() == mark(index as u64), "wrong applied state");
+        assert!(
+            index == 0 || *state.view().mark() == applied_state(index as u64),
+            "wrong applied state"
+        );
         model.states.truncate(index + 1);
         Ok(Self { state, log, data })
     }
@@ -101,7 +105,7 @@ impl Member {
                 rows.insert((table, key), value);
             }
         }
-        self.state.commit(overlay.into_writes(), mark(model.states.len() as u64))?;
+        self.state.commit(overlay.into_writes(), applied_state(model.states.len() as u64))?;
         model.states.push(rows);
         Ok(self.state.persist().map(drop)?)
     }
@@ -158,7 +162,7 @@ fn make(root: &Path, is_used: bool, random: &mut StdRng) -> Outcome<(Model, Rows
         (0..300u32).map(|n| ((ROWS, n.to_be_bytes().to_vec()), random_bytes(random))).collect();
     let mut tables = specs();
     tables.retain(|spec| spec.kind == TableKind::Durable);
-    DataDir::create(&root.join("data"), &IDENTITY, (mark(0), tables), |mut builder| {
+    create_data_dir(&root.join("data"), &IDENTITY, (applied_state(0), tables), |mut builder| {
         rows.iter().try_for_each(|((table, key), value)| builder.put(*table, key, value))?;
         builder.keep_first_machine(MACHINE)?;
         Ok(builder.finish(0, &LogBatch::default())?)

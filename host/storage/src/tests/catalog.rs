@@ -1,6 +1,6 @@
 //! Tables that are added while the state is open survive reopening, snapshots and defragmentation.
 
-use super::{INDEX, ROWS, mark, rows_of, specs};
+use super::{INDEX, ROWS, applied_state, rows_of, specs};
 use crate::{State, TableId, TableKind, TableSpec, Tables, files, snapshot};
 
 const NEW: TableId = 13;
@@ -17,7 +17,7 @@ fn more_specs() -> Vec<TableSpec> {
 fn put(state: &mut State, table: TableId, index: u64) {
     let mut overlay = state.overlay();
     overlay.put(table, &index.to_le_bytes(), b"a value").unwrap();
-    state.commit(overlay.into_writes(), mark(index)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(index)).unwrap();
 }
 
 /// A state with rows in a table that was added after opening.
@@ -42,7 +42,7 @@ fn added_table_survives_reopening() {
     drop(state);
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
     assert_eq!(rows_of(&*reopened.view(), NEW), rows);
-    assert_eq!(*reopened.view().mark(), mark(3));
+    assert_eq!(*reopened.view().mark(), applied_state(3));
 }
 
 #[test]

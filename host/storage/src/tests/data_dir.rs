@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::specs;
+use crate::restore::builder::create_data_dir;
 use crate::{
     AppliedState, DataDir, DataDirError, Identity, Log, LogBatch, State, TableKind, TableSpec,
     Tables, files, snapshot,
@@ -160,12 +161,12 @@ fn restored_directory_builds_its_state_on_first_open() {
     let tables = [(1, "key"), (2, "meta")];
     let kind = TableKind::Durable;
     let tables = tables.map(|(id, name)| TableSpec { id, name: name.to_owned(), kind });
-    let mark =
+    let applied_state =
         AppliedState { membership: Bytes::from_static(b"members"), ..AppliedState::default() };
     let restore = || {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
-        DataDir::create(path, &OURS, (mark.clone(), tables.to_vec()), |mut builder| {
+        create_data_dir(path, &OURS, (applied_state.clone(), tables.to_vec()), |mut builder| {
             for (table, key) in [(1, b"a"), (1, b"b"), (2, b"a")] {
                 builder.put(table, key, b"value")?;
             }
@@ -179,7 +180,7 @@ fn restored_directory_builds_its_state_on_first_open() {
         assert!(!data.files().join("state.restored").exists());
         let state = State::open(data.files(), &files(), &tables).expect("open the state");
         let view = state.view();
-        assert_eq!((view.mark().revision, &view.mark().membership), (7, &mark.membership));
+        assert_eq!((view.mark().revision, &view.mark().membership), (7, &applied_state.membership));
         assert_ne!(view.mark().digest, 0);
         assert_eq!([1, 2].map(|table| view.count(table, b"", b"").unwrap()), [2, 1]);
     };

@@ -8,7 +8,7 @@ use instar_config::limits;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{INDEX, OTHER, ROWS, durable_rows, mark, seed, specs};
+use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, seed, specs};
 use crate::testing::disk::Disk;
 use crate::{FileOpener, State, Tables, files, snapshot};
 
@@ -29,7 +29,7 @@ fn commit(state: &mut State, index: u64, numbers: impl IntoIterator<Item = u32>)
         overlay.put(OTHER, &key(number / 100), &value[..8]).unwrap();
         overlay.put(INDEX, &key(number), b"derived").unwrap();
     }
-    state.commit(overlay.into_writes(), mark(index)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(index)).unwrap();
 }
 
 /// A state whose file is mostly free space.
@@ -41,7 +41,7 @@ fn fragmented(directory: &Path) -> State {
     state.persist().unwrap();
     let mut overlay = state.overlay();
     overlay.delete_range(ROWS, &key(1000), &key(19_000)).unwrap();
-    state.commit(overlay.into_writes(), mark(20)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(20)).unwrap();
     state.persist().unwrap();
     state
 }
@@ -75,7 +75,7 @@ fn releases_space_and_keeps_all_rows() {
     drop(state);
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
     assert_eq!(durable_rows(&*reopened.view()), rows);
-    assert_eq!(*reopened.view().mark(), mark(21));
+    assert_eq!(*reopened.view().mark(), applied_state(21));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn concurrent_writes_are_copied() {
     drop((after, state));
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
     assert_eq!(durable_rows(&*reopened.view()), rows);
-    assert_eq!(*reopened.view().mark(), mark(last + 1));
+    assert_eq!(*reopened.view().mark(), applied_state(last + 1));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn too_many_dirty_keys_abort_the_defragmentation() {
     for number in 0..limits::DEFRAGMENT_WRITTEN_BYTES / limits::ROW_KEY_BYTES + 1 {
         overlay.delete(ROWS, &[&[number as u8], &long[1..]].concat()).unwrap();
     }
-    state.commit(overlay.into_writes(), mark(1)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(1)).unwrap();
     let error = work.copy().unwrap_err().to_string();
     assert!(error.contains("too many concurrent writes"), "{error}");
     drop(work);
@@ -229,7 +229,7 @@ fn survives_power_loss_at_every_sync() {
         for _ in 0..5 {
             let image = fresh.with_content(|content| content.image(&mut random));
             let found = State::open(path, &Disk::holding(image).backends(), &specs()).unwrap();
-            assert_eq!(*found.view().mark(), mark(32));
+            assert_eq!(*found.view().mark(), applied_state(32));
             assert_eq!(durable_rows(&*found.view()), rows);
         }
     }

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::power_loss_log::{LogModel, random_batch};
-use super::{ROWS, durable_rows, mark, seed, specs};
+use super::{ROWS, applied_state, durable_rows, seed, specs};
 use crate::testing::disk::{Disk, Faults};
 use crate::{LogBatch, State, StorageError};
 
@@ -74,7 +74,7 @@ fn state_rejects_all_writes_after_a_failure() {
                 let mut overlay = state.overlay();
                 let value = vec![1; random.random_range(0..3000)];
                 overlay.put(ROWS, &number.to_be_bytes(), &value).unwrap();
-                let committed = state.commit(overlay.into_writes(), mark(number));
+                let committed = state.commit(overlay.into_writes(), applied_state(number));
                 let result = committed.and_then(|_| state.persist());
                 result.map(|applied| persisted = applied.map_or(0, |applied| applied.index)).err()
             })
@@ -84,7 +84,7 @@ fn state_rejects_all_writes_after_a_failure() {
         disk.set_faults(Faults::default());
         assert_eq!(state.persist(), Err(error.clone()));
         let overlay = state.overlay();
-        assert_eq!(state.commit(overlay.into_writes(), mark(9)).map(|_| ()), Err(error));
+        assert_eq!(state.commit(overlay.into_writes(), applied_state(9)).map(|_| ()), Err(error));
         drop(state);
         let image = disk.with_content(|content| content.image(&mut random));
         let reopened = open(&Disk::holding(image)).expect("it opens");

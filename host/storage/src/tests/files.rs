@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{ROWS, mark, seed, specs};
+use super::{ROWS, applied_state, seed, specs};
 use crate::{Log, LogBatch, State, StorageError, Tables, files};
 
 fn fill(directory: &Path) {
@@ -19,7 +19,7 @@ fn fill(directory: &Path) {
     for number in 0..100u8 {
         overlay.put(ROWS, &[number], &[number; 400]).unwrap();
     }
-    state.commit(overlay.into_writes(), mark(1)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(1)).unwrap();
     state.persist().unwrap();
 }
 
@@ -104,7 +104,7 @@ fn damaged_page_does_not_panic() {
                 let key = (index * 1000 + number).to_be_bytes();
                 overlay.put(ROWS, &key, &[number as u8; 150]).unwrap();
             }
-            state.commit(overlay.into_writes(), mark(index)).unwrap();
+            state.commit(overlay.into_writes(), applied_state(index)).unwrap();
         }
         state.persist().unwrap();
     }
@@ -173,5 +173,5 @@ fn use_state(directory: &Path) -> Result<(), StorageError> {
     }
     let mut overlay = state.overlay();
     overlay.put(ROWS, b"a row", b"behind them")?;
-    state.commit(overlay.into_writes(), mark(21)).map(drop)
+    state.commit(overlay.into_writes(), applied_state(21)).map(drop)
 }

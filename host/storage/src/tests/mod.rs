@@ -36,7 +36,7 @@ fn specs() -> Vec<TableSpec> {
     ]
 }
 
-fn mark(index: u64) -> AppliedState {
+fn applied_state(index: u64) -> AppliedState {
     AppliedState {
         applied: Some(AppliedId { term: index / 10, leader_id: u64::MAX - index, index }),
         membership: Bytes::from(vec![index as u8; (index % 40) as usize]),

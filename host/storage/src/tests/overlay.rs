@@ -7,8 +7,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{INDEX, OTHER, ROWS, mark, rows_of, seed, specs};
-use crate::{Overlay, Rebuild, State, StorageError, TableId, TableKind, TableSpec, Tables, files};
+use super::{INDEX, OTHER, ROWS, applied_state, rows_of, seed, specs};
+use crate::{
+    AppliedState, Overlay, Rebuild, State, StorageError, TableId, TableKind, TableSpec, Tables,
+    files,
+};
 
 type Model = BTreeMap<(TableId, Vec<u8>), Vec<u8>>;
 
@@ -129,8 +132,8 @@ fn overlay_matches_the_model() {
         }
         let old = state.view();
         let old_rows = TABLES.map(|table| rows_of(&*old, table));
-        let view = state.commit(overlay.into_writes(), mark(batch)).unwrap();
-        assert_eq!(*view.mark(), mark(batch));
+        let view = state.commit(overlay.into_writes(), applied_state(batch)).unwrap();
+        assert_eq!(*view.mark(), applied_state(batch));
         for _ in 0..5 {
             compare(&*view, &model, &mut random);
         }
@@ -219,7 +222,7 @@ fn partly_rebuilt_tables_are_not_visible() {
     let mut overlay = state.overlay();
     overlay.put(INDEX, b"a", b"").unwrap();
     overlay.put(ROWS, b"a", b"").unwrap();
-    state.commit(overlay.into_writes(), mark(1)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(1)).unwrap();
 
     let rebuild = |mut tables: Rebuild| {
         assert_eq!(rows_of(&tables, INDEX), []);
@@ -238,12 +241,12 @@ fn partly_rebuilt_tables_are_not_visible() {
     state.rebuild(rebuild).unwrap();
     for view in [views.latest(), state.view()] {
         assert_eq!(rows_of(&*view, INDEX), [(INDEX, b"b".to_vec(), vec![])]);
-        assert_eq!(*view.mark(), mark(1));
+        assert_eq!(*view.mark(), applied_state(1));
     }
     // Later commits write to the rebuilt tables.
     let mut overlay = state.overlay();
     overlay.put(INDEX, b"c", b"").unwrap();
-    state.commit(overlay.into_writes(), mark(2)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(2)).unwrap();
     assert_eq!(views.latest().count(INDEX, b"", b""), Ok(2));
 }
 
@@ -269,6 +272,25 @@ fn overlay_only_table_is_usable_but_not_committable() {
     assert_eq!((keys, overlay.count(NEW, b"", b"")), (vec![b"a".to_vec(), b"b".to_vec()], Ok(2)));
     assert_eq!((overlay.delete_range(NEW, b"", b""), overlay.rows_written()), (Ok(2), 3));
     overlay.put(NEW, b"a", b"value").unwrap();
-    let failed = state.commit(overlay.into_writes(), mark(1));
+    let failed = state.commit(overlay.into_writes(), applied_state(1));
     assert_eq!(failed.map(drop), Err(StorageError::NoTable(NEW)));
+}
+
+#[test]
+#[should_panic(expected = "commit would move the applied index back from 2 to 1")]
+fn commit_panics_if_the_applied_index_decreases() {
+    commit_after_entry_2(AppliedState { applied: applied_state(1).applied, ..applied_state(2) });
+}
+
+#[test]
+#[should_panic(expected = "commit would move the revision back from 4 to 3")]
+fn commit_panics_if_the_revision_decreases() {
+    commit_after_entry_2(AppliedState { revision: 3, ..applied_state(3) });
+}
+
+fn commit_after_entry_2(next: AppliedState) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+    state.commit(state.overlay().into_writes(), applied_state(2)).unwrap();
+    state.commit(state.overlay().into_writes(), next).unwrap();
 }

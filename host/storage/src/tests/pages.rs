@@ -7,8 +7,8 @@ use std::sync::mpsc::channel;
 
 use redb::{ReadableDatabase, TableDefinition};
 
-use super::{OTHER, ROWS, durable_rows, mark, scratch, specs};
-use crate::state_file::open_database;
+use super::{OTHER, ROWS, applied_state, durable_rows, scratch, specs};
+use crate::state::database::open_database;
 use crate::{Scrub, State, StorageError, Tables, files, snapshot};
 
 pub fn flip(path: &Path, offset: u64, bit: u8) {
@@ -39,7 +39,7 @@ fn put(state: &mut State, numbers: std::ops::Range<u32>) -> Result<(), StorageEr
         overlay.put(table, &number.to_be_bytes(), &value(number))?;
     }
     let index = state.view().mark().applied_index() + 1;
-    state.commit(overlay.into_writes(), mark(index))?;
+    state.commit(overlay.into_writes(), applied_state(index))?;
     state.persist().map(drop)
 }
 

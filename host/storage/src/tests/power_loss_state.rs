@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::power_loss::{Expectation, Work};
-use super::{INDEX, OTHER, ROWS, durable_rows, mark, specs};
+use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, specs};
 use crate::testing::disk::Disk;
 use crate::{AppliedId, State, StorageError, TableId, View};
 
@@ -60,7 +60,7 @@ impl Expectation for StateExpected {
             return Err(format!("commit {} is lost, this is {found}", self.persisted));
         }
         let expected = commits.get(found).ok_or("it is at a commit that was never made")?;
-        if found > 0 && *view.mark() != mark(found as u64) {
+        if found > 0 && *view.mark() != applied_state(found as u64) {
             return Err(format!("its applied state is not that of commit {found}"));
         }
         if sum_of_view(&view) != *expected {
@@ -76,7 +76,8 @@ impl Expectation for StateExpected {
         let mut overlay = state.overlay();
         overlay.put(ROWS, b"after", b"the power cut").map_err(|error| error.to_string())?;
         let failed = |error: crate::StorageError| error.to_string();
-        let after = state.commit(overlay.into_writes(), mark(1_000_000)).map_err(failed)?;
+        let after =
+            state.commit(overlay.into_writes(), applied_state(1_000_000)).map_err(failed)?;
         state.persist().map_err(failed)?;
         let image = disk.current();
         let reopened = open(&Disk::holding(image))?;
@@ -163,7 +164,8 @@ impl StateWork {
             commits.push(sum_of_model(&self.model));
             commits.len() as u64 - 1
         };
-        let view = self.state.commit(overlay.into_writes(), mark(index)).expect("the disk works");
+        let view =
+            self.state.commit(overlay.into_writes(), applied_state(index)).expect("the disk works");
         assert_eq!(view.mark().applied.map(|applied| applied.index), Some(index));
     }
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{INDEX, OTHER, ROWS, durable_rows, mark, specs};
-use crate::chunk::{Portion, ROW_HEAD_BYTES};
-use crate::snapshot::{self, SnapshotReader};
+use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, specs};
+use crate::state::chunk::{Chunk, ROW_HEAD_BYTES};
+use crate::state::snapshot::{self, SnapshotReader};
 use crate::testing::disk::{Disk, Faults};
 use crate::{FileOpener, State, StorageError, TableKind, TableSpec, Tables, files};
 
@@ -16,15 +16,15 @@ fn state(directory: &Path, number: u64) -> State {
     state_over(directory, number, &files())
 }
 
-fn state_over(directory: &Path, number: u64, backends: &FileOpener) -> State {
-    let mut state = State::open(directory, backends, &specs()).unwrap();
+fn state_over(directory: &Path, number: u64, opener: &FileOpener) -> State {
+    let mut state = State::open(directory, opener, &specs()).unwrap();
     let mut overlay = state.overlay();
     for row in 0..number {
         overlay.put(ROWS, &row.to_be_bytes(), &vec![row as u8; row as usize % 50]).unwrap();
         overlay.put(OTHER, &[row as u8], b"").unwrap();
         overlay.put(INDEX, &row.to_be_bytes(), b"derived").unwrap();
     }
-    state.commit(overlay.into_writes(), mark(number)).unwrap();
+    state.commit(overlay.into_writes(), applied_state(number)).unwrap();
     state.persist().unwrap();
     state
 }
@@ -35,29 +35,29 @@ fn installed_snapshot_equals_its_source() {
     let source = state(here.path(), 30);
     let path = here.path().join("a.snapshot");
     snapshot::write(&source.view(), &path).unwrap();
-    assert_eq!(snapshot::verify(&path).unwrap(), mark(30));
+    assert_eq!(snapshot::verify(&path).unwrap(), applied_state(30));
 
     let mut target = state(there.path(), 5);
     let (views, old) = (target.views(), target.view());
     let old_rows = durable_rows(&*old);
     let view = target.install_snapshot(&path).unwrap();
-    assert_eq!(*view.mark(), mark(30));
+    assert_eq!(*view.mark(), applied_state(30));
     assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
     assert_eq!(target.totals, source.totals);
     assert_eq!(view.count(INDEX, b"", b"").unwrap(), 0);
 
-    assert_eq!(*views.latest().mark(), mark(5), "it has no derived tables yet");
+    assert_eq!(*views.latest().mark(), applied_state(5), "it has no derived tables yet");
     target.rebuild(Ok::<_, StorageError>).unwrap();
-    assert_eq!(*views.latest().mark(), mark(30));
+    assert_eq!(*views.latest().mark(), applied_state(30));
     assert_eq!(durable_rows(&*old), old_rows, "an old view remains valid");
 
     // The installed state is already durable, and accepts commits.
     drop((view, old, views, target));
     let mut target = State::open(there.path(), &files(), &specs()).unwrap();
-    assert_eq!(*target.view().mark(), mark(30));
+    assert_eq!(*target.view().mark(), applied_state(30));
     let mut overlay = target.overlay();
     overlay.put(ROWS, b"more", b"").unwrap();
-    let view = target.commit(overlay.into_writes(), mark(31)).unwrap();
+    let view = target.commit(overlay.into_writes(), applied_state(31)).unwrap();
     assert_eq!(durable_rows(&*view).len(), 61);
 }
 
@@ -78,14 +78,14 @@ fn consecutive_snapshots_install_18055() {
     }
     // The first snapshot's derived tables were never rebuilt, and its views are still held.
     target.rebuild(Ok::<_, StorageError>).unwrap();
-    assert_eq!(*target.views().latest().mark(), mark(40));
+    assert_eq!(*target.views().latest().mark(), applied_state(40));
     assert_eq!(
         held.iter().map(|view| view.mark().clone()).collect::<Vec<_>>(),
-        [5, 30, 40].map(mark)
+        [5, 30, 40].map(applied_state)
     );
     drop((held, target));
     let target = State::open(there.path(), &files(), &specs()).unwrap();
-    assert_eq!(*target.view().mark(), mark(40));
+    assert_eq!(*target.view().mark(), applied_state(40));
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
         let lengths = [number(key.len() as u32), number(value.len() as u32)].concat();
         [number(table), lengths, key.to_vec(), value.to_vec()].concat()
     };
-    let encoded = mark(3).encode();
+    let encoded = applied_state(3).encode();
     let make = |tables: &[(u32, &str)], rows: &[Vec<u8>]| {
         let mut file = b"INSTARSN".to_vec();
         file.extend([number(2), number(encoded.len() as u32), encoded.clone()].concat());
@@ -148,7 +148,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
     };
     let tables = [(ROWS, "rows"), (OTHER, "other")];
     make(&tables, &[row(ROWS, b"a", b""), row(ROWS, b"b", b""), row(OTHER, b"a", b"")]);
-    assert_eq!(snapshot::verify(&path), Ok(mark(3)));
+    assert_eq!(snapshot::verify(&path), Ok(applied_state(3)));
 
     let assert_rejected = |reason: &str| {
         let error = snapshot::verify(&path).expect_err("rejected").to_string();
@@ -179,7 +179,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
     assert!(state.install_snapshot(&path).is_err());
     make(&[(INDEX, "index")], &[]);
     assert!(state.install_snapshot(&path).is_err());
-    assert_eq!(*state.view().mark(), mark(2));
+    assert_eq!(*state.view().mark(), applied_state(2));
 }
 
 /// Empty rows count towards the chunk size too.
@@ -189,12 +189,12 @@ fn chunk_size_is_bounded() {
     let path = directory.path().join("a.snapshot");
     snapshot::write(&state(directory.path(), 200).view(), &path).unwrap();
     let mut reader = SnapshotReader::open(&path).unwrap();
-    let (mut portion, mut portions) = (Portion::default(), 0);
-    while reader.next_rows(&mut portion, 500).unwrap() {
-        assert!(portion.rows().count() <= 500 / ROW_HEAD_BYTES + 1);
-        portions += 1;
+    let (mut chunk, mut chunks) = (Chunk::default(), 0);
+    while reader.next_rows(&mut chunk, 500).unwrap() {
+        assert!(chunk.rows().count() <= 500 / ROW_HEAD_BYTES + 1);
+        chunks += 1;
     }
-    assert!(portions > 20);
+    assert!(chunks > 20);
 }
 
 /// A damaged snapshot or a full disk leaves the state unchanged.
@@ -208,13 +208,13 @@ fn failed_installation_changes_nothing() {
     damaged[whole.len() - 20] ^= 1;
 
     let full = Disk::default();
-    let backends: FileOpener = {
+    let opener: FileOpener = {
         let (files, full) = (files(), full.backends());
         std::sync::Arc::new(move |path| {
             if path.extension().is_some_and(|end| end == "new") { full(path) } else { files(path) }
         })
     };
-    let mut state = state_over(there.path(), 4, &backends);
+    let mut state = state_over(there.path(), 4, &opener);
     let rows = durable_rows(&*state.view());
     fs::write(&path, damaged).unwrap();
     assert!(state.install_snapshot(&path).is_err());
@@ -232,7 +232,7 @@ fn failed_installation_changes_nothing() {
         assert!(!there.path().join("state.new").exists());
         // The state is still usable.
         let overlay = state.overlay();
-        let view = state.commit(overlay.into_writes(), mark(5)).unwrap();
+        let view = state.commit(overlay.into_writes(), applied_state(5)).unwrap();
         assert_eq!(durable_rows(&*view), rows);
         assert_eq!(view.count(INDEX, b"", b"").unwrap(), 4);
         state.persist().unwrap();
@@ -250,7 +250,7 @@ fn leftover_of_an_interrupted_installation_is_ignored() {
     snapshot::write(&state(here.path(), 40).view(), &path).unwrap();
     let mut target = state(there.path(), 4);
     fs::write(there.path().join("state.new"), b"half a file").unwrap();
-    assert_eq!(*target.install_snapshot(&path).unwrap().mark(), mark(40));
+    assert_eq!(*target.install_snapshot(&path).unwrap().mark(), applied_state(40));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{INDEX, ROWS, mark, specs};
+use super::{INDEX, ROWS, applied_state, specs};
 use crate::{Log, LogBatch, State, StorageError, Tables, files};
 
 /// etcd's revision key: eight bytes, a separator, eight bytes.
@@ -26,7 +26,7 @@ fn filled(directory: &std::path::Path, rows: u64) -> State {
         for revision in first..(first + 1000).min(rows) {
             overlay.put(ROWS, &revision_key(revision), &[7; 300]).expect("the table exists");
         }
-        state.commit(overlay.into_writes(), mark(first)).expect("commit");
+        state.commit(overlay.into_writes(), applied_state(first)).expect("commit");
     }
     state.persist().expect("write to disk");
     state
@@ -70,7 +70,7 @@ fn commits() {
             }
             let after_overlay = cpu_time();
             cpu[0] += after_overlay - start_cpu;
-            state.commit(overlay.into_writes(), mark(revision)).expect("commit");
+            state.commit(overlay.into_writes(), applied_state(revision)).expect("commit");
             cpu[1] += cpu_time() - after_overlay;
             wall += start.elapsed();
             commits += 1;

@@ -125,8 +125,8 @@ async fn v1_client_certificates_are_verified() {
     indirect.chain.push(certificate(&below.path("ca")));
     let mut changed = good.clone();
     let mut bytes = changed.chain[0].to_vec();
-    let place = bytes.windows(4).position(|bytes| bytes == b"good").expect("its name");
-    bytes[place..place + 4].copy_from_slice(b"root");
+    let target = bytes.windows(4).position(|bytes| bytes == b"good").expect("its name");
+    bytes[target..target + 4].copy_from_slice(b"root");
     changed.chain = vec![bytes.into()];
     let mut longer = good.clone();
     longer.chain = vec![[&good.chain[0][..], &[0]].concat().into()];

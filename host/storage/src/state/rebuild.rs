@@ -12,10 +12,10 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use instar_config::limits;
 
+use super::row_set::{Row, RowSet, sorted};
+use super::view::View;
 use crate::StorageError;
-use crate::row_set::{Row, RowSet, sorted};
 use crate::tables::{TableId, TableKind, Tables, Visit};
-use crate::view::{TableView, View};
 
 /// A private view with writable derived tables. One thread owns it, so the lock is never contended:
 /// it only lets a read through `&self` flush buffered rows.
@@ -79,7 +79,7 @@ impl Rebuild {
         let inner = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
         let at = inner.position(table).ok_or(StorageError::NoTable(table))?;
         inner.flush(at);
-        inner.table(table).ok_or(StorageError::NoTable(table))
+        inner.view.derived_mut(table).ok_or(StorageError::NoTable(table))
     }
 
     /// Flushes one table, and returns the view for reading.
@@ -104,18 +104,11 @@ impl Inner {
         self.buffered.iter().position(|(id, _)| *id == table)
     }
 
-    fn table(&mut self, table: TableId) -> Option<&mut RowSet> {
-        self.view.tables.iter_mut().find_map(|(id, found)| match found {
-            TableView::Derived(rows) if *id == table => Some(rows),
-            _ => None,
-        })
-    }
-
     /// Inserts the buffered rows into their table.
     fn flush(&mut self, at: usize) {
         let (table, rows) = &mut self.buffered[at];
         let (table, rows) = (*table, std::mem::take(rows));
-        let Some(set) = self.table(table) else { return };
+        let Some(set) = self.view.derived_mut(table) else { return };
         sorted(rows).for_each(|row| set.insert(row));
     }
 }

@@ -8,13 +8,14 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition};
 
-use crate::catch_panic::guarded;
-use crate::pages::VerifiedFile;
-use crate::row_set::{RowSet, bounds};
-use crate::state_file::{FILE, Size, table_name};
+use super::catch_panic::guarded;
+use super::database::{FILE, Size, table_name};
+use super::layers;
+use super::pages::VerifiedFile;
+use super::row_set::{RowSet, bounds};
+use super::write_buffer::{BufferedRows, WriteBuffer};
 use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
-use crate::write_buffer::{Recent, RecentRows};
-use crate::{AppliedState, StorageError, layers};
+use crate::{AppliedState, StorageError};
 
 /// A durable table in redb: byte keys and byte values.
 pub type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
@@ -22,15 +23,26 @@ pub type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
 /// A read transaction on the state file. All views until the next flush of the write buffer share
 /// it.
 pub(super) struct Stored {
-    pub(super) transaction: ReadTransaction,
+    transaction: ReadTransaction,
     /// The durable tables, opened lazily because most batches touch few.
-    pub(super) tables: Vec<(TableId, OnceLock<Rows>)>,
-    pub(super) file: VerifiedFile,
+    tables: Vec<(TableId, OnceLock<Rows>)>,
+    file: VerifiedFile,
     /// Keeps the file open after it is replaced.
-    pub(super) _in_use: Sender<Infallible>,
+    _in_use: Sender<Infallible>,
 }
 
 impl Stored {
+    pub(super) fn new(
+        transaction: ReadTransaction,
+        specs: &[TableSpec],
+        file: VerifiedFile,
+        in_use: Sender<Infallible>,
+    ) -> Self {
+        let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
+        let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
+        Self { transaction, tables, file, _in_use: in_use }
+    }
+
     fn read<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         guarded(FILE, work).map_err(|error| self.file.explain(error))
     }
@@ -51,53 +63,53 @@ impl Stored {
 }
 
 /// One table of a view.
-pub(super) enum TableView {
+enum TableView {
     /// The buffered writes, which hide rows in the file.
-    Durable(RecentRows),
+    Durable(BufferedRows),
     Derived(RowSet),
 }
 
 /// An open table.
 enum Open<'a> {
-    Durable(&'a Rows, &'a RecentRows),
+    Durable(&'a Rows, &'a BufferedRows),
     Derived(&'a RowSet),
 }
 
 /// All tables and the applied state, as of one committed batch. Cheap to share. Do not hold it
 /// longer than a query takes: it prevents the reuse of pages that have since been overwritten.
 pub struct View {
-    pub(super) mark: AppliedState,
-    pub(super) specs: Arc<[TableSpec]>,
-    pub(super) stored: Arc<Stored>,
-    pub(super) tables: Vec<(TableId, TableView)>,
-    pub(super) size: Size,
+    applied_state: AppliedState,
+    specs: Arc<[TableSpec]>,
+    stored: Arc<Stored>,
+    tables: Vec<(TableId, TableView)>,
+    size: Size,
 }
 
 impl std::fmt::Debug for View {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("View").field("mark", &self.mark).finish_non_exhaustive()
+        f.debug_struct("View").field("applied_state", &self.applied_state).finish_non_exhaustive()
     }
 }
 
 impl View {
     pub(super) fn new(
-        mark: AppliedState,
+        applied_state: AppliedState,
         specs: &Arc<[TableSpec]>,
         stored: &Arc<Stored>,
-        recent: &Recent,
+        buffer: &WriteBuffer,
         derived: &[(TableId, RowSet)],
         size: Size,
     ) -> Self {
         let table = |spec: &TableSpec| match derived.iter().find(|(id, _)| *id == spec.id) {
             Some((_, set)) => (spec.id, TableView::Derived(set.clone())),
-            None => (spec.id, TableView::Durable(recent.table(spec.id))),
+            None => (spec.id, TableView::Durable(buffer.table(spec.id))),
         };
         let tables = specs.iter().map(table).collect();
-        Self { mark, specs: specs.clone(), stored: stored.clone(), tables, size }
+        Self { applied_state, specs: specs.clone(), stored: stored.clone(), tables, size }
     }
 
     pub fn mark(&self) -> &AppliedState {
-        &self.mark
+        &self.applied_state
     }
 
     /// The first damage that any thread found in this view's file.
@@ -129,6 +141,24 @@ impl View {
         tables
     }
 
+    /// The file that this view reads.
+    pub(super) fn file(&self) -> &VerifiedFile {
+        &self.stored.file
+    }
+
+    /// The IDs of all tables, durable and derived.
+    pub(super) fn table_ids(&self) -> impl Iterator<Item = TableId> {
+        self.tables.iter().map(|(id, _)| *id)
+    }
+
+    /// A derived table of a view that is not shared yet.
+    pub(super) fn derived_mut(&mut self, table: TableId) -> Option<&mut RowSet> {
+        self.tables.iter_mut().find_map(|(id, found)| match found {
+            TableView::Derived(rows) if *id == table => Some(rows),
+            _ => None,
+        })
+    }
+
     /// O(1) snapshots of the derived tables.
     pub(super) fn derived(&self) -> Vec<(TableId, RowSet)> {
         let derived = self.tables.iter().filter_map(|(id, table)| match table {
@@ -142,7 +172,7 @@ impl View {
         let found = self.tables.iter().find(|(id, _)| *id == table);
         match found.ok_or(StorageError::NoTable(table))? {
             (_, TableView::Derived(rows)) => Ok(Open::Derived(rows)),
-            (_, TableView::Durable(recent)) => Ok(Open::Durable(self.stored.table(table)?, recent)),
+            (_, TableView::Durable(buffer)) => Ok(Open::Durable(self.stored.table(table)?, buffer)),
         }
     }
 }
@@ -159,8 +189,8 @@ impl Tables for View {
         visit: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, StorageError> {
         match self.table(table)? {
-            Open::Durable(rows, recent) => {
-                if let Some(written) = recent.get(key) {
+            Open::Durable(rows, buffer) => {
+                if let Some(written) = buffer.get(key) {
                     written.into_iter().for_each(visit);
                     return Ok(written.is_some());
                 }
@@ -194,14 +224,14 @@ impl Tables for View {
                 rows.scan(start, end, reverse, visit);
                 Ok(())
             }
-            Open::Durable(rows, recent) if recent.is_empty() => {
+            Open::Durable(rows, buffer) if buffer.is_empty() => {
                 self.stored.read(|| scan_stored(rows, bounds, reverse, visit))
             }
-            Open::Durable(rows, recent) => {
+            Open::Durable(rows, buffer) => {
                 let below = |visit: Visit<'_>| {
                     self.stored.read(|| scan_stored(rows, bounds, reverse, visit))
                 };
-                layers::scan(recent.range(bounds), reverse, below, visit)
+                layers::scan(buffer.range(bounds), reverse, below, visit)
             }
         }
     }
@@ -210,7 +240,7 @@ impl Tables for View {
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
         if start.is_empty() && end.is_empty() {
             return match self.table(table)? {
-                Open::Durable(rows, recent) => self.stored.read(|| count_stored(rows, recent)),
+                Open::Durable(rows, buffer) => self.stored.read(|| count_stored(rows, buffer)),
                 Open::Derived(rows) => Ok(rows.len() as u64),
             };
         }
@@ -233,8 +263,8 @@ impl Tables for View {
     ) -> Result<bool, StorageError> {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
-            Open::Durable(rows, recent) => {
-                self.stored.read(|| get_stepping(rows, recent, keys, visit).map_err(failed))
+            Open::Durable(rows, buffer) => {
+                self.stored.read(|| get_stepping(rows, buffer, keys, visit).map_err(failed))
             }
             Open::Derived(rows) => {
                 for key in keys {
@@ -272,9 +302,9 @@ fn scan_stored(
     }
 }
 
-fn count_stored(rows: &Rows, recent: &RecentRows) -> Result<u64, StorageError> {
+fn count_stored(rows: &Rows, buffer: &BufferedRows) -> Result<u64, StorageError> {
     let mut count = rows.len().map_err(failed)?;
-    for (key, written) in recent.rows() {
+    for (key, written) in buffer.rows() {
         let is_in_file = rows.get(key).map_err(failed)?.is_some();
         count = count + u64::from(written.is_some()) - u64::from(is_in_file);
     }
@@ -288,16 +318,16 @@ const MAX_SEARCHES: u32 = 64;
 /// a cursor costs two searches, so misses back off exponentially.
 fn get_stepping<'a>(
     rows: &Rows,
-    recent: &RecentRows,
+    buffer: &BufferedRows,
     keys: impl Iterator<Item = &'a [u8]>,
     visit: &mut dyn FnMut(&[u8]),
 ) -> Result<bool, redb::StorageError> {
     let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
     let (mut backoff, mut searches) = (0, 0);
-    let first_recent = recent.first();
+    let first_buffered = buffer.first();
     for key in keys {
-        if first_recent.is_some_and(|first| first <= key)
-            && let Some(written) = recent.get(key)
+        if first_buffered.is_some_and(|first| first <= key)
+            && let Some(written) = buffer.get(key)
         {
             let Some(value) = written else { return Ok(false) };
             visit(value);
@@ -338,9 +368,17 @@ fn get_stepping<'a>(
 
 /// A lock-free handle to the latest view.
 #[derive(Clone)]
-pub struct Views(pub(super) Arc<ArcSwap<View>>);
+pub struct Views(Arc<ArcSwap<View>>);
 
 impl Views {
+    pub(super) fn new(view: Arc<View>) -> Self {
+        Self(Arc::new(ArcSwap::new(view)))
+    }
+
+    pub(super) fn publish(&self, view: Arc<View>) {
+        self.0.store(view);
+    }
+
     pub fn latest(&self) -> Arc<View> {
         self.0.load_full()
     }

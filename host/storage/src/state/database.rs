@@ -7,25 +7,27 @@ use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, OnceLock};
 
 use instar_config::limits;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
-use crate::catch_panic::{Guarded, guarded, without_report};
-use crate::chunk::Portion;
-use crate::pages::VerifiedFile;
-use crate::snapshot::SnapshotReader;
-use crate::tables::{TableId, TableKind, TableSpec};
-use crate::view::Stored;
-use crate::write_behind::OrderedFile;
-use crate::{AppliedState, FileOpener, StorageError, catalog};
+use super::catalog;
+use super::catch_panic::{GuardedDatabase, guarded, without_report};
+use super::chunk::Chunk;
+use super::pages::VerifiedFile;
+use super::snapshot::SnapshotReader;
+use super::view::Stored;
+use super::write_behind::WriteBehindFile;
+use crate::file::{remove_if_exists, unsynced_files};
+use crate::tables::{TableId, TableSpec};
+use crate::{AppliedState, FileOpener, StorageError};
 
-pub(super) const FILE: &str = "state.redb";
+pub(crate) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
-const MARK: &str = "mark";
+const APPLIED_STATE: &str = "mark";
 const ROWS_BYTES: &str = "rows_bytes";
 
 pub(super) fn failed(error: impl std::fmt::Display) -> StorageError {
@@ -38,28 +40,31 @@ pub(super) fn table_name(id: TableId) -> String {
 }
 
 /// Checks that a state file can be opened. The file is never modified.
-pub(super) fn check_database(path: &Path, backends: &FileOpener) -> Result<(), StorageError> {
+pub(super) fn check_database(path: &Path, opener: &FileOpener) -> Result<(), StorageError> {
     let io = |error| StorageError::path(path, error);
-    let backend = OrderedFile::holding_back(backends(path).map_err(io)?).map_err(io)?;
+    let backend = WriteBehindFile::holding_back(opener(path).map_err(io)?).map_err(io)?;
     open_shielded(path, backend, 0).map(drop)
 }
 
 /// Opens or creates a redb file. Rejects a file that is truncated or in another format.
-pub(super) fn open_database(
+pub(crate) fn open_database(
     path: &Path,
-    backends: &FileOpener,
+    opener: &FileOpener,
     cache_bytes: usize,
-) -> Result<Guarded, StorageError> {
+) -> Result<GuardedDatabase, StorageError> {
     let io = |error| StorageError::path(path, error);
-    let backend = OrderedFile::holding_back(backends(path).map_err(io)?).map_err(io)?;
+    let backend = WriteBehindFile::holding_back(opener(path).map_err(io)?).map_err(io)?;
     let database = open_shielded(path, backend, cache_bytes)?;
     database.file().let_through().map_err(io)?;
     Ok(database)
 }
 
 /// Opens the live state file, with write-behind enabled.
-pub(super) fn open_state(path: &Path, backends: &FileOpener) -> Result<Guarded, StorageError> {
-    let database = open_database(path, backends, limits::STATE_CACHE_BYTES)?;
+pub(super) fn open_state(
+    path: &Path,
+    opener: &FileOpener,
+) -> Result<GuardedDatabase, StorageError> {
+    let database = open_database(path, opener, limits::STATE_CACHE_BYTES)?;
     database.file().write_behind().map_err(|error| StorageError::path(path, error))?;
     Ok(database)
 }
@@ -67,9 +72,9 @@ pub(super) fn open_state(path: &Path, backends: &FileOpener) -> Result<Guarded, 
 /// Opens a file whose backend is still holding back writes.
 fn open_shielded(
     path: &Path,
-    backend: OrderedFile,
+    backend: WriteBehindFile,
     cache_bytes: usize,
-) -> Result<Guarded, StorageError> {
+) -> Result<GuardedDatabase, StorageError> {
     let file = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let backend = VerifiedFile::open(&file, backend)?;
     let opened = without_report(|| {
@@ -79,7 +84,7 @@ fn open_shielded(
         return Err(damage.clone());
     }
     match opened {
-        Ok(Ok(database)) => Ok(Guarded::new(database, backend)),
+        Ok(Ok(database)) => Ok(GuardedDatabase::new(database, backend)),
         Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(error))))
             if error.kind() != std::io::ErrorKind::InvalidData
                 && error.kind() != std::io::ErrorKind::UnexpectedEof =>
@@ -92,8 +97,8 @@ fn open_shielded(
 }
 
 /// Creates and syncs an empty redb file, so that a later crash cannot leave a partial one.
-pub(super) fn create_database(path: &Path, backends: &FileOpener) -> Result<(), StorageError> {
-    let database = open_database(path, backends, 0)?;
+pub(crate) fn create_database(path: &Path, opener: &FileOpener) -> Result<(), StorageError> {
+    let database = open_database(path, opener, 0)?;
     let mut transaction = database.begin_write().map_err(failed)?;
     transaction.set_durability(Durability::Immediate).map_err(failed)?;
     transaction.commit().map_err(failed)
@@ -101,15 +106,15 @@ pub(super) fn create_database(path: &Path, backends: &FileOpener) -> Result<(), 
 
 /// The size of the durable tables.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     pub(super) rows: u64,
     /// The total size of keys and values.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// The initial values of an opened state.
 pub(super) struct Prepared {
-    pub(super) mark: AppliedState,
+    pub(super) applied_state: AppliedState,
     pub(super) totals: Totals,
     /// The requested tables, plus those recorded in the file.
     pub(super) specs: Arc<[TableSpec]>,
@@ -125,52 +130,55 @@ pub(super) fn prepare(database: &Database, specs: &[TableSpec]) -> Result<Prepar
 fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, StorageError> {
     let mut transaction = database.begin_write().map_err(failed)?;
     transaction.set_durability(Durability::None).map_err(failed)?;
-    let (mark, rows_bytes, recorded) = {
+    let (applied_state, rows_bytes, recorded) = {
         let meta = transaction.open_table(META).map_err(failed)?;
-        let mark = meta.get(MARK).map_err(failed)?.map(|row| row.value().to_vec());
+        let applied_state =
+            meta.get(APPLIED_STATE).map_err(failed)?.map(|row| row.value().to_vec());
         let bytes = meta.get(ROWS_BYTES).map_err(failed)?.map(|row| row.value().to_vec());
-        (mark, bytes, catalog::recorded(&meta)?)
+        (applied_state, bytes, catalog::recorded(&meta)?)
     };
     let are_recorded = !recorded.is_empty();
     let specs: Arc<[TableSpec]> = catalog::joined(specs, recorded)?.into();
     let rows = catalog::create(&transaction, &specs)?;
     transaction.commit().map_err(failed)?;
-    let (Some(mark), Some(rows_bytes)) = (mark, rows_bytes) else {
+    let (Some(applied_state), Some(rows_bytes)) = (applied_state, rows_bytes) else {
         let totals = Totals { rows, bytes: 0 };
-        return Ok(Prepared { mark: AppliedState::default(), totals, specs, are_recorded });
+        return Ok(Prepared {
+            applied_state: AppliedState::default(),
+            totals,
+            specs,
+            are_recorded,
+        });
     };
-    let mark = AppliedState::decode(&mark).ok_or_else(|| {
+    let applied_state = AppliedState::decode(&applied_state).ok_or_else(|| {
         StorageError::corrupt(FILE, "its applied state has an unsupported version")
     })?;
     let rows_bytes = rows_bytes
         .try_into()
         .map_err(|_| StorageError::corrupt(FILE, "its total row size is malformed"))?;
     let totals = Totals { rows, bytes: u64::from_le_bytes(rows_bytes) };
-    Ok(Prepared { mark, totals, specs, are_recorded })
+    Ok(Prepared { applied_state, totals, specs, are_recorded })
 }
 
-pub(super) fn write_mark(
+pub(super) fn write_applied_state(
     transaction: &redb::WriteTransaction,
-    mark: &AppliedState,
+    applied_state: &AppliedState,
     rows_bytes: u64,
 ) -> Result<(), StorageError> {
     let mut meta = transaction.open_table(META).map_err(failed)?;
-    meta.insert(MARK, mark.encode().as_slice()).map_err(failed)?;
+    meta.insert(APPLIED_STATE, applied_state.encode().as_slice()).map_err(failed)?;
     meta.insert(ROWS_BYTES, rows_bytes.to_le_bytes().as_slice()).map_err(failed)?;
     Ok(())
 }
 
 /// Starts a read transaction on the file's current content.
 pub(super) fn read(
-    database: &Guarded,
+    database: &GuardedDatabase,
     specs: &[TableSpec],
     in_use: &Sender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
-    let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
-    let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
-    let file = database.pages().clone();
-    Ok(Arc::new(Stored { transaction, tables, file, _in_use: in_use.clone() }))
+    Ok(Arc::new(Stored::new(transaction, specs, database.pages().clone(), in_use.clone())))
 }
 
 /// The size of the state, like etcd's `dbSize` (with reclaimable space) and `dbSizeInUse`
@@ -201,16 +209,16 @@ impl Size {
 
 /// The file's disk usage as of the last `read`. Clones share the value.
 #[derive(Clone)]
-pub(super) struct Gauge {
+pub(super) struct DiskUsage {
     path: Arc<Path>,
     on_disk_bytes: Arc<AtomicU64>,
 }
 
-impl Gauge {
+impl DiskUsage {
     pub(super) fn new(path: &Path) -> Self {
-        let gauge = Self { path: path.into(), on_disk_bytes: Arc::default() };
-        gauge.read();
-        gauge
+        let disk_usage = Self { path: path.into(), on_disk_bytes: Arc::default() };
+        disk_usage.read();
+        disk_usage
     }
 
     /// Updates the value; call it after a write. It counts allocated blocks, because redb doubles
@@ -244,19 +252,19 @@ fn fill_tables(
     let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
     let joined = catalog::joined(specs, tables)
         .map_err(|error| StorageError::corrupt("the snapshot", error))?;
-    let (mut rows_bytes, mut portion) = (0, Portion::default());
+    let (mut rows_bytes, mut chunk) = (0, Chunk::default());
     loop {
-        let last = !reader.next_rows(&mut portion, limits::SNAPSHOT_PORTION_BYTES)?;
+        let last = !reader.next_rows(&mut chunk, limits::SNAPSHOT_PORTION_BYTES)?;
         let mut transaction = database.begin_write().map_err(failed)?;
         let durability = if last { Durability::Immediate } else { Durability::None };
         transaction.set_durability(durability).map_err(failed)?;
-        rows_bytes += portion.append_to(&transaction)?;
+        rows_bytes += chunk.append_to(&transaction)?;
         if last {
             transaction.set_quick_repair(true);
             if are_recorded || joined.len() > specs.len() {
                 catalog::record(&transaction, &joined)?;
             }
-            write_mark(&transaction, reader.mark(), rows_bytes)?;
+            write_applied_state(&transaction, reader.mark(), rows_bytes)?;
         }
         transaction.commit().map_err(failed)?;
         if last {
@@ -265,17 +273,24 @@ fn fill_tables(
     }
 }
 
-pub(super) fn remove_if_there(path: &Path) -> Result<(), StorageError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StorageError::path(path, error))
-        }
-        _ => Ok(()),
-    }
+/// Fills a new file from a snapshot, and renames it to `state`. The caller syncs the directory.
+pub(crate) fn replace_from(snapshot: &Path, state: &Path) -> Result<(), StorageError> {
+    let fresh = state.with_extension("new");
+    let made = fill_from(snapshot, &fresh)
+        .and_then(|()| fs::rename(&fresh, state).map_err(|error| StorageError::path(state, error)));
+    made.inspect_err(|_| drop(remove_if_exists(&fresh)))
 }
 
-/// Makes a rename durable: `path` is the new name.
-pub(super) fn sync_directory(path: &Path) -> std::io::Result<()> {
-    let directory = path.parent().unwrap_or_else(|| Path::new("."));
-    fs::File::open(directory)?.sync_all()
+fn fill_from(snapshot: &Path, fresh: &Path) -> Result<(), StorageError> {
+    let mut reader = SnapshotReader::open(snapshot)?;
+    let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
+    let tables: Vec<TableSpec> = tables.collect();
+    remove_if_exists(fresh)?;
+    let database = open_database(fresh, &unsynced_files(), limits::DEFRAGMENT_CACHE_BYTES)?;
+    let file = fs::File::open(fresh).map_err(|error| StorageError::path(fresh, error))?;
+    // A backup may hold tables that the initial state machine lacks. Record them, or a snapshot or
+    // a defragmentation could omit them.
+    fill(&database, &mut reader, (&tables, true))?;
+    drop(database);
+    file.sync_all().map_err(|error| StorageError::path(fresh, error))
 }

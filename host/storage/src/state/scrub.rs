@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use redb::StorageBackend;
 use rustix::fs::{Advice, fadvise};
 
-use super::format::{self, PageRef};
-use super::{VerifiedFile, WRONG_CHECKSUM, is_unreadable};
-use crate::state_file::FILE;
+use super::database::FILE;
+use super::pages::format::{self, PageRef};
+use super::pages::{VerifiedFile, WRONG_CHECKSUM, is_unreadable};
 use crate::{StorageError, Views};
 
 /// A resumable scrub of the state file.
@@ -64,7 +64,7 @@ impl Scrub {
     /// # Errors
     /// Damage, which is also reported to the state's listener, or an I/O error.
     pub fn step(&mut self, budget_bytes: u64) -> Result<Scrubbed, StorageError> {
-        let file = self.views.latest().stored.file.clone();
+        let file = self.views.latest().file().clone();
         let commit = file.commit();
         let mut walk = Walk {
             file: &file,
@@ -161,7 +161,7 @@ impl Walk<'_> {
                 .map_err(|error| Stop::Failed(error.into()))?;
         }
         let mut content = vec![0; bytes as usize];
-        self.file.ordered().read(offset, &mut content).map_err(|error| {
+        self.file.unverified().read(offset, &mut content).map_err(|error| {
             match is_unreadable(&error) {
                 true => Stop::Suspect { offset, problem: format!("cannot be read: {error}") },
                 false => Stop::Failed(error),

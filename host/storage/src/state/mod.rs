@@ -10,6 +10,7 @@
 //! (`write_behind`), and only log purging waits for it.
 //!
 //! Invariants:
+//! - A commit never decreases the applied index or the revision.
 //! - Readers (`Views`) never see derived tables that are being rebuilt.
 //! - After a write fails, all later writes fail with the same error. Reads may fail too.
 //! - Once a writer or reader finds damage in the file, all writes fail until a snapshot is
@@ -17,39 +18,57 @@
 //! - Views of the current file are valid only while the `State` exists. Views of a replaced file
 //!   stay valid until they are dropped.
 
+mod catalog;
+mod catch_panic;
+pub(crate) mod chunk;
+pub(crate) mod database;
+mod defragment;
+mod layers;
+mod overlay;
+mod pages;
+mod rebuild;
+mod row_set;
+mod scrub;
+pub mod snapshot;
+mod view;
+mod write_behind;
+mod write_buffer;
+
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::{fs, thread};
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use instar_config::limits;
 use redb::{Durability, TableDefinition, WriteTransaction};
 
-use crate::catch_panic::{Guarded, guarded};
-use crate::defragment::{Defragmentation, DirtyKeys};
-use crate::overlay::Writes;
-use crate::pages::DamageListener;
-use crate::rebuild::Rebuild;
-use crate::restore::builder::replace_from;
-use crate::row_set::RowSet;
-use crate::snapshot::SnapshotReader;
-use crate::state_file::{
-    FILE, Gauge, Prepared, Totals, check_database, failed, fill, open_database, open_state,
-    prepare, read, remove_if_there, sync_directory, table_name, write_mark,
+use self::catch_panic::{GuardedDatabase, guarded};
+use self::database::{
+    DiskUsage, FILE, Prepared, Totals, check_database, failed, fill, open_database, open_state,
+    prepare, read, replace_from, table_name, write_applied_state,
 };
+pub use self::defragment::Defragmentation;
+use self::defragment::DirtyKeys;
+pub use self::overlay::{Overlay, Writes};
+use self::pages::DamageListener;
+pub use self::rebuild::Rebuild;
+use self::row_set::RowSet;
+pub use self::scrub::{Scrub, Scrubbed};
+use self::snapshot::SnapshotReader;
+use self::view::Stored;
+pub use self::view::{View, Views};
+use self::write_buffer::WriteBuffer;
+use crate::file::{remove_if_exists, sync_directory};
 use crate::tables::{TableId, TableKind, TableSpec};
-use crate::view::{Stored, View, Views};
-use crate::write_buffer::Recent;
-use crate::{AppliedId, AppliedState, FileOpener, Overlay, StorageError, catalog};
+use crate::{AppliedId, AppliedState, FileOpener, StorageError};
 
 /// The single writer of the state.
 pub struct State {
     path: PathBuf,
-    backends: FileOpener,
-    database: Guarded,
+    opener: FileOpener,
+    database: GuardedDatabase,
     usage: Usage,
     /// The keys written during a defragmentation.
     written: Option<Arc<DirtyKeys>>,
@@ -59,12 +78,12 @@ pub struct State {
     derived: Vec<(TableId, RowSet)>,
     /// The rows in the file, and their totals.
     stored: Arc<Stored>,
-    pub(super) totals: Totals,
+    pub(crate) totals: Totals,
     /// Committed rows that are not in the file yet.
-    recent: Recent,
+    buffer: WriteBuffer,
     /// The number of durable rows deleted since the last persist.
     removed_rows: u64,
-    gauge: Gauge,
+    disk_usage: DiskUsage,
     /// The writer's view.
     latest: Arc<View>,
     /// The readers' view. It differs from `latest` only until derived tables are rebuilt.
@@ -91,43 +110,44 @@ impl Usage {
 impl State {
     /// Checks that the state in a directory can be opened, without modifying it. Call it before
     /// opening the log, so that a member with a damaged state leaves its log untouched.
-    pub fn check(directory: &Path, backends: &FileOpener) -> Result<(), StorageError> {
-        check_database(&directory.join(FILE), backends)
+    pub fn check(directory: &Path, opener: &FileOpener) -> Result<(), StorageError> {
+        check_database(&directory.join(FILE), opener)
     }
 
     /// Opens or creates the state in a directory. Derived tables are empty until `rebuild`.
     pub fn open(
         directory: &Path,
-        backends: &FileOpener,
+        opener: &FileOpener,
         specs: &[TableSpec],
     ) -> Result<Self, StorageError> {
         let path = directory.join(FILE);
-        let database = open_state(&path, backends)?;
+        let database = open_state(&path, opener)?;
         let file = database.pages().clone();
-        guarded(FILE, || Self::with_database(path, backends.clone(), database, specs.into()))
+        guarded(FILE, || Self::with_database(path, opener.clone(), database, specs.into()))
             .map_err(|error| file.explain(error))
     }
 
     fn with_database(
         path: PathBuf,
-        backends: FileOpener,
-        database: Guarded,
+        opener: FileOpener,
+        database: GuardedDatabase,
         specs: Arc<[TableSpec]>,
     ) -> Result<Self, StorageError> {
-        let Prepared { mark, totals, specs, are_recorded } = prepare(&database, &specs)?;
+        let Prepared { applied_state, totals, specs, are_recorded } = prepare(&database, &specs)?;
         let derived: Vec<(TableId, RowSet)> = specs
             .iter()
             .filter(|spec| spec.kind == TableKind::Derived)
             .map(|spec| (spec.id, RowSet::default()))
             .collect();
         let usage = Usage::new();
-        let gauge = Gauge::new(&path);
-        let (stored, recent) = (read(&database, &specs, &usage.in_use)?, Recent::default());
-        let latest = View::new(mark, &specs, &stored, &recent, &derived, gauge.size(totals));
+        let disk_usage = DiskUsage::new(&path);
+        let (stored, buffer) = (read(&database, &specs, &usage.in_use)?, WriteBuffer::default());
+        let latest =
+            View::new(applied_state, &specs, &stored, &buffer, &derived, disk_usage.size(totals));
         let latest = Arc::new(latest);
         Ok(Self {
             path,
-            backends,
+            opener,
             database,
             usage,
             written: None,
@@ -136,10 +156,10 @@ impl State {
             derived,
             stored,
             totals,
-            recent,
+            buffer,
             removed_rows: 0,
-            gauge,
-            views: Views(Arc::new(ArcSwap::new(latest.clone()))),
+            disk_usage,
+            views: Views::new(latest.clone()),
             latest,
             failure: None,
             listener: None,
@@ -186,16 +206,22 @@ impl State {
     /// Commits a batch, and publishes its view. The batch is not durable until `persist`.
     ///
     /// The batch's overlay must be based on the latest view.
+    ///
+    /// # Panics
+    /// If the applied index or the revision would decrease. Only `install_snapshot` may do that.
     pub fn commit(
         &mut self,
         writes: Writes,
-        mark: AppliedState,
+        applied_state: AppliedState,
     ) -> Result<Arc<View>, StorageError> {
+        self.check_writable()?;
+        // Outside `unless_failed`, which would report the panic as a corrupt file.
+        assert_advances(self.latest.mark(), &applied_state);
         self.unless_failed(|state| {
-            state.write_durable(&writes, &mark)?;
+            state.write_durable(&writes, &applied_state)?;
             state.write_derived(&writes);
-            state.refresh(mark);
-            state.views.0.store(state.latest.clone());
+            state.refresh(applied_state);
+            state.views.publish(state.latest.clone());
             if let Some(written) = &state.written {
                 written.note(&writes, |table| !state.is_derived(table));
             }
@@ -211,12 +237,12 @@ impl State {
     ) -> Result<(), E> {
         let empty = self.unless_failed(|state| {
             let derived = state.derived.iter().map(|(id, _)| (*id, RowSet::default()));
-            Ok(state.view_with(&derived.collect::<Vec<_>>(), state.latest.mark.clone()))
+            Ok(state.view_with(&derived.collect::<Vec<_>>(), state.latest.mark().clone()))
         })?;
         let view = fill(Rebuild::new(empty))?.into_view();
         self.derived = view.derived();
         self.latest = Arc::new(view);
-        self.views.0.store(self.latest.clone());
+        self.views.publish(self.latest.clone());
         Ok(())
     }
 
@@ -239,7 +265,7 @@ impl State {
             state.specs = specs.into();
             state.are_recorded = true;
             state.stored = read(&state.database, &state.specs, &state.usage.in_use)?;
-            state.refresh(state.latest.mark.clone());
+            state.refresh(state.latest.mark().clone());
             Ok(())
         })
     }
@@ -252,7 +278,7 @@ impl State {
 
     /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
     pub fn make_room(&mut self) -> Result<(), StorageError> {
-        match self.recent.rows() < limits::RECENT_ROWS / 2 {
+        match self.buffer.rows() < limits::RECENT_ROWS / 2 {
             true => Ok(()),
             false => self.flush_buffer(Durability::None),
         }
@@ -293,9 +319,9 @@ impl State {
         self.flush_buffer(Durability::Immediate)?;
         self.unless_failed(|state| {
             state.removed_rows = 0;
-            let (applied, gauge) = (state.latest.mark().applied, state.gauge.clone());
+            let (applied, disk_usage) = (state.latest.mark().applied, state.disk_usage.clone());
             state.when_on_disk(move |done| {
-                gauge.read();
+                disk_usage.read();
                 on_disk(done.map(|()| applied));
             });
             Ok(())
@@ -315,7 +341,7 @@ impl State {
         let fresh = self.path.with_extension("new");
         if let Err(error) = self.build_from_snapshot(&fresh, snapshot) {
             // If this fails, the file is removed when the directory is next opened.
-            drop(remove_if_there(&fresh));
+            drop(remove_if_exists(&fresh));
             return Err(error);
         }
         if let Err(error) = guarded(FILE, || self.put_in_place(&fresh)) {
@@ -340,8 +366,8 @@ impl State {
         if self.written.take().is_some() {
             tracing::warn!("the previous defragmentation did not finish");
         }
-        let work = Defragmentation::new(&self.path, &self.backends, &self.specs, self.views())?;
-        self.written = Some(work.written.clone());
+        let work = Defragmentation::new(&self.path, &self.opener, &self.specs, self.views())?;
+        self.written = Some(work.dirty_keys().clone());
         Ok(work)
     }
 
@@ -353,7 +379,7 @@ impl State {
         mut work: Defragmentation,
     ) -> Result<Arc<View>, StorageError> {
         self.check_writable()?;
-        if !self.written.take().is_some_and(|written| Arc::ptr_eq(&written, &work.written)) {
+        if !self.written.take().is_some_and(|written| Arc::ptr_eq(&written, work.dirty_keys())) {
             let reason = "the state was replaced during the defragmentation; defragment again";
             return Err(StorageError::io(FILE, reason));
         }
@@ -364,10 +390,10 @@ impl State {
             let database = state.rename(&fresh)?;
             let old = std::mem::replace(&mut state.database, database);
             let usage = std::mem::replace(&mut state.usage, Usage::new());
-            state.gauge = Gauge::new(&state.path);
+            state.disk_usage = DiskUsage::new(&state.path);
             state.stored = read(&state.database, &state.specs, &state.usage.in_use)?;
-            state.refresh(state.latest.mark.clone());
-            state.views.0.store(state.latest.clone());
+            state.refresh(state.latest.mark().clone());
+            state.views.publish(state.latest.clone());
             retire(old, usage)?;
             Ok(state.view())
         })
@@ -375,26 +401,26 @@ impl State {
 
     fn build_from_snapshot(&self, fresh: &Path, snapshot: &Path) -> Result<(), StorageError> {
         let mut reader = SnapshotReader::open(snapshot)?;
-        remove_if_there(fresh)?;
-        let database = open_database(fresh, &self.backends, limits::STATE_CACHE_BYTES)?;
+        remove_if_exists(fresh)?;
+        let database = open_database(fresh, &self.opener, limits::STATE_CACHE_BYTES)?;
         fill(&database, &mut reader, (&self.specs, self.are_recorded))
     }
 
     fn put_in_place(&mut self, fresh: &Path) -> Result<(), StorageError> {
         let database = self.rename(fresh)?;
-        let (path, backends) = (self.path.clone(), self.backends.clone());
-        let renewed = Self::with_database(path, backends, database, self.specs.clone())?;
+        let (path, opener) = (self.path.clone(), self.opener.clone());
+        let renewed = Self::with_database(path, opener, database, self.specs.clone())?;
         let old = std::mem::replace(self, renewed);
         (self.views, self.listener) = (old.views, old.listener);
         retire(old.database, old.usage)
     }
 
     /// Renames a complete file to the state file's name, and opens it.
-    fn rename(&self, fresh: &Path) -> Result<Guarded, StorageError> {
+    fn rename(&self, fresh: &Path) -> Result<GuardedDatabase, StorageError> {
         fs::rename(fresh, &self.path)
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
-        let database = open_state(&self.path, &self.backends).map_err(failed)?;
+        let database = open_state(&self.path, &self.opener).map_err(failed)?;
         // Damage that old views find in the old file no longer affects this state.
         self.database.pages().set_listener(None);
         database.pages().set_listener(self.listener.clone());
@@ -422,7 +448,11 @@ impl State {
     }
 
     /// Buffers a batch's durable rows, or writes them and the buffer to the file.
-    fn write_durable(&mut self, writes: &Writes, mark: &AppliedState) -> Result<(), StorageError> {
+    fn write_durable(
+        &mut self,
+        writes: &Writes,
+        applied_state: &AppliedState,
+    ) -> Result<(), StorageError> {
         let (mut rows, mut bytes, mut removed) = (0, 0, 0);
         for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
             if !self.specs.iter().any(|spec| spec.id == table) {
@@ -433,19 +463,19 @@ impl State {
             removed += u64::from(value.is_none());
         }
         self.removed_rows += removed;
-        if self.recent.has_room(rows, bytes) {
+        if self.buffer.has_room(rows, bytes) {
             let derived = &self.derived;
-            self.recent.add(writes, |table| derived.iter().all(|(id, _)| *id != table));
+            self.buffer.add(writes, |table| derived.iter().all(|(id, _)| *id != table));
             return Ok(());
         }
-        self.write_file(writes, mark, Durability::None)
+        self.write_file(writes, applied_state, Durability::None)
     }
 
     fn flush_buffer(&mut self, durability: Durability) -> Result<(), StorageError> {
         self.unless_failed(|state| {
-            let mark = state.latest.mark.clone();
-            state.write_file(&Writes::default(), &mark, durability)?;
-            state.refresh(mark);
+            let applied_state = state.latest.mark().clone();
+            state.write_file(&Writes::default(), &applied_state, durability)?;
+            state.refresh(applied_state);
             Ok(())
         })
     }
@@ -454,7 +484,7 @@ impl State {
     fn write_file(
         &mut self,
         writes: &Writes,
-        mark: &AppliedState,
+        applied_state: &AppliedState,
         durability: Durability,
     ) -> Result<(), StorageError> {
         let mut transaction = self.database.begin_write().map_err(failed)?;
@@ -464,7 +494,7 @@ impl State {
             transaction.set_quick_repair(true);
         }
         let mut totals = self.totals;
-        for (table, rows) in self.recent.tables() {
+        for (table, rows) in self.buffer.tables() {
             totals = write_rows(&transaction, *table, rows.rows(), totals)?;
         }
         for (table, rows) in &writes.0 {
@@ -473,10 +503,10 @@ impl State {
                 totals = write_rows(&transaction, *table, rows, totals)?;
             }
         }
-        write_mark(&transaction, mark, totals.bytes)?;
+        write_applied_state(&transaction, applied_state, totals.bytes)?;
         transaction.commit().map_err(failed)?;
         self.totals = totals;
-        self.recent = Recent::default();
+        self.buffer = WriteBuffer::default();
         self.stored = read(&self.database, &self.specs, &self.usage.in_use)?;
         Ok(())
     }
@@ -495,20 +525,28 @@ impl State {
         }
     }
 
-    fn refresh(&mut self, mark: AppliedState) {
-        self.latest = Arc::new(self.view_with(&self.derived, mark));
+    fn refresh(&mut self, applied_state: AppliedState) {
+        self.latest = Arc::new(self.view_with(&self.derived, applied_state));
     }
 
     /// A view of the committed state with these derived tables.
-    fn view_with(&self, derived: &[(TableId, RowSet)], mark: AppliedState) -> View {
+    fn view_with(&self, derived: &[(TableId, RowSet)], applied_state: AppliedState) -> View {
         // An overwritten row counts twice until the buffer is flushed.
         let totals = Totals {
-            rows: self.totals.rows + self.recent.rows() as u64,
-            bytes: self.totals.bytes + self.recent.bytes() as u64,
+            rows: self.totals.rows + self.buffer.rows() as u64,
+            bytes: self.totals.bytes + self.buffer.bytes() as u64,
         };
-        let size = self.gauge.size(totals);
-        View::new(mark, &self.specs, &self.stored, &self.recent, derived, size)
+        let size = self.disk_usage.size(totals);
+        View::new(applied_state, &self.specs, &self.stored, &self.buffer, derived, size)
     }
+}
+
+/// Stops the member before it commits a state that is older than the current one.
+fn assert_advances(before: &AppliedState, after: &AppliedState) {
+    let (from, to) = (before.applied_index(), after.applied_index());
+    assert!(from <= to, "commit would move the applied index back from {from} to {to}");
+    let (from, to) = (before.revision, after.revision);
+    assert!(from <= to, "commit would move the revision back from {from} to {to}");
 }
 
 /// Writes rows of one table, deleting those without a value. Returns the updated totals.
@@ -538,7 +576,7 @@ fn write_rows<'a>(
 
 /// Closes a replaced file once its last view is dropped. This runs on its own thread, because
 /// closing waits for the disk.
-fn retire(database: Guarded, Usage { in_use, unused }: Usage) -> Result<(), StorageError> {
+fn retire(database: GuardedDatabase, Usage { in_use, unused }: Usage) -> Result<(), StorageError> {
     drop(in_use);
     let close = move || {
         let Err(mpsc::RecvError) = unused.recv();

@@ -9,8 +9,7 @@
 //! - The first damage is remembered, and reported before the read that found it returns. A damaged file stays damaged.
 //! - The table of expected checksums takes 16 bytes for each 4 KiB of the file that is in use.
 
-mod format;
-mod scrub;
+pub(super) mod format;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io};
@@ -19,9 +18,8 @@ use redb::StorageBackend;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::format::{Commit, HEADER_BYTES, PAGE_BYTES, PageRef, Tree};
-pub use self::scrub::{Scrub, Scrubbed};
 use crate::StorageError;
-use crate::write_behind::OrderedFile;
+use crate::state::write_behind::WriteBehindFile;
 
 /// Called once, on the thread that finds the damage. It must be short, and must not use the file.
 pub type DamageListener = Arc<dyn Fn(&StorageError) + Send + Sync>;
@@ -32,7 +30,7 @@ pub struct VerifiedFile(Arc<Inner>);
 
 struct Inner {
     name: String,
-    file: OrderedFile,
+    file: WriteBehindFile,
     /// Pages that this process did not write are all before this offset.
     length_at_open: u64,
     /// Indexed by page offset, in units of `PAGE_BYTES`.
@@ -56,7 +54,7 @@ enum Expected {
 
 impl VerifiedFile {
     /// Reads the header, unless the file is new. `name` identifies the file in errors.
-    pub fn open(name: &str, file: OrderedFile) -> Result<Self, StorageError> {
+    pub fn open(name: &str, file: WriteBehindFile) -> Result<Self, StorageError> {
         let failed = |error| match is_unreadable(&error) {
             true => StorageError::corrupt(name, error),
             false => StorageError::io(name, error),
@@ -82,7 +80,7 @@ impl VerifiedFile {
     }
 
     /// The underlying file, without verification.
-    pub fn ordered(&self) -> &OrderedFile {
+    pub fn unverified(&self) -> &WriteBehindFile {
         &self.0.file
     }
 
@@ -106,11 +104,13 @@ impl VerifiedFile {
         *lock(&self.0.listener) = listener;
     }
 
-    fn commit(&self) -> Commit {
+    /// The last durable commit.
+    pub(super) fn commit(&self) -> Commit {
         *lock(&self.0.commit)
     }
 
-    fn report(&self, offset: u64, problem: impl fmt::Display) -> StorageError {
+    /// Records damage, and notifies the listener of the first.
+    pub(super) fn report(&self, offset: u64, problem: impl fmt::Display) -> StorageError {
         // Under the lock, so that no reader returns with the damage before the listener has been called.
         let mut listener = lock(&self.0.listener);
         let damage = self.0.damage.get_or_init(|| StorageError::Damaged {
@@ -164,10 +164,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-const WRONG_CHECKSUM: &str = "has the wrong checksum";
+pub(super) const WRONG_CHECKSUM: &str = "has the wrong checksum";
 
 /// Whether the error means lost data, such as a bad sector or a truncated file.
-fn is_unreadable(error: &io::Error) -> bool {
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
         || error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }

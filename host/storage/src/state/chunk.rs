@@ -8,21 +8,21 @@ use std::ops::Bound;
 
 use redb::{TableDefinition, WriteTransaction};
 
+use super::database::{failed, table_name};
 use crate::StorageError;
-use crate::state_file::{failed, table_name};
 use crate::tables::TableId;
 
 /// The size of the header before a row's key.
-pub(super) const ROW_HEAD_BYTES: usize = 12;
+pub(crate) const ROW_HEAD_BYTES: usize = 12;
 
 #[derive(Default)]
-pub struct Portion {
+pub struct Chunk {
     bytes: Vec<u8>,
 }
 
-impl Portion {
+impl Chunk {
     /// Appends a row. The key and the value must each be shorter than 4 GiB.
-    pub(super) fn push(&mut self, table: TableId, key: &[u8], value: &[u8]) {
+    pub(crate) fn push(&mut self, table: TableId, key: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(&row_head(table, key, value));
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
@@ -40,7 +40,7 @@ impl Portion {
         &mut self.bytes[at..]
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.bytes.clear();
     }
 
@@ -48,7 +48,7 @@ impl Portion {
         self.bytes.is_empty()
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 

@@ -7,8 +7,8 @@
 use instar_config::limits;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 
+use super::database::{FILE, META, failed, table_name};
 use crate::StorageError;
-use crate::state_file::{FILE, META, failed, table_name};
 use crate::tables::{TableId, TableKind, TableSpec};
 
 const TABLES: &str = "tables";

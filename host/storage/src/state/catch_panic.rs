@@ -14,9 +14,9 @@ use std::sync::Once;
 
 use redb::Database;
 
+use super::pages::VerifiedFile;
+use super::write_behind::WriteBehindFile;
 use crate::StorageError;
-use crate::pages::VerifiedFile;
-use crate::write_behind::OrderedFile;
 
 /// Runs `work`, and reports a panic as a corrupt file.
 pub(super) fn guarded<T>(
@@ -63,28 +63,28 @@ pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result
 }
 
 /// A database whose `drop` does not panic, even if the file is damaged.
-pub(super) struct Guarded {
+pub(crate) struct GuardedDatabase {
     database: Option<Database>,
     file: VerifiedFile,
 }
 
-impl Guarded {
+impl GuardedDatabase {
     pub(super) fn new(database: Database, file: VerifiedFile) -> Self {
         Self { database: Some(database), file }
     }
 
     /// The underlying file.
-    pub(super) fn file(&self) -> &OrderedFile {
-        self.file.ordered()
+    pub(super) fn file(&self) -> &WriteBehindFile {
+        self.file.unverified()
     }
 
     /// The same file with page verification, as redb reads it.
-    pub(super) fn pages(&self) -> &VerifiedFile {
+    pub(crate) fn pages(&self) -> &VerifiedFile {
         &self.file
     }
 }
 
-impl Deref for Guarded {
+impl Deref for GuardedDatabase {
     type Target = Database;
 
     fn deref(&self) -> &Database {
@@ -93,7 +93,7 @@ impl Deref for Guarded {
     }
 }
 
-impl Drop for Guarded {
+impl Drop for GuardedDatabase {
     fn drop(&mut self) {
         let database = self.database.take();
         if without_report(|| drop(database)).is_err() {

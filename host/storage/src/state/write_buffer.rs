@@ -9,16 +9,16 @@ use std::ops::Bound;
 use imbl::OrdMap;
 use instar_config::limits;
 
-use crate::overlay::Writes;
-use crate::row_set::Row;
+use super::overlay::Writes;
+use super::row_set::Row;
 use crate::tables::TableId;
 
 /// One table's buffered rows; false marks a deletion. A clone is a snapshot, so each batch copies a
 /// few dozen rows on write, at one reference count increment each.
 #[derive(Clone, Default)]
-pub(super) struct RecentRows(OrdMap<Row, bool>);
+pub(super) struct BufferedRows(OrdMap<Row, bool>);
 
-impl RecentRows {
+impl BufferedRows {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -52,21 +52,21 @@ fn written<'a>((row, exists): (&'a Row, &bool)) -> (&'a [u8], Option<&'a [u8]>) 
 
 /// The buffered rows of all durable tables.
 #[derive(Default)]
-pub(super) struct Recent {
-    tables: Vec<(TableId, RecentRows)>,
+pub(super) struct WriteBuffer {
+    tables: Vec<(TableId, BufferedRows)>,
     /// The number of buffered writes. A row that two batches wrote counts twice.
     rows: usize,
     /// The size of their keys and values.
     bytes: usize,
 }
 
-impl Recent {
-    pub(super) fn table(&self, table: TableId) -> RecentRows {
+impl WriteBuffer {
+    pub(super) fn table(&self, table: TableId) -> BufferedRows {
         let found = self.tables.iter().find(|(id, _)| *id == table);
         found.map(|(_, rows)| rows.clone()).unwrap_or_default()
     }
 
-    pub(super) fn tables(&self) -> &[(TableId, RecentRows)] {
+    pub(super) fn tables(&self) -> &[(TableId, BufferedRows)] {
         &self.tables
     }
 
@@ -93,7 +93,7 @@ impl Recent {
                 continue;
             }
             let at = self.tables.iter().position(|(id, _)| id == table).unwrap_or_else(|| {
-                self.tables.push((*table, RecentRows::default()));
+                self.tables.push((*table, BufferedRows::default()));
                 self.tables.len() - 1
             });
             for (key, value) in rows {

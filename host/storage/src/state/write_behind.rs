@@ -21,7 +21,7 @@ use redb::StorageBackend;
 
 /// A file with an operation queue. Clones refer to the same file.
 #[derive(Clone)]
-pub struct OrderedFile(Arc<Inner>);
+pub struct WriteBehindFile(Arc<Inner>);
 
 struct Inner {
     file: Box<dyn StorageBackend>,
@@ -110,7 +110,7 @@ impl Operation {
     }
 }
 
-impl OrderedFile {
+impl WriteBehindFile {
     /// Wraps a file, and holds back all operations on it.
     pub fn holding_back(file: Box<dyn StorageBackend>) -> io::Result<Self> {
         let queue_state = Queue {
@@ -289,7 +289,7 @@ impl Queue {
     }
 }
 
-impl StorageBackend for OrderedFile {
+impl StorageBackend for WriteBehindFile {
     fn len(&self) -> io::Result<u64> {
         match self.0.queue_state()? {
             Some(queue_state) => Ok(queue_state.length),
@@ -355,7 +355,7 @@ impl StorageBackend for OrderedFile {
     }
 }
 
-impl fmt::Debug for OrderedFile {
+impl fmt::Debug for WriteBehindFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.file.fmt(f)
     }
@@ -403,17 +403,17 @@ mod tests {
         }
     }
 
-    fn slow() -> (OrderedFile, Arc<Mutex<Vec<u8>>>, Sender<()>) {
+    fn slow() -> (WriteBehindFile, Arc<Mutex<Vec<u8>>>, Sender<()>) {
         let (releaser, release) = channel();
         let bytes = Arc::new(Mutex::new(b"old old".to_vec()));
         let disk = SlowDisk { bytes: bytes.clone(), release: Mutex::new(release) };
-        let file = OrderedFile::holding_back(Box::new(disk)).unwrap();
+        let file = WriteBehindFile::holding_back(Box::new(disk)).unwrap();
         file.let_through().unwrap();
         file.write_behind().unwrap();
         (file, bytes, releaser)
     }
 
-    fn content(file: &OrderedFile) -> Vec<u8> {
+    fn content(file: &WriteBehindFile) -> Vec<u8> {
         let mut found = vec![0; file.len().unwrap() as usize];
         file.read(0, &mut found).unwrap();
         found

@@ -14,12 +14,14 @@ use bytes::Bytes;
 use instar_config::limits;
 use redb::{Durability, TableDefinition};
 
-use crate::catch_panic::{Guarded, guarded};
-use crate::overlay::Writes;
-use crate::state_file::{failed, open_database, remove_if_there, table_name, write_mark};
+use super::catalog;
+use super::catch_panic::{GuardedDatabase, guarded};
+use super::database::{failed, open_database, table_name, write_applied_state};
+use super::overlay::Writes;
+use super::view::{View, Views};
+use crate::file::remove_if_exists;
 use crate::tables::{TableId, TableKind, TableSpec, Tables};
-use crate::view::{View, Views};
-use crate::{FileOpener, StorageError, catalog};
+use crate::{FileOpener, StorageError};
 
 const FILE: &str = "state.defragmented";
 /// The memory overhead of one recorded key.
@@ -74,16 +76,16 @@ impl DirtyKeys {
 pub struct Defragmentation {
     path: PathBuf,
     /// `None` once the file is complete and closed.
-    database: Option<Guarded>,
+    database: Option<GuardedDatabase>,
     views: Views,
     tables: Vec<TableId>,
-    pub(super) written: Arc<DirtyKeys>,
+    written: Arc<DirtyKeys>,
 }
 
 impl Drop for Defragmentation {
     fn drop(&mut self) {
         if self.database.take().is_some()
-            && let Err(error) = remove_if_there(&self.path)
+            && let Err(error) = remove_if_exists(&self.path)
         {
             tracing::warn!(error = %error, "failed to remove the file of an abandoned defragmentation");
         }
@@ -93,16 +95,21 @@ impl Drop for Defragmentation {
 impl Defragmentation {
     pub(super) fn new(
         state: &Path,
-        backends: &FileOpener,
+        opener: &FileOpener,
         specs: &[TableSpec],
         views: Views,
     ) -> Result<Self, StorageError> {
         let path = state.with_extension("defragmented");
-        remove_if_there(&path)?;
-        let database = open_database(&path, backends, limits::DEFRAGMENT_CACHE_BYTES)?;
+        remove_if_exists(&path)?;
+        let database = open_database(&path, opener, limits::DEFRAGMENT_CACHE_BYTES)?;
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| spec.id).collect();
         Ok(Self { path, database: Some(database), views, tables, written: Arc::default() })
+    }
+
+    /// Where commits must record their keys.
+    pub(super) fn dirty_keys(&self) -> &Arc<DirtyKeys> {
+        &self.written
     }
 
     /// Copies all rows except the last few concurrent writes. Blocks for a time proportional to the
@@ -186,7 +193,7 @@ impl Defragmentation {
                 true => catalog::record(transaction, specs)?,
                 false => drop(catalog::create(transaction, specs)?),
             }
-            write_mark(transaction, view.mark(), rows_bytes)
+            write_applied_state(transaction, view.mark(), rows_bytes)
         })?;
         self.database = None;
         Ok(&self.path)

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::chunk::{Portion, ROW_HEAD_BYTES, fields, row_head};
+use super::chunk::{Chunk, ROW_HEAD_BYTES, fields, row_head};
+use super::view::View;
+use crate::file::sync_directory;
 use crate::private::create_private;
-use crate::state_file::sync_directory;
 use crate::tables::{TableId, TableSpec, Tables};
-use crate::view::View;
 use crate::{AppliedState, StorageError};
 
 const MAGIC: &[u8; 8] = b"INSTARSN";
@@ -50,13 +50,13 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
 }
 
 /// Encodes the header. Its length depends only on the membership and the tables.
-pub(super) fn head(mark: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
-    let mark = mark.encode();
-    let mut head = Vec::with_capacity(64 + mark.len());
+pub(crate) fn head(applied_state: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
+    let applied_state = applied_state.encode();
+    let mut head = Vec::with_capacity(64 + applied_state.len());
     head.extend_from_slice(MAGIC);
     head.extend_from_slice(&VERSION.to_le_bytes());
-    head.extend_from_slice(&(mark.len() as u32).to_le_bytes());
-    head.extend_from_slice(&mark);
+    head.extend_from_slice(&(applied_state.len() as u32).to_le_bytes());
+    head.extend_from_slice(&applied_state);
     head.extend_from_slice(&(tables.len() as u32).to_le_bytes());
     for table in tables {
         head.extend_from_slice(&table.id.to_le_bytes());
@@ -69,7 +69,7 @@ pub(super) fn head(mark: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
 /// Encodes the trailer: the row count and the checksum. The checksum covers the rows (`sum`) first
 /// and the header and trailer afterwards, so that the header can be written last and contain the
 /// rows' digest.
-pub(super) fn end(mut sum: Xxh3, head: &[u8], rows: u64) -> Vec<u8> {
+pub(crate) fn end(mut sum: Xxh3, head: &[u8], rows: u64) -> Vec<u8> {
     let mut end = [&END.to_le_bytes()[..], &rows.to_le_bytes()].concat();
     sum.update(head);
     sum.update(&end);
@@ -124,9 +124,9 @@ impl<T: Write> Write for HashingWriter<T> {
 /// Reads and verifies a whole snapshot. Returns its applied state.
 pub fn verify(path: &Path) -> Result<AppliedState, StorageError> {
     let mut reader = SnapshotReader::open(path)?;
-    let mut portion = Portion::default();
-    while reader.next_rows(&mut portion, limits::SNAPSHOT_PORTION_BYTES)? {}
-    Ok(reader.mark)
+    let mut chunk = Chunk::default();
+    while reader.next_rows(&mut chunk, limits::SNAPSHOT_PORTION_BYTES)? {}
+    Ok(reader.applied_state)
 }
 
 /// Reads a snapshot sequentially.
@@ -139,7 +139,7 @@ pub struct SnapshotReader {
     offset: u64,
     size: u64,
     rows: u64,
-    mark: AppliedState,
+    applied_state: AppliedState,
     tables: Vec<(TableId, String)>,
     /// The table and key of the previous row, to check that rows ascend.
     last: Option<(TableId, Vec<u8>)>,
@@ -161,7 +161,7 @@ impl SnapshotReader {
             offset: 0,
             size,
             rows: 0,
-            mark: AppliedState::default(),
+            applied_state: AppliedState::default(),
             tables: Vec::new(),
             last: None,
             ended: false,
@@ -179,8 +179,8 @@ impl SnapshotReader {
             return Err(self.bad(&format!("its version is {version}, expected {VERSION}")));
         }
         let length = self.number()?;
-        let mark = self.bytes(length, limits::SNAPSHOT_MARK_BYTES)?;
-        self.mark = AppliedState::decode(&mark)
+        let applied_state = self.bytes(length, limits::SNAPSHOT_MARK_BYTES)?;
+        self.applied_state = AppliedState::decode(&applied_state)
             .ok_or_else(|| self.bad("its applied state has an unsupported version"))?;
         let count = self.number()?;
         if count as usize > limits::STATE_TABLES {
@@ -201,7 +201,7 @@ impl SnapshotReader {
     }
 
     pub fn mark(&self) -> &AppliedState {
-        &self.mark
+        &self.applied_state
     }
 
     /// The IDs, ascending, and names of the durable tables.
@@ -212,37 +212,33 @@ impl SnapshotReader {
     /// Replaces the content of `chunk` with the next rows: at most `max_bytes` plus one row.
     /// Returns false, with an empty chunk, once all rows have been read and the checksum has
     /// matched.
-    pub fn next_rows(
-        &mut self,
-        portion: &mut Portion,
-        max_bytes: usize,
-    ) -> Result<bool, StorageError> {
-        portion.clear();
-        while portion.bytes().len() < max_bytes && !self.ended {
+    pub fn next_rows(&mut self, chunk: &mut Chunk, max_bytes: usize) -> Result<bool, StorageError> {
+        chunk.clear();
+        while chunk.bytes().len() < max_bytes && !self.ended {
             let mut head = [0; ROW_HEAD_BYTES];
             self.read(&mut head[..END_BYTES])?;
             if head[..END_BYTES] == END.to_le_bytes() {
-                self.sum.update(portion.bytes());
+                self.sum.update(chunk.bytes());
                 self.framing.extend_from_slice(&head[..END_BYTES]);
                 self.end()?;
-                return Ok(!portion.is_empty());
+                return Ok(!chunk.is_empty());
             }
             self.read(&mut head[END_BYTES..])?;
-            self.read_row(head, portion)?;
+            self.read_row(head, chunk)?;
         }
-        self.sum.update(portion.bytes());
-        Ok(!portion.is_empty())
+        self.sum.update(chunk.bytes());
+        Ok(!chunk.is_empty())
     }
 
     fn read_row(
         &mut self,
         head: [u8; ROW_HEAD_BYTES],
-        portion: &mut Portion,
+        chunk: &mut Chunk,
     ) -> Result<(), StorageError> {
         let [table, key_bytes, value_bytes] = fields(&head);
         let key_bytes = self.check_length(key_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
         let value_bytes = self.check_length(value_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
-        let content = portion.push_row(head, key_bytes + value_bytes);
+        let content = chunk.push_row(head, key_bytes + value_bytes);
         self.read(content)?;
         self.check_order(table, &content[..key_bytes])?;
         self.rows += 1;

@@ -12,9 +12,10 @@ use bytes::{Bytes, BytesMut};
 use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::row_set::bounds;
+use super::layers;
+use super::row_set::bounds;
 use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
-use crate::{StorageError, View, layers};
+use crate::{StorageError, View};
 
 /// A written row: its value (`None` for a deletion), and the entry that wrote it last.
 #[derive(Debug, Clone)]
@@ -64,7 +65,7 @@ const DELETE: u8 = 2;
 
 impl Overlay {
     pub fn new(base: Arc<View>) -> Self {
-        let tables = base.tables.iter().map(|(id, _)| (*id, TableWrites::new())).collect();
+        let tables = base.table_ids().map(|id| (id, TableWrites::new())).collect();
         Self {
             base,
             tables,
@@ -182,6 +183,10 @@ impl Overlay {
             writes.into_iter().map(|(key, written)| (key, written.value)).collect()
         };
         Writes(self.tables.into_iter().map(|(table, writes)| (table, rows(writes))).collect())
+    }
+
+    fn is_fresh(&self, table: TableId) -> bool {
+        self.fresh.iter().any(|(id, _)| *id == table)
     }
 
     fn begin_entry(&mut self) {
@@ -305,11 +310,5 @@ impl Tables for Overlay {
     fn kind(&self, table: TableId) -> Option<TableKind> {
         let fresh = self.fresh.iter().find(|(id, _)| *id == table);
         fresh.map(|(_, kind)| *kind).or_else(|| self.base.kind(table))
-    }
-}
-
-impl Overlay {
-    fn is_fresh(&self, table: TableId) -> bool {
-        self.fresh.iter().any(|(id, _)| *id == table)
     }
 }
