@@ -1,10 +1,11 @@
-//! What the host itself has to know of authentication: whether it is on, whether a machine knows it, and the key that the
-//! tokens of users are signed with.
+//! The authentication state that the host needs: whether authentication is enabled, whether a
+//! machine supports it, and the key that signs tokens.
 //!
-//! Users, roles and permissions are the KV machine's. Only whether it asks for them at all is looked up in its rows here,
-//! because a machine that knows nothing of them must not take over then: it would serve everybody.
+//! Users, roles and permissions belong to the KV machine. The host reads only the enabled flag from
+//! its rows: while it is set, a machine without authentication must not become active, because it
+//! would serve every client.
 //!
-//! As in `machine_commands`, what commands do here is a function of the log alone.
+//! Like all host commands, the one here depends only on the log.
 
 use instar_storage::host_table::{HOST_TABLE, TOKEN_KEY_ROW};
 use instar_storage::{Overlay, StorageError, Tables, View};
@@ -13,25 +14,24 @@ use proto::instar::kv::AuthUserQuery;
 use proto::instar::kv::request::Kind;
 use proto::instar::log as pb;
 
+use super::command::{Failed, INVALID_ARGUMENT, refuse};
+use super::host_table::{self, MachineDigest};
 use super::internal_request::internal_request;
-use super::machine::commands::{
-    self as machine_commands, Failed, INVALID_ARGUMENT, MachineDigest, refuse,
-};
 use crate::runtime::{CallError, Machine, QueryError, RuntimeError};
 
-/// Where the machine keeps it, as etcd does in its bucket `auth`: one byte, 1 or 0.
+/// Location of the enabled flag, as in etcd's `auth` bucket. The value is one byte, 1 or 0.
 const META: &str = "meta";
 const ENABLED: &[u8] = b"authEnabled";
 
-/// Of HMAC-SHA256.
+/// Key length for HMAC-SHA256.
 pub const TOKEN_KEY_BYTES: usize = 32;
 
-/// gRPC's code for what a machine does not know.
+/// The gRPC code with which a machine rejects an unknown request.
 const UNIMPLEMENTED: u32 = 12;
 
 pub type TokenKey = [u8; TOKEN_KEY_BYTES];
 
-/// Whether users have to show who they are.
+/// Whether authentication is enabled.
 pub fn is_enabled(view: &View) -> Result<bool, StorageError> {
     let Some(meta) = view.table_named(META) else { return Ok(false) };
     let mut is_enabled = false;
@@ -39,13 +39,14 @@ pub fn is_enabled(view: &View) -> Result<bool, StorageError> {
     Ok(is_enabled)
 }
 
-/// Asks a machine how it would serve a question about a user, which one from before there were any does not know.
+/// Whether a machine supports authentication. Probes it with a user query, which older machines
+/// reject as unimplemented. A fault also counts as no support.
 ///
 /// # Errors
-/// This member's own failure. A machine's is none: what fails on the question does not know it.
+/// A failure that is local to this member.
 pub fn is_known_to(machine: &Machine) -> Result<bool, RuntimeError> {
-    let question = internal_request(Kind::AuthUser(AuthUserQuery::default()));
-    match machine.reader().admit(&question, 1) {
+    let probe = internal_request(Kind::AuthUser(AuthUserQuery::default()));
+    match machine.reader().admit(&probe, 1) {
         Ok(_) => Ok(true),
         Err(QueryError::Rejected(rejection)) => Ok(rejection.code != UNIMPLEMENTED),
         Err(QueryError::Failed(CallError::Fault(_))) => Ok(false),
@@ -53,23 +54,25 @@ pub fn is_known_to(machine: &Machine) -> Result<bool, RuntimeError> {
     }
 }
 
-/// Whether all members that have compiled a machine say that it knows authentication. False if none has.
+/// Whether every member that compiled the machine reports that it supports authentication. False if
+/// no member has compiled it.
 pub fn is_known_everywhere(
     tables: &impl Tables,
     digest: &MachineDigest,
 ) -> Result<bool, StorageError> {
-    let readiness = machine_commands::readiness(tables, digest)?;
+    let readiness = host_table::readiness(tables, digest)?;
     let mut compiled = readiness.values().filter(|ready| ready.refusal.is_empty()).peekable();
     Ok(compiled.peek().is_some() && compiled.all(|ready| ready.knows_authentication))
 }
 
-/// What the tokens of this cluster's users are signed with, if there are any.
+/// The key that signs this cluster's tokens, if one exists.
 pub fn token_key(tables: &impl Tables) -> Result<Option<TokenKey>, StorageError> {
-    let row = machine_commands::row::<pb::PutTokenKey>(tables, TOKEN_KEY_ROW)?;
+    let row = host_table::row::<pb::PutTokenKey>(tables, TOKEN_KEY_ROW)?;
     Ok(row.and_then(|row| row.key.as_ref().try_into().ok()))
 }
 
-/// Two members may need a key at the same time: the first one counts, and both use it.
+/// Stores the token key unless one exists. If two members propose a key concurrently, both use the
+/// first.
 pub(crate) fn put_token_key(
     command: &pb::PutTokenKey,
     overlay: &mut Overlay,
@@ -92,7 +95,8 @@ mod tests {
     use proto::instar::log::host_command::Kind as Command;
 
     use super::*;
-    use crate::apply::machine::commands::{CommandContext, carry_out};
+    use crate::apply::command::CommandContext;
+    use crate::apply::host_commands::execute;
     use crate::apply::machine::schema;
     use crate::runtime::{Description, Rejection};
     use instar_storage::host_table::with_host_tables;
@@ -102,7 +106,7 @@ mod tests {
     const OTHER: MachineDigest = [2; 32];
     const META_ID: u32 = 2;
 
-    /// A state with a machine, and the commands that come to it.
+    /// A state that executes host commands.
     struct Replica {
         state: State,
         machine: Description,
@@ -119,16 +123,15 @@ mod tests {
             Replica { state, machine, active: ACTIVE }
         }
 
-        fn carry_out(&mut self, command: Command) -> Result<Bytes, Rejection> {
-            let circumstances = CommandContext {
+        fn execute(&mut self, command: Command) -> Result<Bytes, Rejection> {
+            let context = CommandContext {
                 active: self.active,
                 description: &self.machine,
                 voters: vec![7],
                 environments: Vec::new(),
             };
             let mut overlay = self.state.overlay();
-            let answer =
-                carry_out(Some(command), &mut overlay, &circumstances).expect("no disk fails");
+            let answer = execute(Some(command), &mut overlay, &context).expect("no disk fails");
             self.state
                 .commit(overlay.into_writes(), AppliedState::default())
                 .expect("no disk fails");
@@ -144,7 +147,7 @@ mod tests {
             assert_eq!(super::is_enabled(&self.state.view()).expect("a row"), is_enabled);
         }
 
-        /// Brings a component that its member has compiled.
+        /// Uploads a component and reports it ready.
         fn put(&mut self, digest: MachineDigest, knows_authentication: bool) {
             let digest = Bytes::copy_from_slice(&digest);
             let chunk = pb::PutChunk {
@@ -153,7 +156,7 @@ mod tests {
                 data: Bytes::from_static(b"c"),
                 ..pb::PutChunk::default()
             };
-            self.carry_out(Command::PutChunk(chunk)).expect("it is taken");
+            self.execute(Command::PutChunk(chunk)).expect("it is taken");
             let ready = pb::Ready {
                 digest,
                 member_id: 7,
@@ -163,18 +166,18 @@ mod tests {
                 knows_authentication,
                 ..pb::Ready::default()
             };
-            self.carry_out(Command::Ready(ready)).expect("it is noted");
+            self.execute(Command::Ready(ready)).expect("it is noted");
         }
 
         fn activate(&mut self, digest: MachineDigest) -> Result<Bytes, Rejection> {
             let (digest, expected_active) =
                 (Bytes::copy_from_slice(&digest), Bytes::copy_from_slice(&self.active));
-            self.carry_out(Command::Activate(pb::Activate { digest, expected_active }))
+            self.execute(Command::Activate(pb::Activate { digest, expected_active }))
         }
     }
 
     #[test]
-    fn no_machine_takes_over_that_would_serve_everybody() {
+    fn machine_without_auth_cannot_become_active_while_auth_is_enabled() {
         let mut replica = Replica::new();
         replica.put(ACTIVE, true);
         replica.put(OTHER, false);
@@ -184,7 +187,7 @@ mod tests {
         replica.set_enabled(false);
         replica.activate(OTHER).expect("there are no users");
 
-        // And none is gone back to.
+        // The same check applies to a rollback.
         let (mut replica, expected_active) = (Replica::new(), Bytes::copy_from_slice(&OTHER));
         replica.put(ACTIVE, false);
         replica.put(OTHER, true);
@@ -193,20 +196,20 @@ mod tests {
         replica.set_enabled(true);
         assert!(!is_known_everywhere(&*replica.state.view(), &ACTIVE).expect("rows"));
         let back = Command::Rollback(pb::Rollback { expected_active });
-        replica.carry_out(back.clone()).expect_err("it knows no users");
+        replica.execute(back.clone()).expect_err("it knows no users");
         replica.put(ACTIVE, true);
-        replica.carry_out(back).expect("it knows them");
+        replica.execute(back).expect("it knows them");
     }
 
     #[test]
-    fn the_first_key_for_tokens_stays() {
+    fn first_token_key_wins() {
         let mut replica = Replica::new();
         assert_eq!(token_key(&*replica.state.view()).expect("no row"), None);
         let put = |key: &'static [u8]| Command::PutTokenKey(pb::PutTokenKey { key: key.into() });
-        replica.carry_out(put(b"short")).expect_err("it is too short");
+        replica.execute(put(b"short")).expect_err("it is too short");
         for key in [[5; TOKEN_KEY_BYTES], [6; TOKEN_KEY_BYTES]] {
             let key = Bytes::copy_from_slice(&key);
-            replica.carry_out(Command::PutTokenKey(pb::PutTokenKey { key })).expect("there is one");
+            replica.execute(Command::PutTokenKey(pb::PutTokenKey { key })).expect("there is one");
             let known = token_key(&*replica.state.view()).expect("a row");
             assert_eq!(known, Some([5; TOKEN_KEY_BYTES]));
         }

@@ -1,7 +1,7 @@
-//! The state digests of recent entries: what members compare to find out that one of them has gone another way.
+//! The state digests of recent entries, which members compare to detect divergence.
 //!
-//! A digest is chained over all entries before it, so two members that once differed differ at every later index, and a
-//! few recent ones are enough.
+//! Each digest is chained over all earlier entries. Two members that diverge once differ at every
+//! later index, so a few recent digests are enough.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use instar_config::limits;
 use proto::instar::peer as pb;
 
-/// The state's digest behind the entry with an index.
+/// The state digest after the entry at `index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
     pub index: u64,
@@ -28,7 +28,7 @@ impl Digest {
     }
 }
 
-/// A ring of the latest digests, in the order of their indices. The apply thread writes it, anyone reads it.
+/// A ring buffer of the latest digests, in index order. Only the apply thread writes it.
 #[derive(Debug, Default)]
 pub struct DigestHistory(Mutex<VecDeque<Digest>>);
 
@@ -43,14 +43,14 @@ impl DigestHistory {
         }
     }
 
-    /// Forgets everything but one digest: the state was replaced.
+    /// Replaces the history with one digest, after the state was replaced.
     pub fn restart_from(&self, digest: Digest) {
         let mut ring = self.lock();
         ring.clear();
         ring.push_back(digest);
     }
 
-    /// The digests that are kept of these indices.
+    /// The retained digests of these indices.
     pub fn find(&self, indices: &[u64]) -> Vec<Digest> {
         let ring = self.lock();
         let found = |index: &u64| {
@@ -60,7 +60,8 @@ impl DigestHistory {
         indices.iter().take(limits::DIGESTS_COMPARED).filter_map(found).collect()
     }
 
-    /// Some digests from all over the ring, the latest first: a member that is a little behind has some of them, too.
+    /// Digests spread over the whole ring, newest first, so that a lagging member has some of them
+    /// too.
     pub fn sample(&self) -> Vec<Digest> {
         let ring = self.lock();
         let step = ring.len().div_ceil(limits::DIGESTS_COMPARED).max(1);
@@ -72,32 +73,33 @@ impl DigestHistory {
     }
 }
 
-/// What a comparison has found out.
+/// The result of comparing this member's digests with the voters'.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DigestComparison {
     /// A quorum has this member's digest.
     Agrees,
-    /// A quorum has another one, at this index.
+    /// A quorum has a different digest at this index.
     Differs { index: u64 },
-    /// All voters have answered, and no digest has a quorum.
+    /// All voters responded, and no digest has a quorum.
     Split { index: u64 },
-    /// Too few members have answered, or nothing that can be compared.
+    /// Too few voters responded with comparable digests.
     Unknown,
 }
 
-/// Judges this member's digests, the latest first, by what its peers answered. `voters` are all of them, `own_vote` says
-/// whether this member is one; learners do not count, but judge themselves by those who do.
-pub fn judge(
+/// Compares this member's digests (newest first) with its peers'. `voters` is the number of voters,
+/// and `own_vote` is true if this member is one. A learner has no vote, but compares itself with
+/// the voters.
+pub fn compare(
     own: &[Digest],
     own_vote: bool,
     voters: usize,
-    answers: &[Vec<Digest>],
+    responses: &[Vec<Digest>],
 ) -> DigestComparison {
     let quorum = voters / 2 + 1;
     for Digest { index, digest } in own {
         let at_index =
-            |answer: &Vec<Digest>| answer.iter().find(|found| found.index == *index).copied();
-        let others: Vec<u128> = answers.iter().filter_map(at_index).map(|it| it.digest).collect();
+            |response: &Vec<Digest>| response.iter().find(|found| found.index == *index).copied();
+        let others: Vec<u128> = responses.iter().filter_map(at_index).map(|it| it.digest).collect();
         let votes = |for_digest: u128| {
             let own_vote = own_vote && for_digest == *digest;
             others.iter().filter(|other| **other == for_digest).count() + usize::from(own_vote)
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_keeps_the_latest() {
+    fn history_keeps_the_latest_digests() {
         let ring = DigestHistory::default();
         let last = limits::DIGESTS_KEPT as u64 + 10;
         ring.record((1..=last).map(|index| Digest { index, digest: u128::from(index) }));
@@ -138,16 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_is_wrong() {
+    fn quorum_decides_which_digest_is_right() {
         let own = digests(&[(9, 90), (8, 80)]);
         let same = digests(&[(9, 90)]);
         let other = digests(&[(9, 91)]);
         let third = digests(&[(9, 92)]);
         let behind = digests(&[(8, 80)]);
         let nothing = Vec::new();
-        let of_three = |answers: &[&Vec<Digest>]| {
-            let answers: Vec<_> = answers.iter().map(|answer| answer.to_vec()).collect();
-            judge(&own, true, 3, &answers)
+        let of_three = |responses: &[&Vec<Digest>]| {
+            let responses: Vec<_> = responses.iter().map(|response| response.to_vec()).collect();
+            compare(&own, true, 3, &responses)
         };
         assert_eq!(of_three(&[&same, &other]), DigestComparison::Agrees);
         assert_eq!(of_three(&[&same]), DigestComparison::Agrees);
@@ -157,13 +159,13 @@ mod tests {
         assert_eq!(of_three(&[&other]), DigestComparison::Unknown);
         assert_eq!(of_three(&[&other, &nothing]), DigestComparison::Unknown);
         assert_eq!(of_three(&[]), DigestComparison::Unknown);
-        // One of one is a quorum; a learner has no vote.
-        assert_eq!(judge(&own, true, 1, &[]), DigestComparison::Agrees);
+        // A single voter is a quorum. A learner has no vote.
+        assert_eq!(compare(&own, true, 1, &[]), DigestComparison::Agrees);
         assert_eq!(
-            judge(&own, false, 1, std::slice::from_ref(&other)),
+            compare(&own, false, 1, std::slice::from_ref(&other)),
             DigestComparison::Differs { index: 9 }
         );
-        assert_eq!(judge(&own, false, 3, &[same.clone(), other]), DigestComparison::Unknown);
-        assert_eq!(judge(&[], true, 3, &[same]), DigestComparison::Unknown);
+        assert_eq!(compare(&own, false, 3, &[same.clone(), other]), DigestComparison::Unknown);
+        assert_eq!(compare(&[], true, 3, &[same]), DigestComparison::Unknown);
     }
 }

@@ -1,21 +1,21 @@
-//! Requests that the host makes of the KV machine on its own account: no user has to be permitted to.
+//! Requests that the host itself sends to the KV machine. They bypass permission checks.
 //!
-//! Whatever has no such mark, and no identity either, counts as asked by somebody unknown. So nothing that a client has sent
-//! goes through here.
+//! A request with neither a user identity nor the internal flag is unauthenticated. Client input
+//! must never pass through here.
 
 use bytes::Bytes;
 use prost::Message;
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{Asker, Request};
 
-/// A request of the host's own, encoded.
+/// Encodes an internal request.
 pub fn internal_request(kind: Kind) -> Bytes {
     let mut request = Request { kind: Some(kind) }.encode_to_vec();
-    request.extend(mark());
+    request.extend(internal_identity());
     request.into()
 }
 
-/// What stands behind such a request.
-pub fn mark() -> Vec<u8> {
+/// The suffix that marks an encoded request as internal.
+pub fn internal_identity() -> Vec<u8> {
     Asker { identity: None, by_host: true }.encode_to_vec()
 }

@@ -1,4 +1,4 @@
-//! Who else is told what was applied.
+//! A callback for applied batches.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use instar_storage::View;
 
 use crate::runtime::Outcome;
 
-/// Is told of each applied batch, in order, on the apply thread: when it is in the latest view, and before anyone
-/// learns of its index or its outcomes. It must not wait.
+/// Called on the apply thread for each applied batch, in order: after the batch is in the latest
+/// view, and before its index or outcomes are published. It must not block.
 pub trait Observer: Send + Sync + 'static {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]);
 }

@@ -1,7 +1,8 @@
-//! Counts operations as etcd does, for the metrics: what was applied, once a batch, and what was answered.
+//! Counts operations for the metrics as etcd does: applied commands once per batch, and queries one
+//! by one.
 //!
-//! Requests and answers are not decoded for it. Of both only the tags and lengths of their outer fields are read, and
-//! what cannot be read is not counted.
+//! Requests and responses are not fully decoded. Only the tags and lengths of their outer fields
+//! are read, and malformed input is not counted.
 
 use instar_storage::TableId;
 use prost::Message;
@@ -12,23 +13,23 @@ use proto::instar::kv::LeaseExpiryProgress;
 use crate::metrics::metrics;
 use crate::runtime::{Entry, Outcome};
 
-/// `instar.kv.Request`'s kinds.
+/// Field numbers in `instar.kv.Request`.
 const ETCD: u32 = 1;
 const RANGE_STREAM_STEP: u32 = 3;
 const LEASE_EXPIRY: u32 = 6;
-/// `etcdserverpb.InternalRaftRequest`'s kinds.
+/// Field numbers in `etcdserverpb.InternalRaftRequest`.
 const RANGE: u32 = 3;
 const PUT: u32 = 4;
 const DELETE_RANGE: u32 = 5;
 const TXN: u32 = 6;
 const LEASE_GRANT: u32 = 8;
 const LEASE_REVOKE: u32 = 9;
-/// `responses` of a TxnResponse.
+/// Field number of `TxnResponse.responses`.
 const TXN_RESPONSES: u32 = 3;
-/// Transactions within transactions; the machine takes no deeper ones from anybody.
+/// The deepest nesting of transactions that the machine accepts.
 const TXN_DEPTH: u32 = 64;
 
-/// The fields of a message, with the contents of those that have a length.
+/// Iterates over a message's field numbers, with the contents of length-delimited fields.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
@@ -64,24 +65,24 @@ impl Counts {
         self.ranges += other.ranges;
         self.puts += other.puts;
         self.deletes += other.deletes;
-        // One is one even for etcd: that of the operation itself.
+        // Like etcd, count a transaction only if the request has more than one operation.
         self.txns += u64::from(other.ranges + other.puts + other.deletes > 1);
         self.granted += other.granted;
         self.revoked += other.revoked;
     }
 
-    /// What a request did that was answered so; `keys` is how many rows of keys it wrote.
-    fn of(request: &[u8], answer: &[u8], keys: u64) -> Counts {
+    /// Counts one request from its response. `keys` is the number of key rows that it wrote.
+    fn of(request: &[u8], body: &[u8], keys: u64) -> Counts {
         let mut counts = Counts::default();
         match Fields(request).next() {
             Some((ETCD, inner)) => {
                 for (kind, _) in Fields(inner) {
-                    counts.count_etcd(kind, answer, keys);
+                    counts.count_etcd(kind, body, keys);
                 }
             }
             Some((RANGE_STREAM_STEP, _)) => counts.ranges = 1,
             Some((LEASE_EXPIRY, _)) => {
-                let progress = LeaseExpiryProgress::decode(answer).unwrap_or_default();
+                let progress = LeaseExpiryProgress::decode(body).unwrap_or_default();
                 counts.revoked = u64::from(progress.handled);
                 counts.deletes = keys;
             }
@@ -90,15 +91,15 @@ impl Counts {
         counts
     }
 
-    fn count_etcd(&mut self, kind: u32, answer: &[u8], keys: u64) {
+    fn count_etcd(&mut self, kind: u32, body: &[u8], keys: u64) {
         match kind {
             RANGE => self.ranges += 1,
             PUT => self.puts += 1,
             DELETE_RANGE => self.deletes += 1,
-            TXN => self.count_responses(answer, TXN_DEPTH),
+            TXN => self.count_responses(body, TXN_DEPTH),
             LEASE_GRANT => {
                 self.granted += 1;
-                let granted = LeaseGrantResponse::decode(answer).unwrap_or_default();
+                let granted = LeaseGrantResponse::decode(body).unwrap_or_default();
                 metrics().leases.ttl_seconds.observe(granted.ttl as f64);
             }
             LEASE_REVOKE => {
@@ -109,9 +110,9 @@ impl Counts {
         }
     }
 
-    /// A transaction's answer has one response for each operation that was carried out.
-    fn count_responses(&mut self, answer: &[u8], depth: u32) {
-        for (_, response) in Fields(answer).filter(|(field, _)| *field == TXN_RESPONSES) {
+    /// A transaction's response has one item for each executed operation.
+    fn count_responses(&mut self, body: &[u8], depth: u32) {
+        for (_, response) in Fields(body).filter(|(field, _)| *field == TXN_RESPONSES) {
             match Fields(response).next() {
                 Some((1, _)) => self.ranges += 1,
                 Some((2, _)) => self.puts += 1,
@@ -139,22 +140,22 @@ impl Counts {
     }
 }
 
-/// Counts what a batch did; `keys` is the table whose rows are keys.
+/// Counts an applied batch. `keys` is the id of the key table.
 pub(crate) fn applied(commands: &[Entry], outcomes: &[Outcome], keys: Option<TableId>) {
     let mut counts = Counts::default();
     for (command, outcome) in commands.iter().zip(outcomes) {
-        let Ok(answer) = &outcome.response else { continue };
+        let Ok(body) = &outcome.response else { continue };
         let is_key = |table| Some(table) == keys;
         let rows = outcome.events.iter().filter(|row| is_key(row.table)).count() as u64;
-        counts.add(Counts::of(&command.command, answer, rows));
+        counts.add(Counts::of(&command.command, body, rows));
     }
     counts.record();
 }
 
-/// Counts a query that was answered.
-pub fn answered(request: &[u8], answer: &[u8]) {
+/// Counts a successful query.
+pub fn answered(request: &[u8], body: &[u8]) {
     let mut counts = Counts::default();
-    counts.add(Counts::of(request, answer, 0));
+    counts.add(Counts::of(request, body, 0));
     counts.record();
 }
 
@@ -170,14 +171,14 @@ mod tests {
         kv::Request { kind: Some(kv::request::Kind::Etcd(request)) }.encode_to_vec()
     }
 
-    fn total(request: &[u8], answer: &[u8], keys: u64) -> Counts {
+    fn total(request: &[u8], body: &[u8], keys: u64) -> Counts {
         let mut total = Counts::default();
-        total.add(Counts::of(request, answer, keys));
+        total.add(Counts::of(request, body, keys));
         total
     }
 
     #[test]
-    fn operations_are_counted_as_etcd_counts_them() {
+    fn counts_match_etcd() {
         let none = Counts::default();
         let put = pb::InternalRaftRequest { put: Some(Default::default()), ..Default::default() };
         assert_eq!(total(&etcd(put), b"", 1), Counts { puts: 1, ..none });
@@ -193,7 +194,7 @@ mod tests {
             responses: vec![op(Response::ResponseDeleteRange(Default::default()))],
             ..Default::default()
         };
-        let answer = pb::TxnResponse {
+        let body = pb::TxnResponse {
             succeeded: true,
             responses: vec![
                 op(Response::ResponsePut(Default::default())),
@@ -204,12 +205,12 @@ mod tests {
         };
         let txn = pb::InternalRaftRequest { txn: Some(Default::default()), ..Default::default() };
         let counted = Counts { ranges: 1, puts: 1, deletes: 1, txns: 1, ..none };
-        assert_eq!(total(&etcd(txn.clone()), &answer.encode_to_vec(), 2), counted);
+        assert_eq!(total(&etcd(txn.clone()), &body.encode_to_vec(), 2), counted);
         assert_eq!(total(&etcd(txn), b"", 0), none, "a transaction that did nothing");
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_counted() {
+    fn malformed_input_is_not_counted() {
         for bytes in [&b"\xff"[..], b"\x0a\x7f", b"\x0a\x02\x32", b"\x0b", b""] {
             assert_eq!(total(bytes, bytes, 0), Counts::default());
         }

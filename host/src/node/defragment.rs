@@ -1,36 +1,38 @@
-//! Defragmentation, asked for from outside; what it does to the files is `storage`'s.
+//! Runs an online defragmentation. The copy is made on a blocking thread, and only its start and
+//! the final switch of files run on the apply thread.
 
 use std::io;
-use std::sync::Arc;
 
-use super::Node;
+use instar_storage::StorageError;
+
+use crate::apply::ApplyThread;
 use crate::metrics::metrics;
 
-impl Node {
-    /// Gives the disk space that the state no longer needs back to the file system, while the member goes on. One at a
-    /// time; it is carried through though nobody waits for it any more.
-    pub async fn defragment(self: &Arc<Self>) -> Result<(), String> {
-        let node = self.clone();
-        let work = tokio::spawn(async move {
-            let _turn = node.defragmenting.lock().await;
-            let _timer = metrics().maintenance.defragment_seconds.start_timer();
-            let _inflight = Inflight::begin();
-            let work = node.apply()?.begin_defragment().await?;
-            let copying = tokio::task::spawn_blocking(move || {
-                work.copy().map_err(io::Error::other)?;
-                Ok::<_, io::Error>(work)
-            });
-            let work = copying.await.map_err(io::Error::other)??;
-            node.apply()?.finish_defragment(work).await
-        });
-        match work.await {
-            Ok(result) => result.map_err(|error| error.to_string()),
-            Err(_) => Err("this member is stopping".to_owned()),
-        }
-    }
+#[derive(Debug, thiserror::Error)]
+pub enum DefragmentError {
+    #[error("this member is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Copy(#[from] StorageError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Apply(#[from] io::Error),
 }
 
-/// Says that a defragmentation is under way, however it ends.
+/// Defragments the state. `apply` is called for each step, so that no handle keeps the apply
+/// thread from exiting during the copy.
+pub(super) async fn run(
+    apply: impl Fn() -> io::Result<ApplyThread>,
+) -> Result<(), DefragmentError> {
+    let _timer = metrics().maintenance.defragment_seconds.start_timer();
+    let _inflight = Inflight::begin();
+    let work = apply()?.begin_defragment().await?;
+    let work = tokio::task::spawn_blocking(move || work.copy().map(|_| work)).await??;
+    Ok(apply()?.finish_defragment(work).await?)
+}
+
+/// Sets the in-flight gauge until it is dropped.
 struct Inflight;
 
 impl Inflight {

@@ -1,4 +1,5 @@
-//! The few requests that this member makes of the KV machine on its own account, and what it reads from the answers.
+//! Encodes the internal requests that a member sends to the KV machine, and decodes their
+//! responses.
 
 use bytes::Bytes;
 use prost::Message;
@@ -18,7 +19,7 @@ pub fn list_alarms() -> Bytes {
     etcd(InternalRaftRequest { alarm, ..Default::default() })
 }
 
-/// The alarms in the answer to `list_alarms`. Kinds that this host does not know are left out.
+/// Decodes the response to `list_alarms`. Unknown alarm kinds are omitted.
 pub fn alarms(body: &[u8]) -> Vec<Alarm> {
     let response = pb::AlarmResponse::decode(body).unwrap_or_default();
     let alarm = |member: &pb::AlarmMember| {
@@ -32,7 +33,7 @@ pub fn raise(alarm: Alarm) -> Bytes {
     change(alarm, pb::alarm_request::AlarmAction::Activate)
 }
 
-/// The command that disarms one.
+/// The command that disarms an alarm.
 pub fn disarm(alarm: Alarm) -> Bytes {
     change(alarm, pb::alarm_request::AlarmAction::Deactivate)
 }
@@ -54,12 +55,13 @@ pub fn hash_kv(revision: i64) -> Bytes {
     internal_request(kv::request::Kind::HashKv(pb::HashKvRequest { revision }))
 }
 
-/// A query for how far compactions are.
+/// A query for the progress of compaction.
 pub fn compaction_progress() -> Bytes {
     internal_request(kv::request::Kind::CompactionStep(kv::CompactionStep::default()))
 }
 
-/// The last revision whose compaction has removed all its rows; none if that is no answer to `compaction_progress`.
+/// Decodes the response to `compaction_progress`: the last revision whose compaction has removed
+/// all its rows.
 pub fn finished_compaction(body: &[u8]) -> Option<i64> {
     kv::CompactionProgress::decode(body).ok().map(|progress| progress.finished_revision)
 }

@@ -1,7 +1,8 @@
-//! The leader's errands for the machine: a compaction, for one, goes through the log step by step.
+//! Background maintenance that the leader proposes step by step: schema migration, module and
+//! component removal, and the machine's own tasks, such as compaction.
 //!
-//! One command at a time, the next when the last is applied and the disk has rest, so that upkeep never takes more than its
-//! turn.
+//! One step is in flight at a time. A step of the machine also waits for the disk, so that
+//! maintenance does not starve client requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,38 +18,38 @@ use crate::apply::module::removal;
 use crate::raft::status::MemberStatus;
 use crate::runtime::{ActiveQuerier, CallError, LocalFailure, QueryError};
 
-/// How often a leader with nothing to do looks again; what wakes it at once is an outcome that leaves work.
+/// The poll interval of an idle leader. An outcome with pending work wakes it at once.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a step waits at most for the disk to be done with what others wrote: reading takes long meanwhile, but where
-/// others write all the time, the disk has no rest.
-const DISK_REST: Duration = Duration::from_millis(20);
-/// How many steps may be ahead of the disk. Each can leave it hundreds of pages; if it could not keep up, applying would
-/// stop for it at last.
-const STEPS_AHEAD: u32 = 16;
+/// The longest wait for a checkpoint in progress, during which reads are slow. It is bounded
+/// because the disk is never idle under constant writes.
+const DISK_WAIT: Duration = Duration::from_millis(20);
+/// How many steps may be taken per checkpoint. Each can dirty hundreds of pages, and applying would
+/// block if the disk fell too far behind.
+const MAX_STEPS_PER_CHECKPOINT: u32 = 16;
 
-/// The task that asks the machine for its next command. It runs on the raft runtime.
-pub struct Upkeep {
-    pub reader: ActiveQuerier,
-    pub views: Views,
-    pub progress: Arc<MemberStatus>,
-    /// A shard of its own, whose runtime is raft's.
-    pub shard: Arc<Handle>,
+/// The task that proposes the steps. It runs on the Raft runtime.
+pub struct LeaderTasks {
+    reader: ActiveQuerier,
+    views: Views,
+    progress: Arc<MemberStatus>,
+    /// The node's own handle, on the Raft runtime.
+    handle: Arc<Handle>,
 }
 
-/// The steps since the state last came to the disk.
+/// Counts the steps since the last checkpoint.
 #[derive(Default)]
-struct Ahead {
+struct DiskThrottle {
     persisted: u64,
     steps: u32,
 }
 
-impl Ahead {
-    /// Waits until one more is not too many.
+impl DiskThrottle {
+    /// Waits until another step is allowed.
     async fn step(&mut self, progress: &MemberStatus) {
         let on_disk = progress.wait_persisted();
-        match self.steps < STEPS_AHEAD {
-            true => drop(tokio::time::timeout(DISK_REST, on_disk).await),
+        match self.steps < MAX_STEPS_PER_CHECKPOINT {
+            true => drop(tokio::time::timeout(DISK_WAIT, on_disk).await),
             false => on_disk.await,
         }
         let persisted = progress.persisted();
@@ -59,17 +60,27 @@ impl Ahead {
     }
 }
 
-impl Upkeep {
+impl LeaderTasks {
+    pub fn new(
+        reader: ActiveQuerier,
+        views: Views,
+        progress: Arc<MemberStatus>,
+        handle: Arc<Handle>,
+    ) -> Self {
+        Self { reader, views, progress, handle }
+    }
+
     pub async fn run(mut self) {
-        let mut ahead = Ahead::default();
+        let mut throttle = DiskThrottle::default();
         let mut pending = self.progress.subscribe_task_pending();
         loop {
-            // By turns, so that none waits for another's end.
+            // `|` gives removals and the machine's tasks one step each per round, so that none
+            // starves.
             if self.progress.leads()
                 && (self.migrate().await
                     | self.remove_modules().await
                     | self.remove_superseded().await
-                    | self.step(&mut ahead).await)
+                    | self.step(&mut throttle).await)
             {
                 continue;
             }
@@ -80,7 +91,7 @@ impl Upkeep {
         }
     }
 
-    /// Proposes the next step of the rows' way to another schema.
+    /// Proposes the next step of a schema migration.
     async fn migrate(&self) -> bool {
         let slots = crate::apply::slots(&*self.views.latest());
         self.propose(slots.map(|slots| schema::next_step(&slots).map(Kind::MigrateStep))).await
@@ -92,13 +103,13 @@ impl Upkeep {
         self.propose(step.map(|step| step.map(Kind::RemoveModuleStep))).await
     }
 
-    /// The same for components that others have taken the place of.
+    /// Proposes the next step of removing a superseded component.
     async fn remove_superseded(&self) -> bool {
         let step = component_gc::next_step(&*self.views.latest());
         self.propose(step.map(|step| step.map(Kind::RemoveComponentStep))).await
     }
 
-    /// Proposes what is due, if anything is, and says whether it was carried out.
+    /// Proposes the command, if there is one. Returns true if it succeeded.
     async fn propose(&self, due: Result<Option<Kind>, StorageError>) -> bool {
         let command = match due {
             Ok(Some(command)) => command,
@@ -108,17 +119,17 @@ impl Upkeep {
                 return false;
             }
         };
-        match self.shard.propose_for_host(command).await {
+        match self.handle.propose_for_host(command).await {
             Ok(outcome) => outcome.response.is_ok(),
             Err(error) => {
-                logging::debug!(%error, "an errand of the host's own has to wait");
+                logging::debug!(%error, "proposing a leader task failed; retrying");
                 false
             }
         }
     }
 
-    /// Proposes one command; false if there is none, or it did not come through.
-    async fn step(&mut self, ahead: &mut Ahead) -> bool {
+    /// Proposes the machine's next maintenance step. Returns false if there is none or it failed.
+    async fn step(&mut self, throttle: &mut DiskThrottle) -> bool {
         let command = match self.reader.next_task(&self.views.latest()) {
             Ok(Some(command)) => command,
             Ok(None) => return false,
@@ -127,24 +138,30 @@ impl Upkeep {
                 return false;
             }
             Err(error) => {
-                tracing::warn!(error = %error, "the machine cannot say what upkeep it needs");
+                tracing::warn!(error = %error, "cannot get the state machine's next maintenance step");
                 return false;
             }
         };
-        // What comes late by this does nothing, as where two leaders propose it.
-        ahead.step(&self.progress).await;
-        match self.shard.propose(command).await.map(|outcome| outcome.response) {
+        // If the wait makes the command stale, it is a no-op, as when two leaders propose it.
+        throttle.step(&self.progress).await;
+        match self.handle.propose(command).await.map(|outcome| outcome.response) {
             Ok(Ok(_)) => true,
             Ok(Err(rejection)) => {
-                tracing::warn!(reason = rejection.message, "the machine's upkeep gets no further");
-                // It would be the same again, as often as the log can take it in.
+                tracing::warn!(
+                    reason = rejection.message,
+                    "the state machine rejected a maintenance step"
+                );
+                // Back off: an immediate retry would be rejected too, and would flood the log.
                 tokio::time::sleep(IDLE_INTERVAL).await;
                 false
             }
             Err(error) => {
-                logging::debug!(error = %error, "the machine's upkeep has to wait");
+                logging::debug!(error = %error, "proposing a maintenance step failed; retrying");
                 false
             }
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,8 @@
-//! Questions about the time of leases, which only the leader knows: it is asked, once a quorum has confirmed that it
-//! leads. One round serves everything that was waiting when it began.
+//! Queries for lease TTLs. Only the leader knows them, and it responds only after a quorum has
+//! confirmed its leadership. One round serves all requests that were waiting when it started.
 //!
-//! Raft itself knows no leases. On the leader a round says no more than that this member leads, and in which term; what
-//! followers ask it hands on (`PeerTtlBatch`).
+//! Raft knows nothing about leases. On the leader, a round only confirms the leadership and its
+//! term. Requests from followers are forwarded to the lessor as a [`PeerTtlBatch`].
 
 use std::time::Duration;
 
@@ -14,31 +14,31 @@ use crate::raft::error::ProposeError;
 use crate::raft::read::leader_client::LeaderClient;
 use crate::raft::read::leadership_check::ReadState;
 
-/// A question about one lease.
+/// A request for the TTL of one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TtlRequest {
     pub id: i64,
-    /// Whether to renew the lease, or only to look at it.
+    /// Whether to renew the lease, or only to read its TTL.
     pub renew: bool,
 }
 
-/// The answer to it.
+/// The TTL of one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ttl {
     /// There is no such lease.
     Unknown,
-    /// Its time is over, but it is not revoked yet: whether it will be is to be asked again.
+    /// The lease has expired but is not revoked yet. The caller must retry.
     Pending,
-    /// What a renewed lease has from now on, or what one that was looked at has left.
+    /// The full TTL after a renewal, otherwise the remaining TTL.
     Seconds(i64),
 }
 
-/// What the leader says.
+/// The leader's response to a batch of requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ttls {
-    /// One for each question.
+    /// One per request.
     pub times: Vec<Ttl>,
-    /// The state that this was said on.
+    /// The leader's applied index when it responded.
     pub applied_index: u64,
 }
 
@@ -66,23 +66,23 @@ impl Ttls {
     }
 }
 
-/// What comes of a round.
+/// The result of a round.
 #[derive(Debug, Clone)]
 pub enum TtlResponse {
-    /// This member leads in this term; whoever has applied this index knows all leases.
+    /// This member is the leader in `term`. It knows all leases once it has applied `index`.
     Leads { term: u64, index: u64 },
-    /// Another one leads, and says this.
+    /// Another member is the leader, and sent these TTLs.
     Told(Ttls),
 }
 
-/// What one client runtime asks at once.
+/// A batch of requests from one client runtime.
 pub struct TtlBatch {
     pub asks: Vec<TtlRequest>,
     pub reply: oneshot::Sender<Result<TtlResponse, ProposeError>>,
 }
 
-/// What a peer asks, after a quorum has confirmed that this member leads in `term`. The reply is none if it does not
-/// any more.
+/// A batch of requests from a peer, after a quorum has confirmed that this member leads in `term`.
+/// The reply is `None` if it no longer does.
 pub struct PeerTtlBatch {
     pub asks: Vec<TtlRequest>,
     pub term: u64,
@@ -90,8 +90,8 @@ pub struct PeerTtlBatch {
     pub reply: oneshot::Sender<Option<Ttls>>,
 }
 
-/// The task that makes the rounds, until every sender is gone. It runs on the raft runtime.
-pub async fn make_rounds(
+/// Runs the rounds on the Raft runtime until all senders are dropped.
+pub async fn run(
     leader: LeaderClient,
     request_timeout: Duration,
     mut rounds: mpsc::Receiver<TtlBatch>,
@@ -113,7 +113,7 @@ pub async fn make_rounds(
             common => {
                 let common = common.map_err(|_| ProposeError::TimedOut);
                 for round in waiting {
-                    // A runtime that has ended has no clients left.
+                    // The receiver is gone only if its runtime has stopped.
                     drop(round.reply.send(common.clone()));
                 }
                 continue;
@@ -128,13 +128,13 @@ pub async fn make_rounds(
     }
 }
 
-/// A lease that is renewed twice, because the first answer came late, is no harm.
+/// Retries are safe: renewing a lease twice is harmless.
 async fn ask(leader: &LeaderClient, asks: &[TtlRequest]) -> TtlResponse {
     let leads = |ReadState { term, index }| TtlResponse::Leads { term, index };
-    let told = |leader_id| async move {
+    let forward = |leader_id| async move {
         let asks = asks.iter().map(|ask| pb::LeaseAsk { id: ask.id, renew: ask.renew }).collect();
         let response = leader.peers.lease_times(leader_id, asks).await?;
         Ok(response.map(|response| TtlResponse::Told(Ttls::from_pb(&response))))
     };
-    leader.ask(leads, told).await
+    leader.ask(leads, forward).await
 }

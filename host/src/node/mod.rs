@@ -1,4 +1,4 @@
-//! One member of the cluster: puts the parts together, and takes them apart again.
+//! One member of the cluster: starts Raft and the apply thread, and runs the background tasks.
 
 pub(crate) mod auto_compaction;
 pub(crate) mod defragment;
@@ -8,9 +8,10 @@ pub(crate) mod leader_tasks;
 pub(crate) mod lease_queries;
 pub(crate) mod local_queries;
 mod peer_handler;
+mod peer_queries;
 pub(crate) mod prepare;
 pub(crate) mod stall_alarm;
-pub(crate) mod start;
+
 #[cfg(test)]
 mod tests;
 pub(crate) mod upgrade;
@@ -24,18 +25,32 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_config::logging;
+use instar_config::{limits, logging};
+use instar_storage::{Log, LogState};
 use tokio::sync::mpsc;
 
+use self::defragment::DefragmentError;
+use self::leader_tasks::LeaderTasks;
+use self::peer_handler::NodePeerHandler;
+use self::prepare::Preparer;
 use self::upgrade::Upgrade;
-use crate::apply::ApplyThread;
 use crate::apply::digests::DigestHistory;
-use crate::apply::events::feed::EventFeed;
 use crate::apply::handles::{Handle, Handles};
+use crate::apply::machine::auto_rollback;
 use crate::apply::machine::shadow::ShadowSlot;
-use crate::raft::{Consensus, MemberStatus, RaftOptions};
+use crate::apply::{
+    Applier, ApplyOutputs, ApplyThread, DigestComparison, EventFeed, Observer, RaftLinks,
+    RecoveredState,
+};
+use crate::raft::builder::Shared;
+use crate::raft::state_machine::SnapshotData;
+use crate::raft::transport::client::PeerError;
+use crate::raft::{
+    Consensus, ConsensusBuilder, MemberStatus, PeerListener, RaftOptions, RepairError, StartError,
+};
+use crate::runtime::Outcome;
 
-/// What a member is started with.
+/// The configuration of a member.
 pub struct NodeOptions {
     pub raft: RaftOptions,
     /// Entries that take longer than this to apply are logged.
@@ -62,43 +77,101 @@ pub struct Node {
 }
 
 impl Node {
-    /// The shard of a client runtime.
+    /// Starts the apply thread, consensus and the background tasks, in that order. Must be called
+    /// on the Raft runtime.
+    pub async fn start(
+        options: NodeOptions,
+        log: (Log, LogState),
+        replica: RecoveredState,
+        observers: Vec<Arc<dyn Observer>>,
+        peer_listeners: Vec<PeerListener>,
+    ) -> Result<Arc<Self>, StartError> {
+        let (views, machines, log_state) =
+            (replica.views(), replica.machines.clone(), log.1.clone());
+        let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
+        let shared = builder.shared();
+        let (progress, shards) = (shared.progress.clone(), shared.shards.clone());
+        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state);
+        let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
+        let ApplyOutputs { digests, feed, shadows, upload_views } = applier.outputs().clone();
+        let (apply, thread) = ApplyThread::start(applier)?;
+        let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
+
+        let (peer_lease_sender, peer_lease_rounds) = mpsc::channel(limits::PEER_LEASE_ROUNDS);
+        let handler = NodePeerHandler {
+            digests: digests.clone(),
+            views: views.clone(),
+            reader: Mutex::new(machines.reader()),
+            local_queries: LocalQueries::new(views.clone(), machines.clone(), progress.clone()),
+            lease_rounds: peer_lease_sender,
+            first_machine: machines.first().unwrap_or_default(),
+            upgrade: upgrade.clone(),
+        };
+        let raft =
+            builder.start(Arc::new(apply.clone()), Arc::new(handler), peer_listeners).await?;
+
+        let (lease_rounds, lease_requests) = mpsc::channel(limits::READ_ROUNDS);
+        let (leader, timeout) = (raft.leader_client(), raft.request_timeout());
+        tokio::spawn(lease_queries::run(leader, timeout, lease_requests));
+        let (handle, reader) = (shards.own(), machines.reader());
+        tokio::spawn(auto_rollback::roll_back_on_query_fault(machines, handle.clone()));
+        tokio::spawn(preparer.run());
+        tokio::spawn(LeaderTasks::new(reader, views, progress.clone(), handle).run());
+
+        Ok(Arc::new(Self {
+            raft,
+            progress,
+            apply: Mutex::new(Some(apply)),
+            digests,
+            defragmenting: tokio::sync::Mutex::new(()),
+            feed,
+            shadows,
+            upgrade,
+            shards,
+            threads: Mutex::new(vec![log_thread, thread]),
+            lease_rounds,
+            peer_lease_rounds: Mutex::new(Some(peer_lease_rounds)),
+        }))
+    }
+
+    /// The Raft handle of a client runtime.
     pub fn shard(&self, number: usize) -> Option<Arc<Handle>> {
         self.shards.get(number)
     }
 
-    /// How many client runtimes there are.
+    /// The number of client runtimes.
     pub fn shard_count(&self) -> usize {
         self.shards.of_clients()
     }
 
-    /// For what this member asks of itself; its runtime is raft's.
+    /// The Raft handle for this member's internal requests, on the Raft runtime.
     pub fn own_shard(&self) -> Arc<Handle> {
         self.shards.own()
     }
 
-    /// Proposes a command for this member itself, and does not wait for what becomes of it.
+    /// Proposes an internal command without waiting for its outcome.
     pub fn propose_unattended(&self, command: Bytes) {
         let shard = self.own_shard();
         tokio::spawn(async move {
             if let Err(error) = shard.propose(command).await {
-                logging::debug!(error = %error, "a proposal of this member has no known outcome");
+                logging::debug!(error = %error, "the outcome of an internal proposal is unknown");
             }
         });
     }
 
-    /// Where the leader is asked for the time of leases.
+    /// The channel for lease TTL requests to the leader.
     pub fn lease_rounds(&self) -> mpsc::Sender<TtlBatch> {
         self.lease_rounds.clone()
     }
 
-    /// What peers ask this member for while it leads. There is one receiver: later calls give none.
+    /// The channel of TTL requests that peers send to this member while it leads. Only the first
+    /// call returns it.
     pub fn peer_lease_rounds(&self) -> Option<mpsc::Receiver<PeerTtlBatch>> {
         self.peer_lease_rounds.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Waits until this member can serve: a leader has confirmed that it leads, and the membership says of this member
-    /// what it says of itself (etcd is ready at the same point).
+    /// Waits until this member can serve: a read index has succeeded, and the membership has this
+    /// member's current attributes. etcd is ready at the same point.
     pub async fn ready(&self) {
         let shard = self.own_shard();
         while shard.read_index().await.is_err() {}
@@ -106,25 +179,89 @@ impl Node {
         self.upgrade.started().await;
     }
 
-    /// A way to the apply thread, unless the member is stopping.
-    pub(crate) fn apply(&self) -> io::Result<ApplyThread> {
+    /// Compares this member's state digests with those of the voters.
+    pub async fn compare_digests(&self) -> DigestComparison {
+        peer_queries::compare_digests(&self.raft, &self.progress, &self.digests).await
+    }
+
+    /// Takes this member out of service because its state has diverged. It keeps replicating the
+    /// log, but applies nothing until `reinstall`.
+    pub async fn quarantine(&self) {
+        self.progress.set_corrupt(true);
+        self.raft.hand_over().await;
+    }
+
+    /// Replaces this member's diverged state with the leader's. The member serves again once it has
+    /// replayed the entries that were committed meanwhile.
+    ///
+    /// # Errors
+    /// There is no leader, or its snapshot is incomplete or too old. The caller should retry.
+    pub async fn reinstall(&self) -> Result<(), PeerError> {
+        let leader_id = self.progress.leader_id().filter(|id| *id != self.member_id());
+        let leader_id = leader_id.ok_or(PeerError::NoLeader)?;
+        let received = self.raft.peers().fetch_snapshot(leader_id).await?;
+        let SnapshotData::File(file) = received.snapshot.snapshot else {
+            return Err(PeerError::Snapshot(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the received snapshot is not a file",
+            )));
+        };
+        Ok(self.apply()?.reinstall(file).await?)
+    }
+
+    /// Replaces this member's damaged state with a peer's.
+    ///
+    /// # Errors
+    /// All but `Alone` are worth a retry.
+    pub async fn repair(&self) -> Result<(), RepairError> {
+        let file = self.raft.fetch_replacement().await?;
+        Ok(self.apply()?.reinstall(file).await?)
+    }
+
+    /// Returns unused space in the state file to the file system, while the member keeps serving.
+    pub async fn defragment(self: &Arc<Self>) -> Result<(), String> {
+        let node = self.clone();
+        // Spawned, so that it completes even if the caller is cancelled.
+        let task = tokio::spawn(async move {
+            let _exclusive = node.defragmenting.lock().await;
+            defragment::run(|| node.apply()).await
+        });
+        task.await.unwrap_or(Err(DefragmentError::Stopping)).map_err(|error| error.to_string())
+    }
+
+    /// A handle to the apply thread, unless the member is stopping.
+    fn apply(&self) -> io::Result<ApplyThread> {
         let apply = self.apply.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        apply.ok_or_else(|| io::Error::other("this member is stopping"))
+        apply.ok_or_else(|| io::Error::new(io::ErrorKind::BrokenPipe, "this member is stopping"))
     }
 
     pub fn member_id(&self) -> u64 {
         self.raft.member_id()
     }
 
-    /// Waits for the log and apply threads. To be called when the raft runtime is gone, and with it their handles.
+    /// Joins the log and apply threads. Call it after the Raft runtime, which holds their handles,
+    /// is dropped.
     pub fn join_threads(&self) {
         drop(self.apply.lock().unwrap_or_else(PoisonError::into_inner).take());
         let threads =
             std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
             if thread.join().is_err() {
-                tracing::error!("a thread of raft has panicked");
+                tracing::error!("the log or apply thread panicked");
             }
         }
+    }
+}
+
+fn raft_links(shared: &Shared<Outcome>) -> RaftLinks {
+    let log = shared.log.clone();
+    RaftLinks {
+        member_id: shared.peers.own_id(),
+        handles: shared.shards.clone(),
+        progress: shared.progress.clone(),
+        clock: shared.clock.clone(),
+        durable_applied_index: shared.durable_applied_index.clone(),
+        sync_scheduler: shared.log_pace.clone(),
+        read_log: Box::new(move |first, last| log.portion(first, last)),
     }
 }

@@ -1,9 +1,12 @@
-//! Tells the cluster of a member that cannot run what the cluster runs, by an alarm with its id: operators see it wherever
-//! they look, and nobody refuses anything because of it. The member raises it and takes it back itself.
+//! The STALLED alarm, which reports that a member cannot run the active machine or a module.
+//!
+//! It makes the stall visible on every member, and blocks no requests. The stalled member raises
+//! and clears it itself.
 
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
+use super::peer_queries::query_leader;
 use super::{Node, kv_requests};
 use crate::runtime::ActiveQuerier;
 
@@ -11,23 +14,28 @@ fn own(node: &Node) -> Alarm {
     Alarm { member_id: node.member_id(), kind: AlarmKind::Stalled }
 }
 
-/// Sees to it that the alarm is raised, and that another member leads.
+/// Transfers leadership away and raises the alarm, unless it is active already.
 pub async fn raise(node: &Node) {
     node.raft.hand_over().await;
-    // Where no other member leads, nobody could apply it: whoever asks this one is told all the same.
-    let Some(body) = node.ask_leader(kv_requests::list_alarms()).await else { return };
+    // Without another leader, no member could apply the alarm. Clients of this member still get the
+    // stall error.
+    let Some(body) = query_leader(&node.raft, &node.progress, kv_requests::list_alarms()).await
+    else {
+        return;
+    };
     if !kv_requests::alarms(&body).contains(&own(node)) {
         node.propose_unattended(kv_requests::raise(own(node)));
     }
 }
 
-/// To be called while the member serves: takes back what it, or an earlier process, has raised.
-pub fn take_back(node: &Node, views: &Views, reader: &mut ActiveQuerier) {
+/// Clears this member's alarm, also one from before a restart. Call it while the member is in
+/// service.
+pub fn clear(node: &Node, views: &Views, reader: &mut ActiveQuerier) {
     match reader.query(&views.latest(), &kv_requests::list_alarms()) {
         Ok(answer) if kv_requests::alarms(&answer.body).contains(&own(node)) => {
             node.propose_unattended(kv_requests::disarm(own(node)));
         }
         Ok(_) => {}
-        Err(error) => tracing::warn!(%error, "the alarms cannot be read"),
+        Err(error) => tracing::warn!(%error, "cannot read the alarms"),
     }
 }

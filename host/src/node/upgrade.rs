@@ -1,8 +1,11 @@
-//! What the members' binaries support, and the moves to another execution environment (`environment`).
+//! Binary upgrades: finds out what the members' binaries support, and gives the cluster its first
+//! execution environment.
 //!
-//! - A new cluster starts in the newest environment. Any other cluster stays in its own until the operator finalises.
-//! - Members are asked directly. Their membership records may be out of date: a member may have been rolled back since.
-//! - Nothing here decides the result of an entry.
+//! - A new cluster starts in the newest environment. An existing cluster keeps its own until the
+//!   operator finalises.
+//! - Members are queried directly. Their membership records may be stale, because a binary may have
+//!   been rolled back.
+//! - Nothing here affects the result of an entry.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,7 +21,8 @@ use proto::upload_disagreement;
 use tokio::sync::Notify;
 
 use crate::apply::handles::Handle;
-use crate::apply::machine::{commands as machine_commands, environment};
+use crate::apply::host_table;
+use crate::apply::machine::environment;
 use crate::metrics::metrics;
 use crate::raft::RaftOptions;
 use crate::raft::builder::Shared;
@@ -28,16 +32,16 @@ use crate::runtime::Outcome;
 
 /// How often the state is checked while this member waits for the cluster's first environment.
 const STARTING_INTERVAL: Duration = Duration::from_millis(50);
-/// The same once it no longer waits, as when a voter of an older cluster has never started.
+/// The interval once it no longer waits, as when a voter of an older cluster has never started.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// The first and the longest pause between two comparisons of the members' upload settings.
+/// The first and the longest interval between comparisons of the members' upload settings.
 const COMPARE_FIRST: Duration = Duration::from_secs(1);
 const COMPARE_LONGEST: Duration = Duration::from_secs(30);
 
-/// This member's part in upgrades.
+/// This member's upgrade state.
 pub struct Upgrade {
     peers: Arc<Peers>,
-    /// Raft's, where the peer connections live.
+    /// The Raft runtime, which owns the peer connections.
     runtime: tokio::runtime::Handle,
     uploads: OnceLock<Uploads>,
     /// Notified once clients need not wait for the cluster's first environment.
@@ -45,7 +49,7 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Starts the tasks. To be called on the raft runtime, before raft writes to the log.
+    /// Starts the tasks. Call it on the Raft runtime, before Raft writes to the log.
     pub(crate) fn start(
         options: &RaftOptions,
         shared: &Shared<Outcome>,
@@ -70,7 +74,7 @@ impl Upgrade {
         upgrade
     }
 
-    /// Records this member's upload setting for its peers. The first call counts.
+    /// Records this member's upload setting for its peers. Only the first call has an effect.
     pub fn set_uploads(&self, uploads: Uploads) {
         self.uploads.get_or_init(|| uploads);
     }
@@ -92,7 +96,7 @@ impl Upgrade {
         self.started.notified().await;
     }
 
-    /// Asks all members, learners included, what they run.
+    /// Asks all members, including learners, what their binaries support.
     pub async fn survey(self: &Arc<Self>) -> Vec<UpgradeMember> {
         let membership = self.peers.progress.applied_membership();
         let ask = |(&id, member): (&u64, &Member)| {
@@ -115,12 +119,12 @@ impl Upgrade {
         }
     }
 
-    /// Gives a state that has no environment one, whenever this member leads. Ends when the state has one.
-    async fn settle(self: Arc<Self>, views: Views, shard: Arc<Handle>, is_founder: bool) {
+    /// While the state has no environment, proposes one whenever this member is the leader.
+    async fn settle(self: Arc<Self>, views: Views, handle: Arc<Handle>, is_founder: bool) {
         let progress = &self.peers.progress;
         loop {
             let applied_index = progress.applied_index();
-            let slots = match machine_commands::slots(&*views.latest()) {
+            let slots = match host_table::slots(&*views.latest()) {
                 Ok(slots) if environment::is_settled(&slots) => return self.started.notify_one(),
                 Ok(slots) => slots,
                 Err(error) => {
@@ -130,8 +134,9 @@ impl Upgrade {
                 }
             };
             let membership = progress.applied_membership();
-            // Each member writes the first membership itself, and an older binary writes another one. A published record shows
-            // that the membership came from a leader, so that all members judge a `Settle` by the same one.
+            // Each member writes the first membership itself, and an older binary writes a
+            // different one. A published record shows that the membership came from a leader, so
+            // that all members check a `Settle` against the same one.
             let is_shared =
                 membership.stored.get_node(&self.peers.own_id()).is_some_and(is_published);
             if is_shared && environment::due(&slots, &membership.stored, is_founder).is_none() {
@@ -140,7 +145,7 @@ impl Upgrade {
                 continue;
             }
             if is_shared && progress.leads() {
-                self.propose_due(&slots, &shard, is_founder).await;
+                self.propose_due(&slots, &handle, is_founder).await;
             }
             // The timeout covers a change of leadership, which need not coincide with an entry.
             drop(
@@ -150,12 +155,12 @@ impl Upgrade {
         }
     }
 
-    async fn propose_due(self: &Arc<Self>, slots: &Slots, shard: &Handle, is_founder: bool) {
+    async fn propose_due(self: &Arc<Self>, slots: &Slots, handle: &Handle, is_founder: bool) {
         let is_older = |member: &UpgradeMember| member.reachable && !has_newest(member);
         let is_new = is_founder && !self.survey().await.iter().any(is_older);
         let membership = self.peers.progress.applied_membership();
         let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
-        if let Err(error) = shard.propose_for_host(Kind::Settle(settle)).await {
+        if let Err(error) = handle.propose_for_host(Kind::Settle(settle)).await {
             logging::debug!(%error, "the execution environment is not settled yet");
             tokio::time::sleep(IDLE_INTERVAL).await;
         }
@@ -177,10 +182,10 @@ impl Upgrade {
     }
 }
 
-/// What came of asking a member.
+/// A member's response to `describe`.
 enum Reply {
     None,
-    /// It does not know the request.
+    /// Its binary does not know the request.
     OlderBinary,
     Described(DescribeResponse),
 }
@@ -235,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_judged_by_what_it_runs_now() {
+    fn survey_uses_the_running_binary_not_the_record() {
         let upgraded = record(Environment::supported_names());
         let stale = record(vec![Environment::V3.to_string()]);
         assert_eq!(surveyed(1, &upgraded, described(ARCHITECTURE)).obstacle, "");

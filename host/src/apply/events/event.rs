@@ -1,7 +1,8 @@
-//! One change of one key, encoded for all who get it.
+//! A watch event: one change of one key, encoded once for all watchers.
 //!
-//! While anybody watches, the apply thread makes one of each write, and tens of thousands are kept. So a row is copied once and not
-//! decoded, and nothing else is kept alive: what is limited by `bytes` is about the memory that events take.
+//! While any watcher exists, the apply thread creates an event for every write, and tens of
+//! thousands are retained. A row is therefore copied once without being decoded, and an event keeps
+//! no other buffer alive, so `bytes` approximates its memory use.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -14,12 +15,12 @@ use prost::encoding::{
 };
 use proto::mvccpb::KeyValue;
 
-/// The length of a revision key; one byte more is a tombstone's.
+/// The length of a revision key. A tombstone's key is one byte longer.
 pub(crate) const REVISION_KEY_BYTES: usize = 17;
-/// How an `mvccpb.Event` begins: with its type unless it is a put, and the tag of its `kv`.
+/// The first bytes of an `mvccpb.Event`: its type (omitted for a put) and the tag of `kv`.
 const PUT: &[u8] = &[0x12];
 const DELETE: &[u8] = &[0x08, 1, 0x12];
-/// Fields of an `mvccpb.KeyValue`.
+/// Field numbers in `mvccpb.KeyValue`.
 const KEY: u32 = 1;
 const CREATE_REVISION: u32 = 2;
 const MOD_REVISION: u32 = 3;
@@ -30,19 +31,20 @@ const LEASE: u32 = 6;
 #[derive(Debug)]
 pub struct WatchEvent {
     pub revision: i64,
-    /// Where it is in `encoded`.
+    /// The position of the key in `encoded`.
     key: Range<u32>,
     pub is_delete: bool,
-    /// Whether the key was not there before.
+    /// Whether this event created the key.
     pub is_create: bool,
     /// An `mvccpb.Event` without the previous value.
     pub encoded: Box<[u8]>,
-    /// The value before, an `mvccpb.KeyValue`: looked up by the first who needs it, and kept if it is short.
+    /// The previous `mvccpb.KeyValue`. Looked up on first use, and cached if it is small.
     pub previous: OnceLock<Option<Bytes>>,
 }
 
 impl WatchEvent {
-    /// Reads a row of the `key` table. None if it is no such row, which the machine never writes.
+    /// Builds an event from a row of the `key` table. Returns `None` for a malformed row, which the
+    /// built-in machine never writes.
     pub fn from_row(row_key: &[u8], row: &[u8]) -> Option<WatchEvent> {
         let revision = i64::from_be_bytes(*row_key.first_chunk()?);
         if row_key.len() <= REVISION_KEY_BYTES {
@@ -86,17 +88,17 @@ impl WatchEvent {
     }
 }
 
-/// An `mvccpb.Event` that begins so and ends with this `kv`.
-fn encode(beginning: &[u8], kv: &[u8]) -> Box<[u8]> {
+/// Encodes an `mvccpb.Event` from its first bytes and its `kv`.
+fn encode(head: &[u8], kv: &[u8]) -> Box<[u8]> {
     let mut encoded =
-        Vec::with_capacity(beginning.len() + encoded_len_varint(kv.len() as u64) + kv.len());
-    encoded.extend_from_slice(beginning);
+        Vec::with_capacity(head.len() + encoded_len_varint(kv.len() as u64) + kv.len());
+    encoded.extend_from_slice(head);
     encode_varint(kv.len() as u64, &mut encoded);
     encoded.extend_from_slice(kv);
     encoded.into()
 }
 
-/// Whether a field says nothing that is needed here, and clients can read it.
+/// Whether a field is not needed here and is valid for clients to decode.
 fn may_be_skipped(field: u32, wire_type: WireType) -> bool {
     match field {
         VERSION | LEASE => wire_type == WireType::Varint,
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_encoded_as_prost_would() {
+    fn encoding_matches_prost() {
         let mut row_key = [0; 18];
         row_key[7] = 9;
         row_key[8] = b'_';
@@ -128,7 +130,10 @@ mod tests {
         };
         let put = WatchEvent::from_row(&row_key[..17], &kv.encode_to_vec()).unwrap();
         assert_eq!((put.revision, put.is_create, put.is_delete), (9, true, false));
-        assert!(put.encoded.as_ptr_range().contains(&put.key().as_ptr()), "the row is there once");
+        assert!(
+            put.encoded.as_ptr_range().contains(&put.key().as_ptr()),
+            "the key was copied twice"
+        );
         let event = Event { kv: Some(kv), ..Default::default() };
         assert_eq!(*put.encoded, event.encode_to_vec());
 
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_is_damaged_anywhere_is_read_as_prost_would() {
+    fn damaged_rows_are_parsed_like_prost() {
         let (key, value) = ("key".into(), "value".into());
         let kv =
             KeyValue { key, create_revision: 9, mod_revision: 9, version: 1, value, lease: 300 };

@@ -1,15 +1,19 @@
-//! What the apply thread tells those who watch: the events of each applied batch, once, after its view is published.
+//! The event feed: delivers the events of each applied batch to the watch hubs, once, after the
+//! batch's view is published.
 //!
-//! There is one subscriber a client runtime, of which there is one a processor. It is woken for what it watches; the rest waits
-//! in its queue until something else wakes it, or until it is much. While nobody watches, a batch costs one atomic store. Nothing
-//! here has to wait for long: a queue that is full ends with a batch without events, whose subscriber reads from the storage what
-//! it was not sent.
+//! There is one subscriber per client runtime, and one runtime per CPU. A subscriber is woken only
+//! for keys that it watches. Other batches wait in its queue until it is woken anyway or the queue
+//! grows large. Without watchers, a batch costs one atomic write. Publishing never waits for a
+//! subscriber: a full queue ends with a gap (a batch without events), and the subscriber reads the
+//! missed events from storage.
 //!
 //! Invariants:
-//! - Whoever reads a `revision` here finds it in the latest view.
-//! - Every subscriber that was active before a batch was published is sent it, or has yet to take one without events. There
-//!   is nothing behind that one, and who takes it is told a revision that covers all that came meanwhile.
-//! - A subscriber that has been woken takes all that is there before it rests.
+//! - A revision that is read from the feed is in the latest view.
+//! - A subscriber that was active before a batch was published either receives the batch or has a
+//!   gap in its queue. Nothing is queued after a gap, and taking it returns a revision that covers
+//!   all batches published meanwhile.
+//! - A woken subscriber drains its queue before it waits again.
+//! - The events of a batch are in revision order, and only a snapshot install lowers the revision.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,19 +27,20 @@ use super::event::WatchEvent;
 use super::prefix_filter::PrefixFilter;
 use crate::runtime::Outcome;
 
-/// The table whose rows are events; what else the machine names is for others.
+/// The table whose rows are watch events. Events of other tables are for observers.
 pub(crate) const KEYS: &str = "key";
-/// The revision of a store that was never written to, as etcd counts.
+/// The revision of an empty store, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// The events of what was applied at once.
+/// The events of one applied batch.
 #[derive(Debug)]
 pub struct EventBatch {
-    /// The revision before it.
+    /// The revision before the batch.
     pub before: i64,
-    /// The revision after it.
+    /// The revision after the batch.
     pub revision: i64,
-    /// In the order of their revisions. None if they have to be read from the storage, with all that comes until this is taken.
+    /// In revision order. `None` marks a gap: these events, and all that are published until the
+    /// gap is taken, must be read from storage.
     pub events: Option<Vec<Arc<WatchEvent>>>,
     pub bytes: usize,
 }
@@ -45,23 +50,24 @@ struct Subscriber {
     is_active: AtomicBool,
     attention: Arc<PrefixFilter>,
     queue: Mutex<Queue>,
-    /// Told when the queue is to be taken.
+    /// Notified when the subscriber should drain its queue.
     woken: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Only the last one may be without events.
+    /// Only the last batch can be a gap.
     batches: VecDeque<Arc<EventBatch>>,
     bytes: usize,
-    /// The next batch is waited for, whatever is in it.
+    /// Wake the subscriber for the next batch, whatever it contains.
     is_awaited: bool,
 }
 
 impl Queue {
-    /// Adds a batch, or in the last place that there is one without events. False if there is such a one.
+    /// Appends a batch, or a gap if the queue is full. Returns false if the queue already ends with
+    /// a gap.
     fn push(&mut self, batch: &Arc<EventBatch>) -> bool {
-        if self.is_behind() {
+        if self.has_gap() {
             return false;
         }
         let is_full = self.batches.len() + 1 >= limits::WATCH_FEED_BATCHES
@@ -75,15 +81,15 @@ impl Queue {
         true
     }
 
-    /// Whether there is a batch without events, behind which nothing comes.
-    fn is_behind(&self) -> bool {
+    /// Whether the queue ends with a gap.
+    fn has_gap(&self) -> bool {
         self.batches.back().is_some_and(|last| last.events.is_none())
     }
 
-    /// Whether it is time to take what is there, be it of no concern.
+    /// Whether to wake the subscriber even if no event matches its watchers.
     fn is_due(&mut self) -> bool {
         std::mem::take(&mut self.is_awaited)
-            || self.is_behind()
+            || self.has_gap()
             || self.batches.len() >= limits::WATCH_QUIET_BATCHES
             || self.bytes >= limits::WATCH_QUIET_BYTES
     }
@@ -94,16 +100,16 @@ impl Subscriber {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self, batch: &Arc<EventBatch>) {
+    fn deliver(&self, batch: &Arc<EventBatch>) {
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
         let mut events = batch.events.iter().flatten();
-        let is_of_concern = events.any(|event| self.attention.concerns(event.key()));
+        let is_match = events.any(|event| self.attention.may_match(event.key()));
         let mut queue = self.lock();
-        let is_told = queue.push(batch) && (queue.is_due() || is_of_concern);
+        let should_wake = queue.push(batch) && (queue.is_due() || is_match);
         drop(queue);
-        if is_told {
+        if should_wake {
             self.woken.notify_one();
         }
     }
@@ -123,19 +129,20 @@ impl EventFeed {
         }
     }
 
-    /// Of the latest view.
+    /// The revision of the latest view.
     pub fn revision(&self) -> i64 {
         self.revision.load(Ordering::SeqCst) as i64
     }
 
-    /// Where a subscriber says what it is to be woken for. What was published before was not compared with it: if the revision
-    /// has changed by then, [`EventFeed::hurry`].
+    /// The filter that decides which events wake a subscriber. Batches that were published before a
+    /// prefix was added were not matched against it: if the revision changed meanwhile, the caller
+    /// must use [`EventFeed::hurry`].
     pub fn attention(&self, number: usize) -> Arc<PrefixFilter> {
         self.subscribers.get(number).map(|it| it.attention.clone()).unwrap_or_default()
     }
 
-    /// Says whether a subscriber wants batches. After `true`, the revision that is read next is the one from which on
-    /// it is sent all.
+    /// Subscribes or unsubscribes. After subscribing, the subscriber receives every batch after the
+    /// revision that it reads next.
     pub fn set_active(&self, number: usize, is_active: bool) {
         if let Some(subscriber) = self.subscribers.get(number) {
             subscriber.is_active.store(is_active, Ordering::SeqCst);
@@ -145,7 +152,8 @@ impl EventFeed {
         }
     }
 
-    /// Returns when a subscriber is to take what is there. For ever if there is no such subscriber.
+    /// Resolves when the subscriber should drain its queue. Never resolves for an unknown
+    /// subscriber.
     pub async fn woken(&self, number: usize) {
         match self.subscribers.get(number) {
             Some(subscriber) => subscriber.woken.notified().await,
@@ -153,7 +161,7 @@ impl EventFeed {
         }
     }
 
-    /// Wakes a subscriber for what is in its queue, and for the next batch: that may be on its way there.
+    /// Wakes a subscriber for its queued batches, and for the next batch, which may be in flight.
     pub fn hurry(&self, number: usize) {
         let Some(subscriber) = self.subscribers.get(number) else { return };
         let mut queue = subscriber.lock();
@@ -163,8 +171,8 @@ impl EventFeed {
         }
     }
 
-    /// The next batch of a subscriber, and the revision up to which it knows what there is then: of what comes later it is
-    /// sent another batch.
+    /// Returns the subscriber's next batch and the revision that it covers. Later revisions arrive
+    /// in later batches.
     pub fn take(&self, number: usize) -> Option<(Arc<EventBatch>, i64)> {
         let mut queue = self.subscribers.get(number)?.lock();
         let batch = queue.batches.pop_front()?;
@@ -172,7 +180,7 @@ impl EventFeed {
         drop(queue);
         let revision = match batch.events {
             Some(_) => batch.revision,
-            // Read last: who publishes sets it before looking at the queue.
+            // Read after unlocking: `publish` sets the revision before it looks at the queue.
             None => self.revision(),
         };
         Some((batch, revision))
@@ -182,7 +190,8 @@ impl EventFeed {
         self.subscribers.iter().any(|subscriber| subscriber.is_active.load(Ordering::SeqCst))
     }
 
-    /// The events of outcomes whose writes are in `overlay`; to be published once their view is. None: nobody asks.
+    /// Builds the events of outcomes whose writes are in `overlay`, to be published after their
+    /// view. Returns `None` if there are no watchers, or if watchers must read from storage.
     pub(crate) fn collect(
         &self,
         overlay: &Overlay,
@@ -192,13 +201,14 @@ impl EventFeed {
         if !self.is_watched() {
             return None;
         }
-        // Without such a table, it is the storage that can say why.
+        // Without a key table, the watchers' storage read reports the error.
         let keys = keys?;
         let mut events = Vec::new();
         let mut before: &[u8] = &[];
         let rows = outcomes.iter().flat_map(|outcome| &outcome.events);
         for row in rows.filter(|row| row.table == keys) {
-            // Watchers are told of each row once, and in order. Where a machine names them otherwise, the storage does it.
+            // Watchers get each row once and in order. If the machine lists rows otherwise, fall
+            // back to storage.
             if row.key[..] <= *before {
                 return None;
             }
@@ -207,25 +217,35 @@ impl EventFeed {
             let found = overlay.get(row.table, &row.key, &mut |value| {
                 event = WatchEvent::from_row(&row.key, value);
             });
-            // What is not as it should be is left to the storage, which can say why.
+            // On a malformed row too, fall back to storage, which reports the error.
             found.ok()?;
             events.push(Arc::new(event?));
         }
         Some(events)
     }
 
-    /// Tells of a batch; its view is the latest.
+    /// Publishes a batch whose view is already the latest.
     pub fn publish(&self, revision: u64, events: Option<Vec<Arc<WatchEvent>>>) {
         let revision = revision.max(FIRST_REVISION);
         let before = self.revision.swap(revision, Ordering::SeqCst);
+        // A snapshot install, which has no events, may replace a diverged state that was ahead.
+        assert!(
+            events.is_none() || before <= revision,
+            "the published revision went back from {before} to {revision}"
+        );
         if before == revision || !self.is_watched() {
             return;
         }
+        // `collect` orders by row key, which starts with the revision as an unsigned number.
+        assert!(
+            events.iter().flatten().is_sorted_by_key(|event| event.revision as u64),
+            "events are not in revision order"
+        );
         let bytes = events.iter().flatten().map(|event| event.bytes()).sum();
         let (before, revision) = (before as i64, revision as i64);
         let batch = Arc::new(EventBatch { before, revision, events, bytes });
         for subscriber in &self.subscribers {
-            subscriber.tell(&batch);
+            subscriber.deliver(&batch);
         }
     }
 }
@@ -245,7 +265,7 @@ mod tests {
     const LEASE: TableId = 2;
 
     #[test]
-    fn who_does_not_watch_is_sent_nothing_and_can_tell() {
+    fn inactive_subscriber_receives_no_batches() {
         let feed = EventFeed::new(0, 2);
         feed.publish(2, None);
         feed.set_active(1, true);
@@ -258,9 +278,9 @@ mod tests {
         assert!(feed.take(1).is_none());
     }
 
-    /// Each client runtime was woken for each put while anybody watched anything, on all members.
+    /// Regression test: any watcher made every put wake every client runtime, on all members.
     #[test]
-    fn a_subscriber_is_woken_for_what_it_watches() {
+    fn subscriber_is_woken_only_for_watched_keys() {
         let feed = EventFeed::new(1, 1);
         feed.set_active(0, true);
         feed.attention(0).add(b"mine/");
@@ -278,7 +298,7 @@ mod tests {
         assert!(!is_woken());
         put("mine/1");
         assert!(is_woken() && !is_woken());
-        assert_eq!(std::iter::from_fn(|| feed.take(0)).count(), 2, "what came before is there");
+        assert_eq!(std::iter::from_fn(|| feed.take(0)).count(), 2, "earlier batches are kept");
         feed.hurry(0);
         assert!(!is_woken(), "there is nothing yet");
         put("yours");
@@ -286,17 +306,17 @@ mod tests {
         feed.hurry(0);
         assert!(is_woken());
         put("yours");
-        assert!(is_woken(), "it may have been on its way");
+        assert!(is_woken(), "the next batch may have been in flight");
         (3..limits::WATCH_QUIET_BATCHES).for_each(|_| put("yours"));
         assert!(!is_woken());
         put("yours");
-        assert!(is_woken(), "it is much");
+        assert!(is_woken(), "a long queue wakes the subscriber");
     }
 
-    /// Beyond the limit on bytes each batch left another one without events, and these had no limit: the queue of a client runtime
-    /// that stood still grew for as long as others wrote.
+    /// Regression test: above the byte limit each batch added another gap, so the queue of a
+    /// blocked client runtime grew without bound.
     #[test]
-    fn a_queue_that_is_full_ends_with_a_batch_without_events() {
+    fn full_queue_ends_with_a_gap() {
         let feed = EventFeed::new(1, 1);
         feed.set_active(0, true);
         let last = limits::WATCH_FEED_BATCHES as u64 + 100;
@@ -309,14 +329,15 @@ mod tests {
         let (end, revision) = feed.take(0).unwrap();
         assert!(end.events.is_none());
         assert_eq!(revision, last as i64 + 1);
-        assert!(feed.take(0).is_none(), "nothing comes behind it");
+        assert!(feed.take(0).is_none(), "nothing is queued after a gap");
         feed.publish(last + 2, Some(Vec::new()));
         assert_eq!(feed.take(0).unwrap().0.before, last as i64 + 1);
     }
 
-    /// A lease that runs out takes its keys with it, at a revision each, and is an event of another table.
+    /// An expired lease deletes its keys, at one revision each, and is itself an event of another
+    /// table.
     #[test]
-    fn an_entry_has_the_events_of_its_keys_alone() {
+    fn only_key_rows_become_events() {
         let spec = |id, name: &str| TableSpec { id, name: name.into(), kind: TableKind::Durable };
         let tables = [spec(KEY, KEYS), spec(LEASE, "lease")];
         let directory = tempfile::tempdir().unwrap();
@@ -327,7 +348,7 @@ mod tests {
 
         let mut overlay = Overlay::new(view);
         let mut events = Vec::new();
-        // What reads like an event is none if it is a lease.
+        // A lease row is not a watch event, even if it parses as one.
         for (table, revision, key) in [(LEASE, 7, "lease"), (KEY, 8, "a"), (KEY, 9, "b")] {
             let mut row_key = i64::to_be_bytes(revision).to_vec();
             row_key.extend_from_slice(b"_00000000");
@@ -335,7 +356,7 @@ mod tests {
             overlay.put(table, &row_key, &row.encode_to_vec()).unwrap();
             events.push(RowRef { table, key: row_key.into() });
         }
-        // A lease that is gone has no row.
+        // A revoked lease has no row.
         events.push(RowRef { table: LEASE, key: Bytes::from_static(b"\0\0\0\0\0\0\0\x05") });
         let response = Ok(Bytes::new());
         let outcomes = [Outcome {
@@ -351,8 +372,8 @@ mod tests {
         assert!(feed.collect(&overlay, keys, &outcomes).is_none());
         feed.set_active(0, true);
         let events = feed.collect(&overlay, keys, &outcomes).unwrap();
-        let told: Vec<_> = events.iter().map(|event| (event.revision, event.key())).collect();
-        assert_eq!(told, [(8, &b"a"[..]), (9, b"b")]);
+        let delivered: Vec<_> = events.iter().map(|event| (event.revision, event.key())).collect();
+        assert_eq!(delivered, [(8, &b"a"[..]), (9, b"b")]);
 
         feed.publish(9, Some(events));
         let (batch, _) = feed.take(0).unwrap();

@@ -1,4 +1,4 @@
-//! HEADER
+//! Watch events, and the feed that carries them from the apply thread to the watch hubs.
 
 pub(crate) mod event;
 pub(crate) mod feed;

@@ -1,25 +1,27 @@
-//! What a subscriber of the event feed watches, for whoever has to know at once whether an event concerns it.
+//! A lock-free filter that tells the apply thread whether a subscriber may be watching a key.
 //!
-//! Each watcher stands here by a prefix that all its keys have: a single key by itself, a range by what its ends have in
-//! common. The answer "no" is certain, "yes" may be wrong: then somebody wakes up for nothing. Nobody waits here.
+//! Each watcher is represented by the common prefix of its keys: the key itself, or the common
+//! prefix of a range's ends. There are no false negatives. A false positive only causes a spurious
+//! wake-up.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// Longer prefixes are cut off here, so that there is a bit for each length.
+/// Longer prefixes are truncated, so that each length has one bit in a `u64`.
 const PREFIX_BYTES_MAX: usize = 63;
-/// Of a counting Bloom filter, in which a prefix has two. 264 KiB for each subscriber, which with 5,000 watchers is woken for
-/// one in fifty keys of others.
+/// Size of the counting Bloom filter, in which each prefix uses two buckets. That is 264 KiB per
+/// subscriber, with one false positive in fifty at 5,000 watchers.
 const BUCKETS: usize = 1 << 16;
 
 #[derive(Debug)]
 pub struct PrefixFilter {
-    /// How many watchers there are in each bucket.
+    /// The number of watchers in each bucket.
     watchers: Box<[AtomicU32]>,
-    /// A bit for each bucket that has any: few enough to stay in the caches of the thread that asks for every write.
+    /// One bit per non-empty bucket: small enough to stay in the CPU cache of the apply thread,
+    /// which checks every write.
     watched: Box<[AtomicU64]>,
-    /// How many watchers have a prefix of so many bytes.
+    /// The number of watchers for each prefix length.
     of_length: [AtomicU32; PREFIX_BYTES_MAX + 1],
-    /// The lengths that there are: bit n for n bytes.
+    /// Bit n is set if some prefix has n bytes.
     lengths: AtomicU64,
 }
 
@@ -35,11 +37,11 @@ impl Default for PrefixFilter {
 }
 
 impl PrefixFilter {
-    /// Adds a watcher of keys that begin so. What is published from now on is compared with it.
+    /// Adds a watcher's prefix. Events that are published from now on are matched against it.
     ///
-    /// This and `remove` are for one thread.
+    /// Only one thread may call `add` and `remove`.
     pub fn add(&self, prefix: &[u8]) {
-        let prefix = cut(prefix);
+        let prefix = truncate(prefix);
         for bucket in buckets(hash(prefix)) {
             if self.watchers[bucket].fetch_add(1, Ordering::SeqCst) == 0 {
                 self.watched[bucket / 64].fetch_or(1 << (bucket % 64), Ordering::SeqCst);
@@ -50,9 +52,9 @@ impl PrefixFilter {
         }
     }
 
-    /// Takes back one `add` of the same prefix.
+    /// Undoes one `add` of the same prefix.
     pub fn remove(&self, prefix: &[u8]) {
-        let prefix = cut(prefix);
+        let prefix = truncate(prefix);
         if self.of_length[prefix.len()].fetch_sub(1, Ordering::SeqCst) == 1 {
             self.lengths.fetch_and(!(1 << prefix.len()), Ordering::SeqCst);
         }
@@ -63,11 +65,11 @@ impl PrefixFilter {
         }
     }
 
-    /// False if nobody watches this key.
-    pub fn concerns(&self, key: &[u8]) -> bool {
+    /// False if no watcher covers this key.
+    pub fn may_match(&self, key: &[u8]) -> bool {
         let mut lengths = self.lengths.load(Ordering::SeqCst);
         let mut hashed = FNV_OFFSET;
-        let mut rest = cut(key).iter();
+        let mut rest = truncate(key).iter();
         let is_watched = |bucket: usize| {
             self.watched[bucket / 64].load(Ordering::SeqCst) & (1 << (bucket % 64)) != 0
         };
@@ -83,7 +85,7 @@ impl PrefixFilter {
     }
 }
 
-fn cut(prefix: &[u8]) -> &[u8] {
+fn truncate(prefix: &[u8]) -> &[u8] {
     &prefix[..prefix.len().min(PREFIX_BYTES_MAX)]
 }
 
@@ -95,7 +97,7 @@ fn buckets(hash: u64) -> [usize; 2] {
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// FNV-1a: the hash of each prefix is a step on the way to that of the key.
+/// FNV-1a, because hashing a key yields the hashes of all its prefixes along the way.
 fn hash(prefix: &[u8]) -> u64 {
     prefix.iter().fold(FNV_OFFSET, |hash, byte| hash_more(hash, *byte))
 }
@@ -111,50 +113,50 @@ mod tests {
 
     use super::*;
 
-    /// With 5,000 watchers a client runtime was woken for every fourth key that none of them watched.
+    /// Regression test: with 5,000 watchers, one in four unwatched keys woke the client runtime.
     #[test]
-    fn thousands_of_watchers_leave_other_keys_of_no_concern() {
-        let (attention, key) = (PrefixFilter::default(), |number| format!("/pods/{number:08}"));
-        (0..5_000).for_each(|number| attention.add(key(number).as_bytes()));
-        let wrong = (5_000..15_000).filter(|number| attention.concerns(key(*number).as_bytes()));
+    fn thousands_of_watchers_cause_few_false_positives() {
+        let (filter, key) = (PrefixFilter::default(), |number| format!("/pods/{number:08}"));
+        (0..5_000).for_each(|number| filter.add(key(number).as_bytes()));
+        let wrong = (5_000..15_000).filter(|number| filter.may_match(key(*number).as_bytes()));
         let wrong = wrong.count();
-        assert!(wrong < 300, "{wrong} of 10000 were found that nobody watches");
+        assert!(wrong < 300, "{wrong} false positives in 10000");
     }
 
     #[test]
-    fn nothing_that_is_watched_is_missed_and_little_else_found() {
+    fn random_prefixes_have_no_false_negatives() {
         let mut random = StdRng::seed_from_u64(1);
         let key = |random: &mut StdRng| -> Vec<u8> {
             let length = random.random_range(0..100);
             (0..length).map(|_| random.random_range(b'a'..b'c')).collect()
         };
-        let (attention, mut prefixes) = (PrefixFilter::default(), Vec::new());
+        let (filter, mut prefixes) = (PrefixFilter::default(), Vec::new());
         let mut wrong = 0;
         for _ in 0..20_000 {
             match random.random_range(0..3) {
                 0 if prefixes.len() < 10 => {
                     let prefix = key(&mut random);
-                    attention.add(&prefix);
+                    filter.add(&prefix);
                     prefixes.push(prefix);
                 }
                 1 if !prefixes.is_empty() => {
                     let at = random.random_range(0..prefixes.len());
-                    attention.remove(&prefixes.swap_remove(at));
+                    filter.remove(&prefixes.swap_remove(at));
                 }
                 _ => {}
             }
-            let mut asked = key(&mut random);
+            let mut probe = key(&mut random);
             if let Some(prefix) = prefixes.first()
                 && random.random()
             {
-                asked.splice(..0, prefix.iter().copied());
+                probe.splice(..0, prefix.iter().copied());
             }
-            let is_watched = prefixes.iter().any(|prefix| asked.starts_with(prefix));
-            assert!(attention.concerns(&asked) || !is_watched, "{prefixes:?}: {asked:?}");
-            wrong += u32::from(attention.concerns(&asked) && !is_watched);
+            let is_watched = prefixes.iter().any(|prefix| probe.starts_with(prefix));
+            assert!(filter.may_match(&probe) || !is_watched, "{prefixes:?}: {probe:?}");
+            wrong += u32::from(filter.may_match(&probe) && !is_watched);
         }
-        assert!(wrong < 200, "{wrong} of 20000 were found that nobody watches");
-        prefixes.iter().for_each(|prefix| attention.remove(prefix));
-        assert!(!attention.concerns(b"") && !attention.concerns(b"a"));
+        assert!(wrong < 200, "{wrong} false positives in 20000");
+        prefixes.iter().for_each(|prefix| filter.remove(prefix));
+        assert!(!filter.may_match(b"") && !filter.may_match(b"a"));
     }
 }

@@ -1,4 +1,4 @@
-//! The execution environment that the cluster runs in (`runtime::Environment`), as part of the replicated state.
+//! The cluster's execution environment ([`Environment`]), as part of the replicated state.
 //!
 //! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later ones in the new one.
 //! - A member that lacks the environment, or has another CPU architecture, stalls at that entry. It never guesses.
@@ -9,12 +9,13 @@ use instar_config::{ARCHITECTURE, Environment, check_support};
 use instar_storage::Overlay;
 use proto::instar::log as pb;
 
-use super::commands::{CommandContext, FAILED_PRECONDITION, Failed, refuse, slots, write_slots};
-use crate::apply::stall::Hindrance;
+use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, refuse};
+use crate::apply::failure::ApplyFailure;
+use crate::apply::host_table::{slots, write_slots};
 use crate::raft::types::StoredMembership;
 
-/// The environment of a state. A member applies nothing to a state whose environment it lacks ([`check`]); that one is later
-/// than all that it knows.
+/// The environment of a state. An unknown one is newer than all that this binary knows, and
+/// [`check`] stops the member from applying entries in it.
 pub fn of(slots: &pb::Slots) -> Environment {
     match slots.environment.is_empty() {
         true => Environment::OLDEST,
@@ -22,13 +23,13 @@ pub fn of(slots: &pb::Slots) -> Environment {
     }
 }
 
-/// Whether this member can run a state.
-pub fn check(slots: &pb::Slots) -> Result<(), Hindrance> {
+/// Checks that this member supports the state's environment and architecture.
+pub fn check(slots: &pb::Slots) -> Result<(), ApplyFailure> {
     check_support(&slots.environment, &slots.architecture)
-        .map_err(|why| Hindrance::CannotRun(why.to_string()))
+        .map_err(|why| ApplyFailure::CannotRun(why.to_string()))
 }
 
-/// Those that all voters have, as they have published.
+/// The environments that all voters have published.
 pub fn common(membership: &StoredMembership) -> Vec<String> {
     let of = |id: u64| {
         membership
@@ -59,7 +60,8 @@ pub fn command(slots: &pb::Slots, target: Environment) -> pb::Settle {
     }
 }
 
-/// What the leader proposes without an operator. Only a new cluster gets the newest environment that way.
+/// The `Settle` that the leader proposes automatically, if any. Only a new cluster gets the newest
+/// environment that way.
 pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Option<pb::Settle> {
     if is_settled(slots) {
         return None;
@@ -71,21 +73,22 @@ pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Op
     Some(command(slots, target))
 }
 
-/// Carries it out.
+/// Executes a `Settle` command.
 pub fn settle(
     settle: &pb::Settle,
     overlay: &mut Overlay,
-    circumstances: &CommandContext<'_>,
+    context: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let mut slots = slots(overlay)?;
     let target = Environment::parse(&settle.environment);
-    // A leader with an older binary proposes its own newest environment, whichever the cluster has.
-    let goes_back = target.is_some_and(|target| target < of(&slots));
-    if slots.environment != settle.expected || goes_back {
+    // A leader with an older binary proposes its own newest environment, even if the cluster has a
+    // newer one.
+    let is_downgrade = target.is_some_and(|target| target < of(&slots));
+    if slots.environment != settle.expected || is_downgrade {
         let message = "the cluster has another execution environment already";
         return Err(refuse(FAILED_PRECONDITION, message).into());
     }
-    if !circumstances.environments.contains(&settle.environment) {
+    if !context.environments.contains(&settle.environment) {
         let environment = &settle.environment;
         let message = format!("not all voters have the execution environment {environment}");
         return Err(refuse(FAILED_PRECONDITION, message).into());
@@ -108,7 +111,7 @@ mod tests {
     const OLD: &[Environment] = &[V3];
     const NEW: &[Environment] = &[V3, V4];
 
-    /// Three voters that have published these.
+    /// Three voters that have published these environments.
     fn membership(environments: [&[Environment]; 3]) -> StoredMembership {
         let member = |environments: &[Environment]| {
             let environments = environments.iter().map(ToString::to_string).collect();
@@ -125,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_cluster_gets_the_newest_environment_without_an_operator() {
+    fn only_a_new_cluster_gets_the_newest_environment_automatically() {
         let (fresh, upgraded) = (slots("", ""), membership([NEW; 3]));
         assert_eq!(due(&fresh, &upgraded, true), Some(command(&fresh, V4)));
         assert_eq!(due(&fresh, &upgraded, false), Some(command(&fresh, V3)));
@@ -138,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_gets_the_architecture_of_its_leader() {
+    fn restored_cluster_gets_its_leaders_architecture() {
         let settle = due(&slots(V4.name(), ""), &membership([NEW; 3]), false).expect("it is due");
         assert_eq!([settle.environment, settle.expected], [V4.name(); 2]);
         assert_eq!(settle.architecture, ARCHITECTURE);
     }
 
     #[test]
-    fn a_member_runs_in_no_other_environment_and_on_no_other_architecture() {
+    fn unsupported_environment_or_architecture_is_rejected() {
         for supported in [slots("", ""), slots(V3.name(), ""), slots(V4.name(), ARCHITECTURE)] {
             check(&supported).expect("it is supported");
         }

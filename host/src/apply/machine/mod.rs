@@ -1,8 +1,11 @@
-//! HEADER
+//! The life cycle of state machines: activation, probation, rollback, schema migration and shadow
+//! runs.
 
 pub(crate) mod auto_rollback;
 pub(crate) mod commands;
+pub(crate) mod context;
 pub(crate) mod environment;
+pub(crate) mod load;
 pub(crate) mod migration;
 pub(crate) mod schema;
 pub(crate) mod shadow;

@@ -1,11 +1,12 @@
-//! The schema of the state's rows: which machines can go on with them, and how they come to be of a newer one.
+//! Schema versions: which machines can run on the stored rows, and how the rows move to a newer
+//! schema.
 //!
-//! The rows have one schema, and `Slots` says which. Until `finalise` a machine of a higher one works on the rows as they
-//! are, and its new tables are locked: they are there, empty, and whoever writes them fails. So the machine before
-//! can always take over again. `finalise` raises the schema, and from then on there is no way back; the rows are brought
-//! to it by steps of `migrate`, each an entry of the log.
+//! The rows have one schema, recorded in `Slots`. Until `finalise`, a machine with a higher schema
+//! works on the rows as they are. Its new tables are locked: they exist, are empty, and writing
+//! them is a fault. The previous machine can therefore always take over again. `finalise` raises
+//! the schema and gives up the rollback. The rows are then migrated in steps, one per log entry.
 //!
-//! As in `machine_commands`, everything here is a function of the log alone.
+//! Everything here depends only on the log.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +15,54 @@ use instar_config::limits;
 use instar_storage::{Overlay, TableId, TableKind};
 use proto::instar::log as pb;
 
-use super::commands::{
-    CommandContext, FAILED_PRECONDITION, Failed, expect, refuse, slots, write_slots,
-};
+use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, expect_active, refuse};
+use crate::apply::host_table::{slots, write_slots};
 use crate::runtime::{Description, Migrated};
 
-/// What a machine's tables are, as a member tells the others.
+/// Why a machine cannot be activated. The texts become rejections, so they must not change.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Incompatible {
+    #[error("it is named {own:?}, and the machine that runs {other:?}")]
+    Name { own: String, other: String },
+    #[error(
+        "it has schema {own}, and the rows have schema {rows} since a machine of that schema was finalised: there is \
+             no way back"
+    )]
+    OlderSchema { own: u32, rows: u32 },
+    #[error(
+        "it has schema {own}, and the rows are still being brought to schema {rows}: wait until `instarctl machine \
+             list` shows no migration"
+    )]
+    MigrationInProgress { own: u32, rows: u32 },
+    #[error(
+        "it has other derived tables than the machine that runs, and they are not made anew at a switch"
+    )]
+    DerivedTables,
+    #[error("it lacks table {id} ({name}), which has rows")]
+    MissingTable { id: TableId, name: String },
+    #[error(
+        "it has table {id} ({name}), and the state has table {other_id} ({other}): number and name go together"
+    )]
+    ConflictingTable { id: TableId, name: String, other_id: TableId, other: String },
+    #[error(
+        "it has table {id} ({name}), which schema {schema} does not: build it with a higher schema version"
+    )]
+    TableNotInSchema { id: TableId, name: String, schema: u32 },
+    #[error("the state would have more tables than it may")]
+    TooManyTables,
+    #[error(
+        "member {member:x} has not rehearsed this machine since the rows have schema {rows}: wait for it with `instarctl machine \
+         prepare`"
+    )]
+    StaleDryRun { member: u64, rows: u32 },
+    #[error(
+        "members {other:x} and {own:x} came to different answers or rows when they rehearsed it on the same state: \
+                 compare them with `instarctl endpoint hashkv --cluster`, and put another machine"
+    )]
+    DryRunsDiffer { other: u64, own: u64 },
+}
+
+/// A machine's tables, in the form of a readiness report.
 pub fn tables_of(description: &Description) -> Vec<pb::Table> {
     let table = |spec: &instar_storage::TableSpec| pb::Table {
         id: spec.id,
@@ -30,8 +73,9 @@ pub fn tables_of(description: &Description) -> Vec<pb::Table> {
     description.tables.iter().map(table).collect()
 }
 
-/// The slots with what they leave open: before the first activation the rows are those of the machine that runs.
-fn completed(slots: &pb::Slots, active: &Description) -> pb::Slots {
+/// Fills in the schema and tables, which the slots lack before the first activation, from the
+/// active machine.
+fn with_defaults(slots: &pb::Slots, active: &Description) -> pb::Slots {
     let mut slots = slots.clone();
     if slots.schema_version == 0 {
         slots.schema_version = active.schema_version;
@@ -43,32 +87,26 @@ fn completed(slots: &pb::Slots, active: &Description) -> pb::Slots {
 
 /// The schema of the rows.
 pub fn of_rows(slots: &pb::Slots, active: &Description) -> u32 {
-    completed(slots, active).schema_version
+    with_defaults(slots, active).schema_version
 }
 
-/// Whether a machine can go on with the state of another one; why not, in words for the operator.
+/// Checks that `successor` can run on the state of `active`.
 pub fn check_successor(
     slots: &pb::Slots,
     active: &Description,
     successor: &pb::Ready,
-) -> Result<(), String> {
-    let slots = completed(slots, active);
+) -> Result<(), Incompatible> {
+    let slots = with_defaults(slots, active);
     if successor.name != active.name {
         let (own, other) = (&successor.name, &active.name);
-        return Err(format!("it is named {own:?}, and the machine that runs {other:?}"));
+        return Err(Incompatible::Name { own: own.clone(), other: other.clone() });
     }
     let (own, rows) = (successor.schema_version, slots.schema_version);
     if own < rows {
-        return Err(format!(
-            "it has schema {own}, and the rows have schema {rows} since a machine of that schema was finalised: there is \
-             no way back"
-        ));
+        return Err(Incompatible::OlderSchema { own, rows });
     }
     if own > rows && slots.migration.is_some() {
-        return Err(format!(
-            "it has schema {own}, and the rows are still being brought to schema {rows}: wait until `instarctl machine \
-             list` shows no migration"
-        ));
+        return Err(Incompatible::MigrationInProgress { own, rows });
     }
     check_tables(&slots, active, successor)
 }
@@ -77,7 +115,7 @@ fn check_tables(
     slots: &pb::Slots,
     active: &Description,
     successor: &pb::Ready,
-) -> Result<(), String> {
+) -> Result<(), Incompatible> {
     let derived = |tables: &[pb::Table]| {
         let mut derived: Vec<_> =
             tables.iter().filter(|it| it.derived).map(|it| (it.id, it.name.clone())).collect();
@@ -85,15 +123,14 @@ fn check_tables(
         derived
     };
     if derived(&successor.tables) != derived(&tables_of(active)) {
-        return Err("it has other derived tables than the machine that runs, and they are not made anew at a switch"
-            .to_owned());
+        return Err(Incompatible::DerivedTables);
     }
     let durable = || successor.tables.iter().filter(|table| !table.derived);
     let is_same = |a: &pb::Table, b: &pb::Table| a.id == b.id && a.name == b.name;
     for table in slots.tables.iter().filter(|table| !table.locked) {
         if !durable().any(|own| is_same(own, table)) {
             let (id, name) = (table.id, &table.name);
-            return Err(format!("it lacks table {id} ({name}), which has rows"));
+            return Err(Incompatible::MissingTable { id, name: name.clone() });
         }
     }
     for own in durable() {
@@ -102,33 +139,34 @@ fn check_tables(
         match known {
             Some(known) if !is_same(own, known) => {
                 let (other_id, other) = (known.id, &known.name);
-                return Err(format!(
-                    "it has table {id} ({name}), and the state has table {other_id} ({other}): number and name go together"
-                ));
+                return Err(Incompatible::ConflictingTable {
+                    id,
+                    name: name.clone(),
+                    other_id,
+                    other: other.clone(),
+                });
             }
             Some(known) if !known.locked => {}
             _ if successor.schema_version > slots.schema_version => {}
             _ => {
                 let schema = slots.schema_version;
-                return Err(format!(
-                    "it has table {id} ({name}), which schema {schema} does not: build it with a higher schema version"
-                ));
+                return Err(Incompatible::TableNotInSchema { id, name: name.clone(), schema });
             }
         }
     }
     let new = durable().filter(|own| !slots.tables.iter().any(|it| it.id == own.id)).count();
     if slots.tables.len() + new > limits::MACHINE_TABLES {
-        return Err("the state would have more tables than it may".to_owned());
+        return Err(Incompatible::TooManyTables);
     }
     Ok(())
 }
 
-/// Whether what a member says of a machine holds for the rows as they are; why not, in words for the operator. A migration that
-/// nobody has rehearsed would begin with `finalise`, from which there is no way back.
-pub fn check_rehearsed(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), String> {
+/// Checks that a member's dry run was made on rows of the current schema. Otherwise `finalise`,
+/// which cannot be undone, would start an untested migration.
+pub fn check_rehearsed(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), Incompatible> {
     let (own, rows) = (ready.schema_version, slots.schema_version);
-    // Without a schema in the slots, the rows have the first one. While they are on their way, only machines of their schema can
-    // take over, to go on with it.
+    // If the slots name no schema, the rows still have the first one. During a migration, only a
+    // machine of the target schema can be activated, to resume it.
     if rows == 0 || slots.migration.is_some() || !ready.refusal.is_empty() {
         return Ok(());
     }
@@ -139,16 +177,14 @@ pub fn check_rehearsed(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), Strin
     if is_current {
         return Ok(());
     }
-    Err(format!(
-        "member {:x} has not rehearsed this machine since the rows have schema {rows}: wait for it with `instarctl machine \
-         prepare`",
-        ready.member_id
-    ))
+    Err(Incompatible::StaleDryRun { member: ready.member_id, rows })
 }
 
-/// Whether members that rehearsed a machine from the same entry on have come to the same; if not, who has not. On one state
-/// all rehearse the same, a migration or the last entries.
-pub fn compare_rehearsals<'a>(ready: impl Iterator<Item = &'a pb::Ready>) -> Result<(), String> {
+/// Checks that members whose dry runs started at the same index got the same result. On the same
+/// state they all run the same thing: the migration, or the last entries.
+pub fn compare_rehearsals<'a>(
+    ready: impl Iterator<Item = &'a pb::Ready>,
+) -> Result<(), Incompatible> {
     let mut first = BTreeMap::new();
     for ready in ready {
         let Some(rehearsal) = ready.rehearsal.filter(|it| it.is_whole) else { continue };
@@ -156,18 +192,16 @@ pub fn compare_rehearsals<'a>(ready: impl Iterator<Item = &'a pb::Ready>) -> Res
         let (other, written) = *first.entry(rehearsal.index).or_insert(own);
         if written != rehearsal.written {
             let own = ready.member_id;
-            return Err(format!(
-                "members {other:x} and {own:x} came to different answers or rows when they rehearsed it on the same state: \
-                 compare them with `instarctl endpoint hashkv --cluster`, and put another machine"
-            ));
+            return Err(Incompatible::DryRunsDiffer { other, own });
         }
     }
     Ok(())
 }
 
-/// The slots with the tables of a machine that is to run, which `check_successor` has passed.
+/// Adds the successor's new tables to the slots, locked. The successor must have passed
+/// `check_successor`.
 pub fn with_tables(slots: &pb::Slots, active: &Description, successor: &[pb::Table]) -> pb::Slots {
-    let mut slots = completed(slots, active);
+    let mut slots = with_defaults(slots, active);
     for table in successor.iter().filter(|table| !table.derived) {
         if !slots.tables.iter().any(|known| known.id == table.id) {
             slots.tables.push(pb::Table { locked: true, ..table.clone() });
@@ -177,26 +211,27 @@ pub fn with_tables(slots: &pb::Slots, active: &Description, successor: &[pb::Tab
     slots
 }
 
-/// The tables of a machine that it must not write yet.
+/// The tables that a machine must not write yet.
 pub fn locked(slots: &pb::Slots, description: &Description) -> Vec<TableId> {
     let is_locked = |id: TableId| slots.tables.iter().any(|it| it.id == id && it.locked);
     description.tables.iter().map(|spec| spec.id).filter(|id| is_locked(*id)).collect()
 }
 
-/// Gives up the way back, and has the rows brought to the schema of the machine that runs. Done again, it changes nothing.
+/// Gives up the rollback, and starts the migration if the active machine has a higher schema.
+/// Idempotent.
 pub fn finalise(
     finalise: &pb::Finalise,
     overlay: &mut Overlay,
-    circumstances: &CommandContext<'_>,
+    context: &CommandContext<'_>,
 ) -> Result<(), Failed> {
-    expect(&finalise.expected_active, circumstances)?;
+    expect_active(&finalise.expected_active, context)?;
     let stored = slots(overlay)?;
     if stored.active.is_empty() {
         let message = "no machine was activated, so there is nothing to finalise";
         return Err(refuse(FAILED_PRECONDITION, message).into());
     }
-    let active = circumstances.description;
-    let mut slots = completed(&stored, active);
+    let active = context.description;
+    let mut slots = with_defaults(&stored, active);
     let is_raised = active.schema_version > slots.schema_version;
     slots.previous = Bytes::new();
     slots.on_probation = false;
@@ -211,7 +246,7 @@ pub fn finalise(
     Ok(write_slots(overlay, &slots)?)
 }
 
-/// The step that is to be taken next, if the rows are being brought to another schema and nothing has failed.
+/// The next migration step, unless no migration is in progress or it has failed.
 pub fn next_step(slots: &pb::Slots) -> Option<pb::MigrateStep> {
     let migration = slots.migration.as_ref().filter(|migration| migration.failure.is_empty())?;
     Some(pb::MigrateStep { schema_version: slots.schema_version, number: migration.steps })

@@ -1,4 +1,4 @@
-//! What two machines made of the same entries, side by side, and where it differs, in words.
+//! Compares the results of the active and the shadow machine, and describes the differences.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,27 +11,28 @@ use proto::instar::v1 as pb;
 use super::shadow::ShadowBatch;
 use crate::runtime::{Applied, Description, Outcome, RowRef};
 
-/// What a batch's comparison found.
+/// The differences in one batch.
 #[derive(Default)]
-pub struct Found {
-    /// So many entries were compared, from the first on.
+pub struct Differences {
+    /// How many entries were compared, counted from the first.
     pub compared: usize,
     /// Entries whose response, revision or events differ.
     pub entries: u64,
-    /// Whether the batch left other rows.
+    /// Whether the batch wrote different rows.
     pub in_writes: bool,
-    /// Up to the limit on them.
+    /// At most `limits::SHADOW_DIFFERENCES`.
     pub differences: Vec<pb::Difference>,
 }
 
-/// Compares what the active machine did with what another one, of this description, did.
-pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> Found {
-    let mut found = Found::default();
+/// Compares the active machine's results in `batch` with those of the shadow machine, which
+/// `machine` describes.
+pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> Differences {
+    let mut found = Differences::default();
     let mut is_equal = true;
     let sides = batch.outcomes.iter().zip(&applied.outcomes);
     for (entry, (active, shadow)) in batch.commands.iter().zip(sides) {
         found.compared += 1;
-        // The digest is of all that an entry did; most entries are done with here.
+        // The digest covers all effects of an entry, so most entries need no other check.
         if active.digest == shadow.digest {
             continue;
         }
@@ -39,16 +40,16 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
         let parts = parts(machine, active, shadow);
         found.entries += u64::from(!parts.is_empty());
         for (part, active, shadow) in parts {
-            found.note(pb::Difference {
+            found.record(pb::Difference {
                 first_index: entry.index,
                 last_index: entry.index,
                 part: part.to_owned(),
                 active,
                 shadow,
-                command: cut(entry.command.escape_ascii().to_string()),
+                command: truncated(entry.command.escape_ascii().to_string()),
             });
         }
-        // What follows in the batch was applied to another state.
+        // The rest of the batch ran on a different state.
         if active.revision != shadow.revision || active.events != shadow.events {
             break;
         }
@@ -60,26 +61,26 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
     let (active, shadow) = differing_rows(machine, &batch.view, &batch.writes, &shadow);
     if active != shadow {
         found.in_writes = true;
-        found.note(pb::Difference {
+        found.record(pb::Difference {
             first_index: batch.commands.first().map_or(0, |entry| entry.index),
             last_index: batch.commands.last().map_or(0, |entry| entry.index),
             part: "writes".to_owned(),
-            active: cut(active),
-            shadow: cut(shadow),
+            active: truncated(active),
+            shadow: truncated(shadow),
             command: String::new(),
         });
     }
     found
 }
 
-impl Found {
-    fn note(&mut self, difference: pb::Difference) {
+impl Differences {
+    fn record(&mut self, difference: pb::Difference) {
         if self.differences.len() < limits::SHADOW_DIFFERENCES {
             self.differences.push(difference);
         }
     }
 
-    /// Counts all of it, and tells as many differences in full as the report has room for.
+    /// Adds all counts to the report, and as many details as it has room for.
     pub fn add_to(self, report: &mut pb::ShadowReport) {
         report.entries += self.compared as u64;
         report.differing_entries += self.entries;
@@ -89,7 +90,7 @@ impl Found {
     }
 }
 
-/// The parts of an entry's effects that differ, and both sides of each.
+/// The parts of an outcome that differ, as (part, active, shadow).
 fn parts(
     machine: &Description,
     active: &Outcome,
@@ -110,7 +111,7 @@ fn parts(
 }
 
 fn response(outcome: &Outcome) -> String {
-    cut(match &outcome.response {
+    truncated(match &outcome.response {
         Ok(body) => format!("answered \"{}\"", body.escape_ascii()),
         Err(rejection) => format!("rejected with {}: {}", rejection.code, rejection.message),
     })
@@ -129,13 +130,14 @@ fn events(machine: &Description, events: &[RowRef]) -> String {
     }
     match text.is_empty() {
         true => "none".to_owned(),
-        false => cut(text),
+        false => truncated(text),
     }
 }
 
 type Rows<'a> = BTreeMap<(TableId, &'a Bytes), Option<&'a Bytes>>;
 
-/// The rows that the two leave different, as each leaves them. To write what is there already is no difference.
+/// Describes the rows that end up different, for each side. Rewriting an unchanged value is not a
+/// difference.
 fn differing_rows(
     machine: &Description,
     view: &View,
@@ -165,7 +167,7 @@ fn differing_rows(
 
 fn before(view: &View, table: TableId, key: &[u8]) -> Option<Bytes> {
     let mut found = None;
-    // A view that cannot be read fails the apply thread, which needs it more.
+    // Ignore read errors: the apply thread reads the same view, and fails on them.
     let read = view.get(table, key, &mut |value| found = Some(Bytes::copy_from_slice(value)));
     read.ok().and(found)
 }
@@ -190,7 +192,7 @@ fn table_name(machine: &Description, table: TableId) -> String {
     spec.map_or_else(|| format!("table {table}"), |spec| spec.name.clone())
 }
 
-fn cut(mut text: String) -> String {
+fn truncated(mut text: String) -> String {
     if text.len() > limits::SHADOW_DIFFERENCE_BYTES {
         let bytes = text.len();
         let end = text.floor_char_boundary(limits::SHADOW_DIFFERENCE_BYTES);

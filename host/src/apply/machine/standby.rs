@@ -1,6 +1,7 @@
-//! A machine that is not active, answering brief queries on the current state.
+//! Runs short queries on the current state with a machine that is not active.
 //!
-//! It decides who may roll a machine back, and shows whether an activation would lock its caller out. It writes nothing.
+//! It authorises rollbacks, and checks whether an activation would lock out its caller. It writes
+//! nothing.
 
 use bytes::Bytes;
 use instar_storage::Views;
@@ -14,10 +15,11 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// The body of its response. It gets the fuel of a machine on probation, since it may never end.
+    /// Returns the response body. The query gets probation fuel, because the machine may loop
+    /// forever.
     ///
     /// # Errors
-    /// It rejects the query, or fails on it.
+    /// The machine rejects the query or faults.
     pub fn ask(&self, request: &[u8]) -> Result<Bytes, QueryError> {
         let (mut reader, fuel) = (self.machine.reader(), self.machine.probation_fuel());
         Ok(reader.query_within(&self.views.latest(), request, fuel)?.0.body)

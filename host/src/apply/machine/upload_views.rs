@@ -1,8 +1,8 @@
-//! The states at which components became whole. Every member has the same ones, so what their rehearsals come to can be
-//! compared.
+//! The views at which machine uploads completed. They are the same on every member, so dry runs on
+//! them are comparable.
 //!
-//! A state that is kept holds on to what is overwritten since: until `machine_keeper` has compiled the component, and
-//! rehearsed with it.
+//! A view retains all rows that are overwritten after it, until the `Preparer` has compiled and
+//! dry-run the machine.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,73 +11,75 @@ use instar_storage::View;
 use proto::instar::log::host_command::Kind;
 use tokio::sync::Notify;
 
-use super::commands::{MachineDigest, digest_of, kind_of};
-use crate::apply::dispatch::of_host;
+use crate::apply::command::digest_of;
+use crate::apply::entries::{host_command_of, kind_of};
+use crate::apply::host_table::MachineDigest;
 use crate::raft::types::{Command, Entry};
 
-/// The apply thread notes them, the keeper of machines takes them.
+/// The apply thread records the views, and the `Preparer` takes them.
 #[derive(Default)]
-pub struct Arrivals {
-    arrived: Mutex<Arrived>,
-    /// Told when there may be something new to the keeper: it does not look at what clients write.
-    news: Notify,
+pub struct UploadViews {
+    inner: Mutex<Inner>,
+    /// Wakes the `Preparer`, which does not poll on client writes.
+    changed: Notify,
 }
 
 #[derive(Default)]
-struct Arrived {
-    states: BTreeMap<MachineDigest, Arc<View>>,
-    /// Whether this member was given another one's state, and the keeper does not know yet.
+struct Inner {
+    views: BTreeMap<MachineDigest, Arc<View>>,
+    /// Whether a snapshot was installed since the `Preparer` last checked.
     is_replaced: bool,
 }
 
-impl Arrivals {
-    /// Takes notice of a command of the host's, and keeps the state behind it if that brought the last piece of a machine.
-    pub fn note(&self, entry: &Entry, state: impl FnOnce() -> Arc<View>) {
-        let Some(command) = of_host(entry) else { return };
+impl UploadViews {
+    /// Wakes the `Preparer` after a host command, and keeps the view after it if it completed a
+    /// machine upload.
+    pub fn record(&self, entry: &Entry, state: impl FnOnce() -> Arc<View>) {
+        let Some(command) = host_command_of(entry) else { return };
         if let Some(digest) = completed_by(command) {
-            self.lock().states.insert(digest, state());
+            self.lock().views.insert(digest, state());
         }
-        self.tell();
+        self.notify();
     }
 
-    /// Says that the state has other machines, or uses them otherwise.
-    pub fn tell(&self) {
-        self.news.notify_one();
+    /// Wakes the `Preparer`, because the stored components or the slots have changed.
+    pub fn notify(&self) {
+        self.changed.notify_one();
     }
 
-    /// Waits until there is something new since this was last waited for.
-    pub async fn news(&self) {
-        self.news.notified().await;
+    /// Waits for a change since the last call.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
     }
 
-    /// The state at which a machine became whole, if that was noted.
+    /// Takes the view at which a machine's upload completed, if it was recorded.
     pub fn take(&self, digest: &MachineDigest) -> Option<Arc<View>> {
-        self.lock().states.remove(digest)
+        self.lock().views.remove(digest)
     }
 
-    /// Gives up what a state has already, and nobody waits for.
-    pub fn give_up(&self, seen: &View, is_awaited: impl Fn(&MachineDigest) -> bool) {
+    /// Drops the views that are not newer than `seen` and are no longer needed.
+    pub fn prune(&self, seen: &View, is_awaited: impl Fn(&MachineDigest) -> bool) {
         let is_new = |state: &View| state.mark().applied_index() > seen.mark().applied_index();
-        self.lock().states.retain(|digest, state| is_new(state) || is_awaited(digest));
+        self.lock().views.retain(|digest, state| is_new(state) || is_awaited(digest));
     }
 
-    /// This member's state is another one's from here on: what was found out on its own may be wrong.
-    pub fn replace(&self) {
-        *self.lock() = Arrived { is_replaced: true, ..Arrived::default() };
-        self.tell();
+    /// Records a snapshot install, which invalidates the dry runs on the old state.
+    pub fn reset(&self) {
+        *self.lock() = Inner { is_replaced: true, ..Inner::default() };
+        self.notify();
     }
 
-    /// Whether that has happened since this was last asked.
+    /// Whether a snapshot was installed since the last call.
     pub fn take_replaced(&self) -> bool {
         std::mem::take(&mut self.lock().is_replaced)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Arrived> {
-        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The machine whose last piece a command brings.
+/// The machine whose upload this command completes.
 fn completed_by(command: &Command) -> Option<MachineDigest> {
     match kind_of(command)? {
         Kind::PutChunk(chunk) if !chunk.for_module => {

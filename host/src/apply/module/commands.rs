@@ -1,6 +1,7 @@
-//! Which modules there are, as the state has it: activated, disabled, failing. And their own rows.
+//! The host commands that activate, disable and grant prefixes to modules, and the modules' rows in
+//! the host table.
 //!
-//! As in `machine_commands`, everything here is a function of the log alone, and in the host's own table.
+//! Like all host commands, they depend only on the log.
 
 use bytes::Bytes;
 use instar_config::limits;
@@ -10,14 +11,14 @@ use prost::Message;
 use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
-use crate::apply::machine::commands::{
-    self as machine_commands, CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT,
-    MachineDigest, NOT_FOUND, refuse,
+use crate::apply::command::{
+    self, CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, refuse,
 };
+use crate::apply::host_table::{self, MachineDigest};
 use crate::apply::machine::environment;
 use crate::runtime::Rejection;
 
-/// Kinds of rows in the host's table, beside those of `machine_commands`.
+/// Key tags in the host table. `host_table` uses the lower ones.
 const SLOT: u8 = 16;
 const ROW: u8 = 17;
 
@@ -25,16 +26,16 @@ fn slot_key(name: &str) -> Vec<u8> {
     [&[SLOT], name.as_bytes()].concat()
 }
 
-/// What the keys of a module's own rows begin with. No name has a zero byte.
+/// The key prefix of a module's private rows. Names never contain a zero byte.
 pub fn row_prefix(name: &str) -> Vec<u8> {
     [&[ROW], name.as_bytes(), &[0]].concat()
 }
 
-/// All modules that were ever activated, in the order of their names.
+/// The slots of all modules that were activated and not removed, in name order.
 pub fn module_slots(tables: &impl Tables) -> Result<Vec<pb::ModuleSlot>, StorageError> {
     let mut slots = Vec::new();
     let mut broken = None;
-    machine_commands::rows(tables, &[SLOT], |_, value| match pb::ModuleSlot::decode(value) {
+    host_table::rows(tables, &[SLOT], |_, value| match pb::ModuleSlot::decode(value) {
         Ok(slot) => slots.push(slot),
         Err(error) => broken = Some(error),
     })?;
@@ -48,7 +49,7 @@ pub fn write_slot(overlay: &mut Overlay, slot: &pb::ModuleSlot) -> Result<(), St
     overlay.put(HOST_TABLE, &slot_key(&slot.name), &slot.encode_to_vec())
 }
 
-/// Whether a module runs this component, or can go back to it.
+/// Whether this component is the module's current or rollback version.
 pub(crate) fn needs(slot: &pb::ModuleSlot, digest: &MachineDigest) -> bool {
     slot.digest == digest.as_slice() || slot.previous == digest.as_slice()
 }
@@ -58,25 +59,25 @@ pub(crate) fn remove_slot(overlay: &mut Overlay, name: &str) -> Result<(), Stora
     overlay.delete(HOST_TABLE, &slot_key(name))
 }
 
-/// Puts a module, or another version of it, in its place.
+/// Activates a module, or another version of it.
 pub(crate) fn activate(
     activate: &pb::ActivateModule,
     overlay: &mut Overlay,
-    circumstances: &CommandContext<'_>,
+    context: &CommandContext<'_>,
 ) -> Result<(), Failed> {
     let pb::ActivateModule { name, digest, prefixes, .. } = activate;
-    let key: MachineDigest = machine_commands::digest_of(digest)?;
+    let key: MachineDigest = command::digest_of(digest)?;
     check_prefixes(prefixes)?;
-    let blob = machine_commands::whole(overlay, &key, true)?;
-    let readiness = machine_commands::readiness(overlay, &key)?;
-    for voter in &circumstances.voters {
+    let blob = command::whole(overlay, &key, true)?;
+    let readiness = host_table::readiness(overlay, &key)?;
+    for voter in &context.voters {
         let refusal = match readiness.get(voter) {
             None => "has not compiled this module yet: try again".to_owned(),
             Some(ready) if !ready.refusal.is_empty() => {
                 format!("cannot run this module: {}", ready.refusal)
             }
             Some(ready) if ready.name != *name => {
-                return Err(named_otherwise(name, &ready.name).into());
+                return Err(name_mismatch(name, &ready.name).into());
             }
             Some(_) => continue,
         };
@@ -93,7 +94,7 @@ pub(crate) fn activate(
         return Err(refuse(FAILED_PRECONDITION, message).into());
     }
     let before = slots.iter().find(|slot| slot.name == *name);
-    let policy = match environment::of(&machine_commands::slots(overlay)?).has_failure_policies() {
+    let policy = match environment::of(&host_table::slots(overlay)?).has_failure_policies() {
         true => policy_after(activate, before),
         false => FailurePolicy::Unspecified,
     };
@@ -111,41 +112,40 @@ pub(crate) fn activate(
         ..pb::ModuleSlot::default()
     };
     if !blob.prefixes.is_empty() {
-        // From now on the slot says what it is granted.
+        // From now on the slot holds the granted prefixes.
         let blob = pb::Blob { prefixes: Vec::new(), ..blob };
-        machine_commands::write_blob(overlay, &key, &blob)?;
+        host_table::write_blob(overlay, &key, &blob)?;
     }
     Ok(write_slot(overlay, &slot)?)
 }
 
-/// The policy that an activation names, or else the one that the operator chose before, or else `reject`.
+/// The policy that the activation names, or else the module's previous policy, or else `reject`.
 fn policy_after(activate: &pb::ActivateModule, before: Option<&pb::ModuleSlot>) -> FailurePolicy {
     let mut chosen =
         [activate.failure_policy()].into_iter().chain(before.map(|it| it.failure_policy()));
     chosen.find(|policy| *policy != FailurePolicy::Unspecified).unwrap_or(FailurePolicy::Reject)
 }
 
-/// Notes what a component is to be granted.
+/// Records the prefixes that a component gets when it is activated.
 pub(crate) fn grant(grant: &pb::GrantModule, overlay: &mut Overlay) -> Result<(), Failed> {
-    let key = machine_commands::digest_of(&grant.digest)?;
+    let key = command::digest_of(&grant.digest)?;
     check_prefixes(&grant.prefixes)?;
-    let blob = pb::Blob {
-        prefixes: grant.prefixes.clone(),
-        ..machine_commands::whole(overlay, &key, true)?
-    };
-    Ok(machine_commands::write_blob(overlay, &key, &blob)?)
+    let blob =
+        pb::Blob { prefixes: grant.prefixes.clone(), ..command::whole(overlay, &key, true)? };
+    Ok(host_table::write_blob(overlay, &key, &blob)?)
 }
 
 fn check_prefixes(prefixes: &[Bytes]) -> Result<(), Rejection> {
-    let (most, most_bytes) = (limits::MODULE_PREFIXES, limits::MODULE_PREFIX_BYTES);
-    if prefixes.len() <= most && prefixes.iter().all(|prefix| prefix.len() <= most_bytes) {
+    let (max_count, max_bytes) = (limits::MODULE_PREFIXES, limits::MODULE_PREFIX_BYTES);
+    if prefixes.len() <= max_count && prefixes.iter().all(|prefix| prefix.len() <= max_bytes) {
         return Ok(());
     }
-    let message = format!("a module may be granted {most} prefixes of {most_bytes} bytes at most");
+    let message =
+        format!("a module may be granted {max_count} prefixes of {max_bytes} bytes at most");
     Err(refuse(INVALID_ARGUMENT, message))
 }
 
-fn named_otherwise(name: &str, own: &str) -> Rejection {
+fn name_mismatch(name: &str, own: &str) -> Rejection {
     refuse(FAILED_PRECONDITION, format!("this component calls itself {own:?}, and not {name:?}"))
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn unknown(name: &str) -> Rejection {
     refuse(NOT_FOUND, message)
 }
 
-/// Whether a module has failed as often in a row as its policy tolerates.
+/// Whether a module's consecutive failures have reached the limit of a policy that disables it.
 pub fn is_disabled_by_failures(slot: &pb::ModuleSlot) -> bool {
     let disables = match slot.failure_policy() {
         FailurePolicy::Unspecified | FailurePolicy::Disable => true,
@@ -172,7 +172,7 @@ pub fn is_disabled_by_failures(slot: &pb::ModuleSlot) -> bool {
     disables && slot.failures >= limits::MODULE_FAILURES
 }
 
-/// The slot after a failure. `stored` is what the state keeps of the fault.
+/// The slot after a failure. `stored` is the fault as the state records it.
 pub(crate) fn after_failure(slot: &pb::ModuleSlot, stored: &str) -> pb::ModuleSlot {
     let failures = slot.failures.saturating_add(1);
     let mut slot = pb::ModuleSlot { failures, last_failure: stored.to_owned(), ..slot.clone() };
@@ -180,7 +180,7 @@ pub(crate) fn after_failure(slot: &pb::ModuleSlot, stored: &str) -> pb::ModuleSl
     slot
 }
 
-/// Puts rows of a module's own in their place.
+/// Writes or deletes a module's private rows.
 pub(crate) fn write_rows(
     overlay: &mut Overlay,
     name: &str,

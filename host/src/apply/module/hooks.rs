@@ -1,14 +1,17 @@
-//! Runs modules inside the entries that concern them.
+//! Runs the modules' `call`, `admit` and `react` hooks inside the entries that involve them.
 //!
 //! ```text
 //! call:  module -> its writes as one request --+
 //! others' requests ----------------------------+-> admit -> machine -> react -> (once more, with what they add)
 //! ```
 //!
-//! An entry that concerns a module is applied alone, on the view before it: what a module reads is what the machine's
-//! own query answers there. Which entries these are, and what comes of them, depends on the state and the log alone.
-//! A module that fails leaves nothing behind but its count of failures. The request is rejected, unless the module's failure
-//! policy is `ignore` or the request ends leases: no module can keep a lease alive.
+//! Such an entry is applied alone. A module reads the view before the entry, through the machine's
+//! own query path. Which entries involve modules, and their results, depend only on the state and
+//! the log.
+//!
+//! A module that fails changes nothing except its failure count. The request is rejected, unless
+//! the module's failure policy is `ignore` or the request ends leases: no module can keep a lease
+//! alive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,13 +28,14 @@ use super::commands::{
     self as module_commands, after_failure, module_slots, row_prefix, write_slot,
 };
 use super::kv_access::{self, Effects, MachineKeys, effects, touched, touches};
-use crate::apply::active::compile;
-use crate::apply::dispatch::Execution;
-use crate::apply::machine::commands::{
-    self as machine_commands, FAILED_PRECONDITION, MachineDigest, refuse,
-};
-use crate::apply::stall::Hindrance;
-use crate::apply::{Applier, command_of};
+use crate::apply::command::{FAILED_PRECONDITION, refuse};
+use crate::apply::compile::compile;
+use crate::apply::entries::command_of;
+use crate::apply::execution::Execution;
+use crate::apply::failure::ApplyFailure;
+use crate::apply::host_table::{self, MachineDigest};
+use crate::apply::machine::auto_rollback::run_machine;
+use crate::apply::machine::context::MachineContext;
 use crate::metrics::metrics;
 use crate::raft::types::{Command, Entry, command_entry};
 use crate::runtime::{
@@ -39,17 +43,18 @@ use crate::runtime::{
     Rejection, TouchedKey, Written,
 };
 
-/// gRPC's codes.
+/// gRPC status codes.
 const RESOURCE_EXHAUSTED: u32 = 8;
 const INTERNAL: u32 = 13;
 
-/// The machine's table of alarms, which is etcd's. Without a row in it, none is raised.
+/// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
 const ALARMS: &str = "alarm";
 
-/// Whoever runs out of fuel, and had as much, has itself to blame.
+/// A module that runs out of fuel is charged with a failure only if it started with at least this
+/// much.
 const ENOUGH_FUEL: u64 = limits::MODULE_FUEL / 2;
 
-/// The modules that are enabled, in the order of their names.
+/// The enabled modules, in name order.
 #[derive(Default)]
 pub struct ActiveModules(Vec<ActiveModule>);
 
@@ -60,32 +65,46 @@ struct ActiveModule {
 }
 
 impl ActiveModules {
-    /// Those that a state says are enabled. A member that has not compiled one yet, having just started or come by a
-    /// snapshot, does so now, and applies nothing meanwhile.
+    /// Loads the modules that the state lists as enabled. After a restart or a snapshot install
+    /// they are compiled here, which blocks applying.
     pub fn load(
         tables: &impl Tables,
-        machines: &Arc<ComponentRegistry>,
-    ) -> Result<Self, Hindrance> {
+        registry: &Arc<ComponentRegistry>,
+    ) -> Result<Self, ApplyFailure> {
         let mut modules = Vec::new();
         for slot in module_slots(tables)? {
             metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
             if !slot.enabled {
                 continue;
             }
-            let module = obtain(tables, machines, &slot)?;
+            let module = obtain(tables, registry, &slot)?;
             let prefixes = slot.prefixes.clone().into();
             modules.push(ActiveModule { slot, module, prefixes });
         }
         Ok(Self(modules))
     }
 
-    /// Those that are told what entries did.
+    /// Loads the enabled modules of `overlay`, if they differ from these.
+    pub fn reload(
+        &self,
+        overlay: &Overlay,
+        registry: &Arc<ComponentRegistry>,
+    ) -> Result<Option<Self>, ApplyFailure> {
+        let mut slots = module_slots(overlay)?;
+        slots.retain(|slot| slot.enabled);
+        if slots.iter().eq(self.0.iter().map(|it| &it.slot)) {
+            return Ok(None);
+        }
+        Self::load(overlay, registry).map(Some)
+    }
+
+    /// The modules that export `react`.
     fn reacting(&self) -> impl Iterator<Item = &ActiveModule> {
         self.0.iter().filter(|it| it.module.description().serves.react)
     }
 
-    /// Whether an entry has to be shown to a module.
-    pub(crate) fn concern(&self, entry: &Entry) -> bool {
+    /// Whether a module must see this entry.
+    pub(crate) fn are_involved_in(&self, entry: &Entry) -> bool {
         let sees = |it: &ActiveModule| {
             let serves = it.module.description().serves;
             serves.admit || serves.react
@@ -108,19 +127,20 @@ impl ActiveModules {
 
 fn obtain(
     tables: &impl Tables,
-    machines: &Arc<ComponentRegistry>,
+    registry: &Arc<ComponentRegistry>,
     slot: &pb::ModuleSlot,
-) -> Result<Module, Hindrance> {
-    let lost =
-        || Hindrance::CannotRun(format!("the component of the module {:?} is nowhere", slot.name));
+) -> Result<Module, ApplyFailure> {
+    let lost = || {
+        ApplyFailure::CannotRun(format!("the component of the module {:?} is missing", slot.name))
+    };
     let digest: MachineDigest = slot.digest.as_ref().try_into().map_err(|_| lost())?;
-    if let Some(module) = machines.compiled_module(&digest) {
+    if let Some(module) = registry.compiled_module(&digest) {
         return Ok(module);
     }
-    let component = machine_commands::component(tables, &digest)?.ok_or_else(lost)?;
-    let machines = machines.clone();
+    let component = host_table::component(tables, &digest)?.ok_or_else(lost)?;
+    let registry = registry.clone();
     let what = format!("the module {:?}", slot.name);
-    compile(&what, move || machines.compile_module(&component))
+    compile(&what, move || registry.compile_module(&component))
 }
 
 impl ActiveModule {
@@ -136,12 +156,12 @@ impl ActiveModule {
         &self.slot.name
     }
 
-    /// Whether a request goes on without this module when it fails in `admit` or `react`.
+    /// Whether a request proceeds when this module fails in `admit` or `react`.
     fn is_optional(&self) -> bool {
         self.slot.failure_policy() == FailurePolicy::Ignore
     }
 
-    /// What clients are told of a failure.
+    /// The rejection that a client gets when this module fails.
     fn failed(&self, reason: &Fault) -> Rejection {
         let message =
             format!("instar: the module {:?} failed on this request: {reason}", self.name());
@@ -149,24 +169,24 @@ impl ActiveModule {
     }
 }
 
-/// What modules did in one entry, besides what the machine did for them.
+/// The modules' effects in one entry, apart from the keys that the machine wrote for them.
 #[derive(Default)]
-struct Traces {
-    /// By module: rows of its own.
+struct ModuleEffects {
+    /// The private rows that each module wrote.
     rows: Vec<(String, BTreeMap<Bytes, Option<Bytes>>)>,
-    /// By module: why it failed, or none where it did not.
+    /// The modules that ran, each with its fault if it failed.
     runs: BTreeMap<String, Option<Fault>>,
 }
 
-/// What stopped an entry: an answer, or this member's own failure.
+/// Why an entry stopped early: a rejection, or a failure that is local to this member.
 enum Stop {
     Refused(Rejection),
-    Failed(Hindrance),
+    Failed(ApplyFailure),
 }
 
-impl From<Hindrance> for Stop {
-    fn from(hindrance: Hindrance) -> Self {
-        Stop::Failed(hindrance)
+impl From<ApplyFailure> for Stop {
+    fn from(failure: ApplyFailure) -> Self {
+        Stop::Failed(failure)
     }
 }
 
@@ -176,8 +196,8 @@ impl From<StorageError> for Stop {
     }
 }
 
-/// Modules cannot be shown all that a request touches.
-fn too_much(what: String) -> Stop {
+/// Rejects a request that exceeds a limit on module work.
+fn over_limit(what: String) -> Stop {
     let message = format!("instar: this request touches {what}");
     Stop::Refused(Rejection { code: RESOURCE_EXHAUSTED, message })
 }
@@ -187,75 +207,75 @@ fn check_count(count: usize) -> Result<(), Stop> {
     if count <= limit {
         return Ok(());
     }
-    Err(too_much(format!(
+    Err(over_limit(format!(
         "{count} keys that modules look at; {limit} are allowed at once: do it in parts"
     )))
 }
 
-/// What would refuse a client's request leaves modules out where leases end.
-fn missed(refusal: &Rejection) {
-    tracing::warn!(reason = refusal.message, "leases end without what a module makes of it");
+/// Logs that leases end without a module's reaction, where a client request would be rejected.
+fn log_missed_reaction(refusal: &Rejection) {
+    tracing::warn!(reason = refusal.message, "leases ended without a module's reaction");
 }
 
-/// One entry that concerns modules.
-struct Turn<'a> {
-    applier: &'a Applier,
+/// The execution state of one entry that involves modules.
+struct EntryContext<'a> {
+    base: MachineContext<'a>,
+    modules: &'a ActiveModules,
     entry: &'a Entry,
     moment: Moment,
-    /// What is left for modules.
+    /// The fuel that is left for all modules together.
     fuel: u64,
-    /// Whether leases end with the entry: then modules refuse nothing, and miss what they cannot be shown.
+    /// Whether the entry ends leases. If so, modules cannot reject it, and miss events beyond the
+    /// limits.
     ends_leases: bool,
-    traces: Traces,
+    effects: ModuleEffects,
 }
 
-impl Applier {
-    /// The modules after an entry, if they are others than before.
-    pub(crate) fn modules_after(
-        &self,
-        overlay: &Overlay,
-    ) -> Result<Option<ActiveModules>, Hindrance> {
-        let mut slots = module_slots(overlay)?;
-        slots.retain(|slot| slot.enabled);
-        if slots.iter().eq(self.modules.0.iter().map(|it| &it.slot)) {
-            return Ok(None);
-        }
-        ActiveModules::load(overlay, &self.machines).map(Some)
-    }
-
-    /// A request of somebody else's under a module's prefixes.
-    pub(crate) fn execute_with_modules(&self, entry: &Entry) -> Result<Execution, Hindrance> {
-        let request = command_of(entry).map(|command| command.request.clone()).unwrap_or_default();
-        let mut turn = Turn::new(self, entry);
-        let result = turn.request(request, None);
-        turn.finish(result)
-    }
-
-    /// A client's call of a module.
-    pub(crate) fn execute_call(
-        &self,
-        entry: &Entry,
-        call: &pb::CallModule,
-    ) -> Result<Execution, Hindrance> {
-        let mut turn = Turn::new(self, entry);
-        let result = turn.call(call);
-        turn.finish(result)
-    }
+/// Executes a KV request that touches a module's prefixes.
+pub(crate) fn execute_request(
+    base: MachineContext<'_>,
+    modules: &ActiveModules,
+    entry: &Entry,
+) -> Result<Execution, ApplyFailure> {
+    let request = command_of(entry).map(|command| command.request.clone()).unwrap_or_default();
+    let mut context = EntryContext::new(base, modules, entry);
+    let result = context.request(request, None);
+    context.finish(result)
 }
 
-impl<'a> Turn<'a> {
-    fn new(applier: &'a Applier, entry: &'a Entry) -> Self {
-        let view = applier.state.view();
+/// Executes a client's call of a module procedure.
+pub(crate) fn execute_call(
+    base: MachineContext<'_>,
+    modules: &ActiveModules,
+    entry: &Entry,
+    call: &pb::CallModule,
+) -> Result<Execution, ApplyFailure> {
+    let mut context = EntryContext::new(base, modules, entry);
+    let result = context.call(call);
+    context.finish(result)
+}
+
+impl<'a> EntryContext<'a> {
+    fn new(base: MachineContext<'a>, modules: &'a ActiveModules, entry: &'a Entry) -> Self {
+        let view = base.view();
         let mark = view.mark();
         let time_ms = command_of(entry).map_or(0, |command| command.time_ms).max(mark.time_ms);
         let moment = Moment { index: entry.log_id.index, time_ms, revision: mark.revision };
         let (fuel, ends_leases) = (limits::MODULE_FUEL, false);
-        Turn { applier, entry, moment, fuel, ends_leases, traces: Traces::default() }
+        EntryContext {
+            base,
+            modules,
+            entry,
+            moment,
+            fuel,
+            ends_leases,
+            effects: ModuleEffects::default(),
+        }
     }
 
     fn call(&mut self, call: &pb::CallModule) -> Result<Execution, Stop> {
-        let applier = self.applier;
-        let active = applier.modules.0.iter().find(|it| it.slot.name == call.name);
+        let modules = self.modules;
+        let active = modules.0.iter().find(|it| it.slot.name == call.name);
         let Some(active) = active else { return Err(Stop::Refused(self.absent(&call.name)?)) };
         if !active.module.description().serves.call {
             let message = format!("the module {:?} has no procedures to call", call.name);
@@ -270,7 +290,7 @@ impl<'a> Turn<'a> {
             self.check_alarms()?;
         }
         let mut execution = match written.keys.is_empty() {
-            true => self.answer(Ok(Bytes::new())),
+            true => self.without_machine(Ok(Bytes::new())),
             false => self.request(kv_access::txn(&written), Some(active.name()))?,
         };
         for outcome in &mut execution.applied.outcomes {
@@ -278,28 +298,29 @@ impl<'a> Turn<'a> {
                 outcome.response = Ok(body.clone());
             }
         }
-        self.traces.rows.push((call.name.clone(), written.rows));
+        self.effects.rows.push((call.name.clone(), written.rows));
         Ok(execution)
     }
 
-    /// Rows of a module's own take room like keys: under an alarm that has the machine refuse a put, they are refused with
-    /// its words. A reaction's are not: it may have to follow a deletion, which makes room.
+    /// Private rows use space like keys. If an alarm makes the machine reject a put, a call that
+    /// writes rows gets the same rejection. Reactions are exempt, because they may follow a
+    /// deletion, which frees space.
     fn check_alarms(&self) -> Result<(), Stop> {
-        let view = self.applier.state.view();
+        let view = self.base.view();
         let Some(alarms) = view.table_named(ALARMS) else { return Ok(()) };
         if view.count(alarms, b"", b"")? == 0 {
             return Ok(());
         }
         let key = (Bytes::from_static(b"any"), Some((Bytes::new(), 0)));
         let put = Written { keys: BTreeMap::from([key]), ..Written::default() };
-        let judged = self.run_machine(kv_access::txn(&put))?;
-        let refusal = judged.applied.outcomes.into_iter().find_map(|it| it.response.err());
+        let probe = self.run_machine(kv_access::txn(&put))?;
+        let refusal = probe.applied.outcomes.into_iter().find_map(|it| it.response.err());
         refusal.map_or(Ok(()), |refusal| Err(Stop::Refused(refusal)))
     }
 
-    /// Why there is no such module.
+    /// The rejection for a call of a module that is not enabled.
     fn absent(&self, name: &str) -> Result<Rejection, Stop> {
-        let slots = module_slots(&*self.applier.state.view())?;
+        let slots = module_slots(&*self.base.view())?;
         Ok(match slots.iter().find(|slot| slot.name == name) {
             None => module_commands::unknown(name),
             Some(slot) if !module_commands::is_disabled_by_failures(slot) => {
@@ -315,21 +336,22 @@ impl<'a> Turn<'a> {
         })
     }
 
-    /// A request, the caller's own among them, on its way past all others that it concerns.
+    /// Runs a request through `admit`, the machine and `react`. `caller` is the module that made
+    /// the request, if any; its own `admit` is skipped.
     fn request(&mut self, request: Bytes, caller: Option<&str>) -> Result<Execution, Stop> {
-        let mut is_part = false;
+        let mut is_retry = false;
         match effects(&request) {
             Effects::Operations(operations) => self.admit(&operations, caller)?,
-            Effects::OfLeases => is_part = std::mem::replace(&mut self.ends_leases, true),
+            Effects::OfLeases => is_retry = std::mem::replace(&mut self.ends_leases, true),
             Effects::Nothing => {}
         }
         let execution = self.run_machine(request.clone())?;
         let events = match self.events(&execution) {
             Err(Stop::Refused(refusal)) if self.ends_leases => {
                 let outcome = execution.applied.outcomes.first();
-                let fewer = |it| kv_access::with_fewer_leases(&request, it, is_part);
+                let fewer = |it| kv_access::with_fewer_leases(&request, it, is_retry);
                 let Some(fewer) = outcome.and_then(fewer) else {
-                    missed(&refusal);
+                    log_missed_reaction(&refusal);
                     return Ok(execution);
                 };
                 drop(execution);
@@ -344,46 +366,47 @@ impl<'a> Turn<'a> {
         let with_added = self.run_machine(kv_access::with_also(&request, &added))?;
         let refused = with_added.applied.outcomes.iter().find_map(|it| it.response.as_ref().err());
         if let Some(refusal) = refused.filter(|_| self.ends_leases) {
-            missed(refusal);
-            self.traces.rows.clear();
+            log_missed_reaction(refusal);
+            self.effects.rows.clear();
             return Ok(execution);
         }
         Ok(with_added)
     }
 
-    /// Gives the machine the entry, with this request.
-    fn run_machine(&self, request: Bytes) -> Result<Execution, Hindrance> {
+    /// Runs the machine on this entry, with `request` as its command.
+    fn run_machine(&self, request: Bytes) -> Result<Execution, ApplyFailure> {
         let before = command_of(self.entry).cloned().unwrap_or_default();
         let command = Command { request, for_host: false, ..before };
         let entry = command_entry(self.entry.log_id, command);
-        self.applier.run_machine(std::slice::from_ref(&entry))
+        run_machine(self.base, std::slice::from_ref(&entry))
     }
 
     fn admit(&mut self, operations: &[Operation], caller: Option<&str>) -> Result<(), Stop> {
-        let applier = self.applier;
-        let others = applier.modules.0.iter().filter(|it| Some(it.name()) != caller);
+        let modules = self.modules;
+        let others = modules.0.iter().filter(|it| Some(it.name()) != caller);
         for active in others.filter(|it| it.module.description().serves.admit) {
             let concerns = |it: &&Operation| active.is_touched_by(std::slice::from_ref(*it));
-            let shown: Vec<Operation> = operations.iter().filter(concerns).cloned().collect();
-            if shown.is_empty() {
+            let visible: Vec<Operation> = operations.iter().filter(concerns).cloned().collect();
+            if visible.is_empty() {
                 continue;
             }
-            check_count(shown.len())?;
+            check_count(visible.len())?;
             let admitted = self.run(active, |module, access, moment, fuel| {
-                module.admit(access, shown, moment, fuel)
+                module.admit(access, visible, moment, fuel)
             });
             match admitted {
                 Err(Stop::Refused(_)) if active.is_optional() => {}
-                // A module's own refusal is not a failure: it holds under every policy.
+                // A rejection by the module is not a failure: it holds under every policy.
                 admitted => admitted?.map_err(Stop::Refused)?,
             }
         }
         Ok(())
     }
 
-    /// What the machine did to keys that modules are told of, and what was there before, which is read once for all.
+    /// The changes to keys that reacting modules cover, with the previous values, which are read
+    /// once for all modules.
     fn events(&self, execution: &Execution) -> Result<BTreeMap<Bytes, TouchedKey>, Stop> {
-        let modules = &self.applier.modules;
+        let modules = self.modules;
         let mut events = BTreeMap::new();
         let outcome = execution.applied.outcomes.first().filter(|it| it.response.is_ok());
         let Some(outcome) = outcome.filter(|_| modules.reacting().next().is_some()) else {
@@ -401,13 +424,13 @@ impl<'a> Turn<'a> {
                         format!("instar: what modules are told of cannot be read: {fault}");
                     return Err(Stop::Refused(Rejection { code: INTERNAL, message }));
                 }
-                Err(CallError::Local(failure)) => return Err(Hindrance::from(failure).into()),
+                Err(CallError::Local(failure)) => return Err(ApplyFailure::from(failure).into()),
             };
             let values = current.iter().chain(&previous).map(|kv| kv.value.len());
             bytes += key.len() + values.sum::<usize>();
             if bytes > limits::MODULE_EVENT_BYTES {
                 let limit = limits::MODULE_EVENT_BYTES;
-                return Err(too_much(format!(
+                return Err(over_limit(format!(
                     "more than {limit} bytes of keys and values that modules look at"
                 )));
             }
@@ -416,18 +439,18 @@ impl<'a> Turn<'a> {
         Ok(events)
     }
 
-    /// Tells modules what happened, and gives what all of them add to it.
+    /// Runs the `react` hooks, and returns the keys that they write.
     fn react(&mut self, events: &BTreeMap<Bytes, TouchedKey>) -> Result<Written, Stop> {
-        let applier = self.applier;
+        let modules = self.modules;
         let mut added = Written::default();
-        for active in applier.modules.reacting() {
+        for active in modules.reacting() {
             let covered = events.values().filter(|event| active.covers(&event.key));
-            let shown: Vec<TouchedKey> = covered.cloned().collect();
-            if shown.is_empty() {
+            let visible: Vec<TouchedKey> = covered.cloned().collect();
+            if visible.is_empty() {
                 continue;
             }
             let reaction = self.run(active, |module, access, moment, fuel| {
-                let written = module.react(access, shown, moment, fuel)?;
+                let written = module.react(access, visible, moment, fuel)?;
                 let taken = |key: &Bytes| events.contains_key(key) || added.keys.contains_key(key);
                 match written.keys.keys().any(taken) {
                     true => Err(Fault::new("it wrote a key that the entry itself writes").into()),
@@ -436,38 +459,39 @@ impl<'a> Turn<'a> {
             });
             let written = match reaction {
                 Err(Stop::Refused(refusal)) if self.ends_leases => {
-                    missed(&refusal);
+                    log_missed_reaction(&refusal);
                     continue;
                 }
                 Err(Stop::Refused(_)) if active.is_optional() => continue,
                 reaction => reaction?,
             };
             added.keys.extend(written.keys);
-            self.traces.rows.push((active.name().to_owned(), written.rows));
+            self.effects.rows.push((active.name().to_owned(), written.rows));
         }
         Ok(added)
     }
 
-    /// A machine on probation reads for nobody's module: its failures would be taken for the module's.
-    fn keys(&self) -> Result<MachineKeys, Hindrance> {
-        let reader = match self.applier.slots.on_probation {
-            true => self.applier.previous()?.reader(),
-            false => self.applier.machine.reader(),
+    /// Modules never read through a machine on probation, because its faults would be charged to
+    /// them.
+    fn keys(&self) -> Result<MachineKeys, ApplyFailure> {
+        let reader = match self.base.slots.on_probation {
+            true => self.base.previous()?.reader(),
+            false => self.base.machine.reader(),
         };
-        Ok(MachineKeys { view: self.applier.state.view(), reader })
+        Ok(MachineKeys { view: self.base.view(), reader })
     }
 
-    fn access(&self, active: &ActiveModule) -> Result<Access, Hindrance> {
+    fn access(&self, active: &ActiveModule) -> Result<Access, ApplyFailure> {
         Ok(Access {
             prefixes: active.prefixes.clone(),
             keys: Box::new(self.keys()?),
-            view: self.applier.state.view(),
+            view: self.base.view(),
             table: HOST_TABLE,
             row_prefix: row_prefix(active.name()),
         })
     }
 
-    /// Runs a module with what fuel there is, and notes how it went.
+    /// Runs a hook with the remaining fuel, and records whether it failed.
     fn run<T>(
         &mut self,
         active: &ActiveModule,
@@ -477,10 +501,10 @@ impl<'a> Turn<'a> {
         let access = self.access(active)?;
         let (failure, result) = match run(&active.module, access, self.moment, &mut self.fuel) {
             Ok(done) => (None, Ok(done)),
-            Err(CallError::Local(failure)) => return Err(Hindrance::from(failure).into()),
-            // It is no failure of one module that others have left it little.
+            Err(CallError::Local(failure)) => return Err(ApplyFailure::from(failure).into()),
+            // The module is not at fault if earlier modules left it little fuel.
             Err(CallError::Fault(fault)) if fault.is_out_of_fuel() && before < ENOUGH_FUEL => {
-                return Err(too_much(format!(
+                return Err(over_limit(format!(
                     "several modules, which compute longer than they may in one entry; the last of them is {:?}",
                     active.name()
                 )));
@@ -489,48 +513,44 @@ impl<'a> Turn<'a> {
                 tracing::warn!(
                     module = active.name(),
                     index = self.moment.index,
-                    "a module failed: {fault}"
+                    "module failed: {fault}"
                 );
                 let stop = Stop::Refused(active.failed(&fault));
                 (Some(fault), Err(stop))
             }
         };
         // An ignored failure in `admit` counts, even if `react` then succeeds.
-        let noted = self.traces.runs.entry(active.name().to_owned()).or_default();
+        let noted = self.effects.runs.entry(active.name().to_owned()).or_default();
         *noted = noted.take().or(failure);
         result
     }
 
-    /// An entry that the machine has no part in.
-    fn answer(&self, response: Result<Bytes, Rejection>) -> Execution {
-        let mut overlay = Overlay::new(self.applier.state.view());
-        let outcome = Outcome::of_host(
-            response,
-            &mut overlay,
-            self.moment.revision,
-            self.applier.environment(),
-        );
+    /// The execution of an entry that did not run the machine.
+    fn without_machine(&self, response: Result<Bytes, Rejection>) -> Execution {
+        let mut overlay = Overlay::new(self.base.view());
+        let outcome =
+            Outcome::of_host(response, &mut overlay, self.moment.revision, self.base.environment());
         Execution::of_host(self.entry, overlay, outcome)
     }
 
-    /// Adds what modules left behind to what the machine did.
-    fn finish(self, result: Result<Execution, Stop>) -> Result<Execution, Hindrance> {
+    /// Adds the modules' rows and failure counts to the machine's writes, and to the digest.
+    fn finish(self, result: Result<Execution, Stop>) -> Result<Execution, ApplyFailure> {
         let mut execution = match result {
             Ok(execution) => execution,
-            Err(Stop::Refused(rejection)) => self.answer(Err(rejection)),
-            Err(Stop::Failed(hindrance)) => return Err(hindrance),
+            Err(Stop::Refused(rejection)) => self.without_machine(Err(rejection)),
+            Err(Stop::Failed(failure)) => return Err(failure),
         };
         let overlay = &mut execution.applied.overlay;
         let is_done = execution.applied.outcomes.iter().all(|outcome| outcome.response.is_ok());
-        for (name, rows) in self.traces.rows {
+        for (name, rows) in self.effects.rows {
             if is_done {
                 module_commands::write_rows(overlay, &name, rows)?;
             }
         }
-        for active in &self.applier.modules.0 {
-            let slot = match self.traces.runs.get(active.name()) {
+        for active in &self.modules.0 {
+            let slot = match self.effects.runs.get(active.name()) {
                 Some(Some(fault)) => {
-                    after_failure(&active.slot, fault.stored(self.applier.environment()))
+                    after_failure(&active.slot, fault.stored(self.base.environment()))
                 }
                 Some(None) if active.slot.failures > 0 => {
                     pb::ModuleSlot { failures: 0, ..active.slot.clone() }
@@ -541,7 +561,7 @@ impl<'a> Turn<'a> {
                 tracing::error!(
                     module = slot.name,
                     failures = slot.failures,
-                    "a module is disabled"
+                    "module disabled after repeated failures"
                 );
             }
             write_slot(overlay, &slot)?;
@@ -556,7 +576,7 @@ impl<'a> Turn<'a> {
             }
             outcome.digest = digest.digest128();
         }
-        execution.modules = self.applier.modules_after(&execution.applied.overlay)?;
+
         Ok(execution)
     }
 }

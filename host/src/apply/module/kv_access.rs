@@ -1,5 +1,5 @@
-//! What modules have to do with the KV machine: its keys for their reads, operations and events for their eyes, and one
-//! request for what they write.
+//! The modules' access to the KV machine: reads its keys, extracts operations and events from its
+//! requests and outcomes, and turns the modules' writes into one request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::runtime::{
     CallError, Fault, KeyValue, Keys, Operation, Outcome, Querier, QueryError, Written,
 };
 
-/// The end of a range that has none, as etcd writes it. It is also the first key that there can be.
+/// etcd's range end for "all following keys". It is also the smallest possible key.
 const NO_END: &[u8] = &[0];
 
-/// The machine's keys in one view.
+/// Reads the machine's keys in one view.
 pub struct MachineKeys {
     pub view: Arc<View>,
     pub reader: Querier,
@@ -52,8 +52,8 @@ impl Keys for MachineKeys {
             ..Default::default()
         };
         let request = etcd(InternalRaftRequest { range: Some(range), ..Default::default() });
-        let answered = self.reader.query_within(&self.view, &request, fuel);
-        let (answer, used) = answered.map_err(|error| match error {
+        let result = self.reader.query_within(&self.view, &request, fuel);
+        let (answer, used) = result.map_err(|error| match error {
             QueryError::Failed(error) => error,
             QueryError::Rejected(rejection) => Fault::new(rejection.message).into(),
         })?;
@@ -74,34 +74,35 @@ fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// A module acts with its own grants, whoever has called it.
+/// A module acts under its own grants, not under its caller's permissions.
 fn etcd(request: InternalRaftRequest) -> Bytes {
     internal_request(Kind::Etcd(request))
 }
 
-/// The transaction that does what a call wrote.
+/// The transaction that performs a call's writes.
 pub fn txn(written: &Written) -> Bytes {
     let txn = pb::TxnRequest { success: operations_for(written), ..Default::default() };
     etcd(InternalRaftRequest { txn: Some(txn), ..Default::default() })
 }
 
-/// A request with operations behind it, in the same revision.
+/// Appends operations to a request. They are applied in the same revision.
 pub fn with_also(request: &Bytes, written: &Written) -> Bytes {
     let also = kv::Also { operations: operations_for(written) };
-    // Fields of a message may follow each other in any order: this is the same request with more of them.
+    // Concatenating protobuf messages merges their fields.
     [request, &*also.encode_to_vec()].concat().into()
 }
 
-/// An expiry with fewer of the leases that it ended, if it is one, and they were several: without the last one, behind
-/// which the machine stopped because the keys were many, or, where that was not enough, with half of them. The leader asks
-/// for the others again, as it does where the machine leaves some.
-pub fn with_fewer_leases(request: &Bytes, outcome: &Outcome, is_part: bool) -> Option<Bytes> {
+/// Shortens a lease expiry that produced too many events. The first attempt drops the last lease,
+/// at which the machine stopped because of the key count. A retry halves the list. The leader
+/// proposes the remaining leases again, as it does when the machine leaves some. Returns `None` for
+/// other requests, or if no lease would remain.
+pub fn with_fewer_leases(request: &Bytes, outcome: &Outcome, is_retry: bool) -> Option<Bytes> {
     let request = kv::Request::decode(request.clone()).ok()?;
     let Some(Kind::LeaseExpiry(mut expiry)) = request.kind else { return None };
     let answer = outcome.response.as_ref().ok()?;
     let ended = kv::LeaseExpiryProgress::decode(answer.clone()).ok()?.handled as usize;
     let ended = ended.min(expiry.leases.len());
-    let fewer = if is_part { ended / 2 } else { ended.saturating_sub(1) };
+    let fewer = if is_retry { ended / 2 } else { ended.saturating_sub(1) };
     expiry.leases.truncate(fewer);
     let request = kv::Request { kind: Some(Kind::LeaseExpiry(expiry)) };
     (fewer > 0).then(|| request.encode_to_vec().into())
@@ -121,13 +122,13 @@ fn operations_for(written: &Written) -> Vec<pb::RequestOp> {
     written.keys.iter().map(operation).collect()
 }
 
-/// What a request does to keys.
+/// The effects that a request may have on keys.
 pub enum Effects {
-    /// These operations; of a transaction, those of both branches.
+    /// These operations. For a transaction, those of both branches.
     Operations(Vec<Operation>),
-    /// It may delete keys that it does not name.
+    /// It ends leases, so it may delete keys that it does not name.
     OfLeases,
-    /// None.
+    /// It writes no keys.
     Nothing,
 }
 
@@ -181,13 +182,13 @@ pub fn touches(operation: &Operation, prefix: &[u8]) -> bool {
             key.starts_with(prefix)
         }
         Operation::Delete { key, range_end: Some(end) } => {
-            let is_behind = **key > *prefix && !key.starts_with(prefix);
-            !is_behind && (end.is_empty() || (**end > *prefix && end > key))
+            let starts_after = **key > *prefix && !key.starts_with(prefix);
+            !starts_after && (end.is_empty() || (**end > *prefix && end > key))
         }
     }
 }
 
-/// What an outcome, whose writes are in `overlay`, did to keys: none for those it deleted.
+/// The keys that an outcome changed, with `None` for deleted ones. Its writes are in `overlay`.
 pub fn touched(
     overlay: &Overlay,
     outcome: &Outcome,

@@ -1,4 +1,4 @@
-//! HEADER
+//! Extension modules: their host commands, the hooks that run inside entries, and their removal.
 
 pub(crate) mod commands;
 pub(crate) mod hooks;

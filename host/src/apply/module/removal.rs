@@ -1,11 +1,12 @@
-//! Takes modules out of the state: their components, their own rows, and at last their names.
+//! Removes a module from the state: first its components, then its private rows, and last its slot.
 //!
-//! A module may have left any number of rows, so it goes in bounded steps, an entry each, with everybody's requests in
-//! between. That it is going stands in its slot: restarts, other leaders and newcomers go on from there. The leader
-//! proposes the steps (`upkeep`); one that is proposed twice, or comes late, does no harm.
+//! A module can have any number of rows, so it is removed in bounded steps, one per entry,
+//! interleaved with client requests. The slot records that the removal is in progress, so it
+//! continues after restarts, leader changes and snapshots. The leader proposes the steps
+//! (`node::leader_tasks`). A duplicate or late step is harmless.
 //!
-//! Nothing is activated under the name until it is free, and whoever puts a component of that name waits for it
-//! (`server/module_service`): it would go with the others.
+//! The name cannot be activated until the removal ends. An upload under that name waits too
+//! (`server::backend::module`), because it would be removed with the other components.
 
 use std::ops::ControlFlow;
 
@@ -15,17 +16,16 @@ use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 
 use super::commands::{module_slots, remove_slot, row_prefix, unknown, write_slot};
-use crate::apply::machine::commands::{
-    self as machine_commands, FAILED_PRECONDITION, Failed, MachineDigest, after_prefix, refuse,
-};
+use crate::apply::command::{FAILED_PRECONDITION, Failed, refuse};
+use crate::apply::host_table::{self, MachineDigest, after_prefix};
 
-/// The step that is due, if a module is going.
+/// The next step, if a module is being removed.
 pub fn next_step(tables: &impl Tables) -> Result<Option<pb::RemoveModuleStep>, StorageError> {
-    let going = module_slots(tables)?.into_iter().find(|slot| slot.removing);
-    Ok(going.map(|slot| pb::RemoveModuleStep { name: slot.name }))
+    let removing_slot = module_slots(tables)?.into_iter().find(|slot| slot.removing);
+    Ok(removing_slot.map(|slot| pb::RemoveModuleStep { name: slot.name }))
 }
 
-/// Takes the first step. Asked again, it takes another one.
+/// Starts a removal and takes its first step. Repeating the command takes another step.
 pub(crate) fn begin(remove: &pb::RemoveModule, overlay: &mut Overlay) -> Result<(), Failed> {
     let name = &remove.name;
     let slot = match module_slots(overlay)?.into_iter().find(|slot| slot.name == *name) {
@@ -36,28 +36,32 @@ pub(crate) fn begin(remove: &pb::RemoveModule, overlay: &mut Overlay) -> Result<
             return Err(refuse(FAILED_PRECONDITION, message).into());
         }
         Some(slot) => slot,
-        // It was put, and never activated.
+        // The module was uploaded but never activated.
         None if component_of(name, overlay)?.is_some() => {
             pb::ModuleSlot { name: name.clone(), ..pb::ModuleSlot::default() }
         }
         None => return Err(unknown(name).into()),
     };
     write_slot(overlay, &pb::ModuleSlot { removing: true, ..slot })?;
-    Ok(take_away(name, overlay)?)
+    Ok(remove_some(name, overlay)?)
 }
 
-pub(crate) fn go_on(step: &pb::RemoveModuleStep, overlay: &mut Overlay) -> Result<(), Failed> {
+pub(crate) fn execute_step(
+    step: &pb::RemoveModuleStep,
+    overlay: &mut Overlay,
+) -> Result<(), Failed> {
     let name = &step.name;
     if module_slots(overlay)?.iter().any(|slot| slot.removing && slot.name == *name) {
-        return Ok(take_away(name, overlay)?);
+        return Ok(remove_some(name, overlay)?);
     }
     Err(refuse(FAILED_PRECONDITION, format!("the module {name:?} is not being removed")).into())
 }
 
-/// As much as one entry may take away: of a component, or of the rows. With the last of these goes the name.
-fn take_away(name: &str, overlay: &mut Overlay) -> Result<(), StorageError> {
+/// Removes as much as one entry may: part of a component, or some rows. The slot is removed with
+/// the last rows.
+fn remove_some(name: &str, overlay: &mut Overlay) -> Result<(), StorageError> {
     if let Some(digest) = component_of(name, overlay)? {
-        return machine_commands::shorten_component(overlay, &digest);
+        return host_table::shorten_component(overlay, &digest);
     }
     let (keys, are_all) = first_rows(name, overlay)?;
     for key in keys {
@@ -66,15 +70,15 @@ fn take_away(name: &str, overlay: &mut Overlay) -> Result<(), StorageError> {
     if are_all { remove_slot(overlay, name) } else { Ok(()) }
 }
 
-/// A component that calls itself so, if there is one left. One that another module runs is none.
+/// A remaining component with this name, except one that another module runs.
 fn component_of(name: &str, tables: &impl Tables) -> Result<Option<MachineDigest>, StorageError> {
     let slots = module_slots(tables)?;
-    for (digest, blob) in machine_commands::blobs(tables)? {
-        let is_others = slots.iter().any(|it| it.name != name && it.digest == digest.as_slice());
-        if !blob.for_module || is_others {
+    for (digest, blob) in host_table::blobs(tables)? {
+        let is_shared = slots.iter().any(|it| it.name != name && it.digest == digest.as_slice());
+        if !blob.for_module || is_shared {
             continue;
         }
-        let readiness = machine_commands::readiness(tables, &digest)?;
+        let readiness = host_table::readiness(tables, &digest)?;
         if readiness.values().any(|ready| ready.refusal.is_empty() && ready.name == name) {
             return Ok(Some(digest));
         }
@@ -82,7 +86,7 @@ fn component_of(name: &str, tables: &impl Tables) -> Result<Option<MachineDigest
     Ok(None)
 }
 
-/// The keys of the first rows of a module's own, and whether there are no others.
+/// The keys of a module's first private rows, and whether these are all of them.
 fn first_rows(name: &str, tables: &impl Tables) -> Result<(Vec<Vec<u8>>, bool), StorageError> {
     let prefix = row_prefix(name);
     let (mut keys, mut bytes, mut are_all) = (Vec::new(), 0, true);

@@ -1,23 +1,23 @@
-//! Components that others have taken the place of stayed in the state until many more had come: in every snapshot, and at
-//! the cost of everybody's quota.
+//! Tests that superseded components are removed promptly. Otherwise they enlarge every snapshot and
+//! count against the quota.
 
 use instar_config::limits::MODULE_BLOBS;
 
 use super::fake_log::{Log, digest_of};
 use super::{Replica, machines};
 use crate::apply::component_gc::next_step;
-use crate::apply::machine::commands::{self as machine_commands, MachineDigest, blobs};
+use crate::apply::host_table::{self, MachineDigest, blobs};
 use crate::apply::machine::schema;
 use crate::runtime::BUILT_IN;
 
-/// What the leader does until nothing is to be removed. Gives the components that are left.
-fn left(replica: &mut Replica, log: &mut Log) -> Vec<MachineDigest> {
+/// Runs the leader's removal steps to the end, and returns the remaining components.
+fn remaining(replica: &mut Replica, log: &mut Log) -> Vec<MachineDigest> {
     while let Some(step) = next_step(&*replica.view()).expect("components") {
         let index = log.remove_component_step(step.clone());
         let late = log.remove_component_step(step);
         replica.apply_to(log, late);
         assert_eq!(replica.refusal(index), None);
-        assert!(replica.refusal(late).is_some(), "it was gone already");
+        assert!(replica.refusal(late).is_some(), "a duplicate step was accepted");
     }
     blobs(&*replica.view()).expect("components").into_keys().collect()
 }
@@ -28,7 +28,7 @@ fn sorted<const COUNT: usize>(mut digests: [MachineDigest; COUNT]) -> [MachineDi
 }
 
 #[test]
-fn machines_of_an_earlier_schema_go_once_the_rows_are_migrated() {
+fn old_schema_machines_are_removed_after_migration() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());
@@ -44,17 +44,25 @@ fn machines_of_an_earlier_schema_go_once_the_rows_are_migrated() {
     log.put("key", "value");
     log.activate(new, old);
     replica.apply_to(&log, log.last_index());
-    assert_eq!(left(&mut replica, &mut log), sorted([old, new]), "there is a way back");
+    assert_eq!(
+        remaining(&mut replica, &mut log),
+        sorted([old, new]),
+        "a rollback is still possible"
+    );
 
     log.finalise(new);
     replica.apply_to(&log, log.last_index());
-    assert_eq!(left(&mut replica, &mut log), sorted([old, new]), "the rows are on their way");
-    let slots = |replica: &Replica| machine_commands::slots(&*replica.view()).expect("slots");
+    assert_eq!(
+        remaining(&mut replica, &mut log),
+        sorted([old, new]),
+        "the migration is in progress"
+    );
+    let slots = |replica: &Replica| host_table::slots(&*replica.view()).expect("slots");
     while let Some(step) = schema::next_step(&slots(&replica)) {
         let index = log.migrate(step);
         replica.apply_to(&log, index);
     }
-    assert_eq!(left(&mut replica, &mut log), [new]);
+    assert_eq!(remaining(&mut replica, &mut log), [new]);
     replica.persist();
     replica.crash();
     assert_eq!(replica.active(), new);
@@ -62,18 +70,22 @@ fn machines_of_an_earlier_schema_go_once_the_rows_are_migrated() {
     put(&mut log, BUILT_IN);
     let refused = log.activate(old, new);
     replica.apply_to(&log, refused);
-    assert_eq!(left(&mut replica, &mut log), sorted([old, new]), "nobody could say why");
-    let refused = replica.refusal(refused).expect("its schema is over");
+    assert_eq!(
+        remaining(&mut replica, &mut log),
+        sorted([old, new]),
+        "a later upload is kept, to explain its rejection"
+    );
+    let refused = replica.refusal(refused).expect("its schema is outdated");
     assert!(refused.contains("there is no way back"), "{refused}");
 }
 
-/// The hostile module with a section that means nothing, another one for each number.
+/// The hostile module with a custom section that gives each `number` its own digest.
 fn version(number: u8) -> Vec<u8> {
     [::modules::HOSTILE, &[0, 9, 7, b'v', b'e', b'r', b's', b'i', b'o', b'n', number]].concat()
 }
 
 #[test]
-fn versions_of_a_module_go_that_are_older_than_the_one_before() {
+fn module_versions_before_the_rollback_version_are_removed() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -83,22 +95,22 @@ fn versions_of_a_module_go_that_are_older_than_the_one_before() {
         let index = log.activate_module("hostile", digest, "/hostile/");
         replica.apply_to(&log, index);
         assert_eq!(replica.refusal(index), None);
-        left(&mut replica, &mut log)
+        remaining(&mut replica, &mut log)
     };
     let all = sorted([first, second, third, fourth]);
     assert_eq!(activate(first), all);
     assert_eq!(activate(second), all);
     assert_eq!(activate(third), sorted([second, third, fourth]));
-    // With other grants, say. And back.
+    // Activate the same version again, as for new grants, and then roll back.
     assert_eq!(activate(third), sorted([second, third, fourth]));
     assert_eq!(activate(second), sorted([second, third, fourth]));
     assert_eq!(activate(fourth), sorted([second, third, fourth]));
 }
 
-/// Whoever put the version before again, because the active one was broken, got the broken one with the next activation: that
-/// had come later.
+/// Regression test: after the previous version was uploaded again to replace a broken one, the next
+/// activation still picked the broken one.
 #[test]
-fn a_version_that_is_put_again_came_last() {
+fn repeated_upload_counts_as_the_newest() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -109,15 +121,15 @@ fn a_version_that_is_put_again_came_last() {
         blobs.into_iter().max_by_key(|(_, blob)| blob.number).map(|(digest, _)| digest)
     };
     assert_eq!(last(&log), Some(broken));
-    log.put_module_piece(&version(1), 0, 2);
-    assert_eq!(last(&log), Some(broken), "there is more to come");
-    log.put_module_piece(&version(1), 1, 2);
+    log.put_module_chunk(&version(1), 0, 2);
+    assert_eq!(last(&log), Some(broken), "the upload is incomplete");
+    log.put_module_chunk(&version(1), 1, 2);
     assert_eq!(last(&log), Some(before));
 }
 
-/// The version that a module can go back to made room for others, as if nobody needed it.
+/// Regression test: a module's rollback version was evicted to make room for other uploads.
 #[test]
-fn other_modules_leave_the_version_before() {
+fn uploads_do_not_evict_the_rollback_version() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -126,7 +138,7 @@ fn other_modules_leave_the_version_before() {
         log.activate_module("hostile", digest, "/hostile/");
     }
     for number in 0..MODULE_BLOBS {
-        log.put_module_piece(&number.to_be_bytes(), 0, 1);
+        log.put_module_chunk(&number.to_be_bytes(), 0, 1);
     }
     replica.apply_to(&log, log.last_index());
     let blobs = blobs(&*replica.view()).expect("components");

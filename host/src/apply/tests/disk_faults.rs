@@ -1,4 +1,4 @@
-//! The apply thread where the state's disk fails.
+//! Tests of the apply thread when the state's disk fails.
 
 use std::fs;
 use std::path::Path;
@@ -14,55 +14,57 @@ use super::{Replica, machines};
 use crate::apply::ApplyThread;
 use crate::raft::Apply;
 
-/// Who hears first of a failure, the thread that writes or the one that hands over, is a matter of microseconds: so many that
-/// both are among them.
+/// The writer thread and the apply thread race to see a failure first. This many members cover both
+/// orders.
 const MEMBERS: u64 = 8;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where the apply thread found out by itself, it only logged that it "stops applying". With a full disk ten members of fourteen
-/// went on serving, and as leaders, until the next write, which was in the log then and never answered.
+/// Regression test: when the apply thread saw the failure first, it only logged it. With a full
+/// disk, ten of fourteen members kept serving, even as leaders, until the next write, which reached
+/// the log and never got a response.
 #[tokio::test]
-async fn a_member_ends_as_soon_as_its_state_cannot_be_written() {
+async fn member_stops_when_its_state_cannot_be_written() {
     let cache = scratch();
     let shared = machines(cache.path());
     let mut log = Log::new();
     let last = log.put("a", "1");
     let mut members = Vec::new();
     for id in 1..=MEMBERS {
-        let mut applier = Replica::new(id, shared.clone()).running.take().expect("it runs");
-        let (disk, tables) = (Disk::default(), &applier.machine.description().tables);
+        let mut applier =
+            Replica::new(id, shared.clone()).running.take().expect("the replica is running");
+        let (disk, tables) = (Disk::default(), &applier.machine().description().tables);
         let state = State::open(Path::new(""), &disk.backends(), &with_host_tables(tables));
-        applier.state = state.expect("a new state");
+        *applier.state_mut() = state.expect("a new state");
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
-        let progress = applier.progress.clone();
+        let progress = applier.progress().clone();
         let (apply, thread) = ApplyThread::start(applier).expect("a thread");
         let applied = apply.apply(log.entries(1, last)).expect("it is handed over").await;
         applied.expect("an answer").expect("it is applied, and not on disk yet");
         members.push((progress, apply, thread));
     }
     for (progress, apply, thread) in members {
-        let failure = tokio::time::timeout(PATIENCE, progress.wait_failure()).await;
-        assert!(failure.is_ok(), "it goes on");
+        let failure = tokio::time::timeout(TIMEOUT, progress.wait_failure()).await;
+        assert!(failure.is_ok(), "the member kept running");
         drop(apply);
         thread.join().expect("no panic");
     }
 }
 
-/// Whoever had asked for the defragmentation was told, and nobody else. The member went on until the next write; one out of
-/// service, whose state was to be replaced, for ever.
+/// Regression test: only the caller of a failed defragmentation saw the error. The member ran until
+/// the next write, or forever if it was out of service and waiting for a new state.
 #[tokio::test]
-async fn a_member_ends_where_its_state_cannot_be_replaced() {
+async fn member_stops_when_its_state_file_cannot_be_replaced() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
-    let applier = replica.running.take().expect("it runs");
-    let progress = applier.progress.clone();
+    let applier = replica.running.take().expect("the replica is running");
+    let progress = applier.progress().clone();
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");
     let work = apply.begin_defragment().await.expect("it begins");
     work.copy().expect("it is copied");
     fs::remove_file(replica.state().join("state.defragmented")).expect("it is there");
     apply.finish_defragment(work).await.expect_err("there is nothing to put in place");
-    let failure = tokio::time::timeout(PATIENCE, progress.wait_failure()).await;
-    assert!(failure.is_ok(), "it goes on");
+    let failure = tokio::time::timeout(TIMEOUT, progress.wait_failure()).await;
+    assert!(failure.is_ok(), "the member kept running");
     drop(apply);
     thread.join().expect("no panic");
 }

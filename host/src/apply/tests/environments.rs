@@ -7,7 +7,7 @@ use proto::instar::v1::FailurePolicy;
 
 use super::fake_log::Log;
 use super::{Replica, expect_equal, machines};
-use crate::apply::machine::commands::slots;
+use crate::apply::host_table::slots;
 use crate::apply::module::commands::module_slots;
 use crate::raft::status::OutOfService;
 use crate::runtime::OUT_OF_FUEL;
@@ -35,7 +35,7 @@ fn append_history(log: &mut Log) {
 
 /// The digest was recorded with the apply code of the release bc53c25. If it changes, upgraded members raise CORRUPT.
 #[test]
-fn version_3_gives_the_digests_of_its_release() {
+fn version_3_matches_the_released_digests() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -50,9 +50,10 @@ fn version_3_gives_the_digests_of_its_release() {
     assert_eq!((slot.enabled, slot.last_failure.as_str()), (false, OUT_OF_FUEL));
 }
 
-/// The same requests, refused with other texts: by the host, by the machine, and for a module's fault.
+/// Requests that the host, the machine and a module's fault reject with the same codes but
+/// different texts.
 #[test]
-fn version_4_digests_no_text() {
+fn version_4_digests_ignore_rejection_texts() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let run = |environment, (module, request, fault): (&str, &InternalRaftRequest, &str)| {
@@ -96,9 +97,9 @@ fn members_switch_at_the_same_entry_and_never_back() {
     for _ in 1..MODULE_FAILURES {
         log.put("/hostile/key", "admit:panic");
     }
-    let [first, crashing, newcomer] = &mut replicas;
+    let [first, crashing, new_member] = &mut replicas;
     first.apply_to(&log, switch);
-    newcomer.install(first);
+    new_member.install(first);
     crashing.apply_to(&log, back);
     crashing.crash();
     for replica in &mut replicas {
@@ -115,7 +116,7 @@ fn members_switch_at_the_same_entry_and_never_back() {
 }
 
 #[test]
-fn a_member_of_another_architecture_applies_nothing() {
+fn member_with_another_architecture_stalls() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -123,6 +124,6 @@ fn a_member_of_another_architecture_applies_nothing() {
     log.put("/key", "value");
     replica.apply_to(&log, log.last_index());
     assert_eq!(replica.applied_index(), switch - 1);
-    let why = replica.applier().progress.out_of_service();
+    let why = replica.applier().progress().out_of_service();
     assert!(matches!(&why, Some(OutOfService::Stalled(why)) if why.contains("on vax")), "{why:?}");
 }

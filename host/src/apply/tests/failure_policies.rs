@@ -1,4 +1,4 @@
-//! What each failure policy makes of a module that keeps failing.
+//! Tests of each failure policy with a module that keeps failing.
 
 use std::sync::Arc;
 
@@ -15,21 +15,21 @@ use crate::runtime::ComponentRegistry;
 const KEY: &str = "/hostile/key";
 
 /// A replica with the hostile module active, and its log.
-struct Scene {
+struct Fixture {
     replica: Replica,
     log: Log,
 }
 
-impl Scene {
+impl Fixture {
     fn new(shared: &Arc<ComponentRegistry>, policy: FailurePolicy) -> Self {
-        let mut scene = Self { replica: Replica::new(1, shared.clone()), log: Log::new() };
-        scene.log.settle(None, Environment::NEWEST);
-        scene.log.put_module(::modules::HOSTILE, "hostile");
-        scene.activate(policy);
-        scene
+        let mut fixture = Self { replica: Replica::new(1, shared.clone()), log: Log::new() };
+        fixture.log.settle(None, Environment::NEWEST);
+        fixture.log.put_module(::modules::HOSTILE, "hostile");
+        fixture.activate(policy);
+        fixture
     }
 
-    /// Whether an entry is carried out.
+    /// Appends and applies an entry, and returns whether it succeeded.
     fn accepts(&mut self, append: impl FnOnce(&mut Log) -> u64) -> bool {
         let index = append(&mut self.log);
         self.replica.apply_to(&self.log, index);
@@ -47,52 +47,52 @@ impl Scene {
 }
 
 #[test]
-fn only_the_policy_disable_lets_clients_switch_a_module_off() {
+fn only_the_disable_policy_lets_failures_disable_a_module() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     for policy in [Unspecified, Reject, Ignore, Disable] {
         for value in ["admit:panic", "react:write-and-panic", "admit:loop"] {
-            let mut scene = Scene::new(&shared, policy);
+            let mut fixture = Fixture::new(&shared, policy);
             let case = format!("{policy:?}, {value}");
             for _ in 0..MODULE_FAILURES {
-                assert_eq!(scene.accepts(|log| log.put(KEY, value)), policy == Ignore, "{case}");
+                assert_eq!(fixture.accepts(|log| log.put(KEY, value)), policy == Ignore, "{case}");
             }
-            let slot = scene.slot();
+            let slot = fixture.slot();
             assert_eq!(
                 (slot.enabled, slot.failures),
                 (policy != Disable, MODULE_FAILURES),
                 "{case}"
             );
-            assert_eq!(scene.replica.keys().len(), usize::from(policy == Ignore), "{case}");
+            assert_eq!(fixture.replica.keys().len(), usize::from(policy == Ignore), "{case}");
             let refusable = |log: &mut Log| log.put(KEY, "admit:write-and-reject");
-            assert_eq!(scene.accepts(refusable), policy == Disable, "{case}");
-            assert!(!scene.accepts(|log| log.call("hostile", "panic", "")), "{case}");
+            assert_eq!(fixture.accepts(refusable), policy == Disable, "{case}");
+            assert!(!fixture.accepts(|log| log.call("hostile", "panic", "")), "{case}");
         }
     }
 }
 
 #[test]
-fn no_policy_keeps_a_lease_alive_or_a_module_active() {
+fn no_policy_blocks_lease_expiry_or_disabling() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     for policy in [Reject, Ignore, Disable] {
-        let mut scene = Scene::new(&shared, policy);
-        let granted = scene.log.grant(1);
-        assert!(scene.accepts(|log| log.put_all(&[KEY.to_owned()], "gone:loop", 1)));
-        assert!(scene.accepts(|log| log.expire(&[(1, granted)])), "{policy:?}");
-        assert_eq!((scene.replica.keys().len(), scene.slot().failures), (0, 1), "{policy:?}");
-        assert!(scene.accepts(|log| log.disable_module("hostile")), "{policy:?}");
-        assert!(scene.accepts(|log| log.put(KEY, "admit:panic")), "{policy:?}");
+        let mut fixture = Fixture::new(&shared, policy);
+        let granted = fixture.log.grant(1);
+        assert!(fixture.accepts(|log| log.put_all(&[KEY.to_owned()], "gone:loop", 1)));
+        assert!(fixture.accepts(|log| log.expire(&[(1, granted)])), "{policy:?}");
+        assert_eq!((fixture.replica.keys().len(), fixture.slot().failures), (0, 1), "{policy:?}");
+        assert!(fixture.accepts(|log| log.disable_module("hostile")), "{policy:?}");
+        assert!(fixture.accepts(|log| log.put(KEY, "admit:panic")), "{policy:?}");
     }
 }
 
 #[test]
-fn an_activation_keeps_the_policy_that_was_chosen() {
+fn activation_keeps_the_previous_policy() {
     let cache = tempfile::tempdir().expect("a directory");
-    let mut scene = Scene::new(&machines(cache.path()), Unspecified);
-    assert_eq!(scene.slot().failure_policy(), Reject);
+    let mut fixture = Fixture::new(&machines(cache.path()), Unspecified);
+    assert_eq!(fixture.slot().failure_policy(), Reject);
     for (named, expected) in [(Ignore, Ignore), (Unspecified, Ignore), (Reject, Reject)] {
-        scene.activate(named);
-        assert_eq!(scene.slot().failure_policy(), expected);
+        fixture.activate(named);
+        assert_eq!(fixture.slot().failure_policy(), expected);
     }
 }

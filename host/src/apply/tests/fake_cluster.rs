@@ -1,4 +1,4 @@
-//! Three replicas of one log that are disturbed at random: they die, fall behind, and are sent snapshots.
+//! Three replicas of one log with random faults: they crash, lag, and install snapshots.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use super::fake_log::Log;
 use super::{Replica, machines};
-use crate::apply::machine::commands::MachineDigest;
+use crate::apply::host_table::MachineDigest;
 use crate::runtime::ComponentRegistry;
 
 pub const MEMBERS: u64 = 3;
@@ -19,12 +19,12 @@ pub struct Members {
     pub replicas: [Replica; 3],
     pub kills: u64,
     pub snapshots: u64,
-    /// How often one could not run what it should.
+    /// How often a replica stalled.
     pub stalls: u64,
 }
 
-/// What the members of a run compile with, from one run to the next.
-pub fn compilers(cache: &Path) -> [Arc<ComponentRegistry>; 3] {
+/// One component registry per member, shared between runs.
+pub fn registries(cache: &Path) -> [Arc<ComponentRegistry>; 3] {
     [(); 3].map(|()| machines(cache))
 }
 
@@ -32,22 +32,22 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// Does so many runs, and says how many members were killed, and sent snapshots, in all of them. `INSTAR_SEED` repeats
-/// one, `INSTAR_CAMPAIGN` makes so many times as many.
-pub fn campaign(runs: u64, run: impl Fn(u64) -> (u64, u64)) {
+/// Runs a randomised test `runs` times. `run` returns its number of crashes and snapshots.
+/// `INSTAR_SEED` repeats a run, and `INSTAR_CAMPAIGN` multiplies the number of runs.
+pub fn run_seeds(runs: u64, run: impl Fn(u64) -> (u64, u64)) {
     let seed = number("INSTAR_SEED").unwrap_or_else(|| rand::rng().random());
     let runs = runs * number("INSTAR_CAMPAIGN").unwrap_or(1).max(1);
     let (mut kills, mut snapshots) = (0, 0);
     for number in 0..runs {
         let seed = seed.wrapping_add(number);
-        // With the last of these, the run that failed is the first of a campaign.
+        // To repeat a failed run, use the last seed that was printed.
         println!("INSTAR_SEED={seed}");
         let (killed, sent) = run(seed);
         kills += killed;
         snapshots += sent;
     }
     println!("{runs} runs, {kills} members killed, {snapshots} snapshots");
-    assert!(kills > runs && snapshots > runs / 4, "nothing much happened");
+    assert!(kills > runs && snapshots > runs / 4, "too few faults were injected");
 }
 
 impl Members {
@@ -66,7 +66,7 @@ impl Members {
         }
     }
 
-    /// A member dies before it has applied an entry, right after, or after that was brought to disk.
+    /// Crashes a random member before it applies the entry, right after, or after persisting it.
     pub fn kill_at(&mut self, index: u64) {
         let before = self.random.random_bool(0.3);
         let is_durable = self.random.random_bool(0.4);
@@ -79,7 +79,8 @@ impl Members {
         self.kills += 1;
     }
 
-    /// Members go on, each at its own pace; now and then one is left behind, or dies.
+    /// Lets each member take a random step: apply some entries, persist, crash, or install a
+    /// snapshot.
     pub fn disturb(&mut self) {
         for at in 0..self.replicas.len() {
             let last = self.log.last_index();
@@ -114,8 +115,8 @@ impl Members {
         }
     }
 
-    /// A member cannot come by a machine any more; or any can again.
-    pub fn hinder(&mut self, machine: MachineDigest) {
+    /// Makes a machine unavailable to a random member, or lets that member recover.
+    pub fn stall_or_recover(&mut self, machine: MachineDigest) {
         let replica = &mut self.replicas[self.random.random_range(0..MEMBERS as usize)];
         match self.random.random_bool(0.5) {
             true => replica.forbid(machine),
@@ -123,7 +124,7 @@ impl Members {
         }
     }
 
-    /// All apply the rest.
+    /// Lets all members apply the rest of the log.
     pub fn catch_up(&mut self) {
         let last = self.log.last_index();
         for replica in &mut self.replicas {

@@ -1,4 +1,4 @@
-//! A log as raft would have committed it.
+//! Builds a committed log without Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use proto::instar::log::host_command::Kind;
 use proto::instar::v1::FailurePolicy;
 use proto::instar::{kv, log as pb};
 
-use crate::apply::machine::commands::MachineDigest;
+use crate::apply::host_table::MachineDigest;
 use crate::apply::machine::{environment, schema};
 use crate::raft::types::{Command, Entry, LeaderId, LogId, Member, MemberAttributes, Membership};
 use instar_config::Environment;
@@ -27,7 +27,7 @@ const VOTERS: [u64; 3] = [1, 2, 3];
 pub struct Log(Vec<Entry>);
 
 impl Log {
-    /// Begins with the membership.
+    /// A log that has only the initial membership.
     pub fn new() -> Self {
         let environments = Environment::supported_names();
         let own = Member::new(MemberAttributes { environments, ..MemberAttributes::default() });
@@ -43,7 +43,7 @@ impl Log {
         self.0.len() as u64
     }
 
-    /// The entries of these indices, both ends included.
+    /// The entries `first..=last`.
     pub fn entries(&self, first: u64, last: u64) -> Vec<Entry> {
         let (first, last) = (first as usize, last.min(self.last_index()) as usize);
         if first > last { Vec::new() } else { self.0[first - 1..last].to_vec() }
@@ -56,7 +56,7 @@ impl Log {
         index
     }
 
-    /// A client's put. Gives its index, as all of these do.
+    /// Appends a put. Like most methods here, it returns the entry's index.
     pub fn put(&mut self, key: &str, value: &str) -> u64 {
         let put = PutRequest {
             key: key.to_owned().into(),
@@ -66,7 +66,7 @@ impl Log {
         self.etcd(InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() })
     }
 
-    /// A client's transaction that puts one value to many keys, with a lease unless that is 0.
+    /// Appends a transaction that puts one value to many keys. A `lease` of 0 means no lease.
     pub fn put_all(&mut self, keys: &[String], value: &str, lease: i64) -> u64 {
         let put = |key: &String| {
             let (key, value) = (key.clone().into(), value.to_owned().into());
@@ -77,7 +77,7 @@ impl Log {
         self.etcd(InternalRaftRequest { txn: Some(txn), ..InternalRaftRequest::default() })
     }
 
-    /// A client's deletion of all keys from one on and before another.
+    /// Appends a deletion of `key..range_end`.
     pub fn delete(&mut self, key: &str, range_end: &str) -> u64 {
         let delete_range = DeleteRangeRequest {
             key: key.to_owned().into(),
@@ -93,14 +93,14 @@ impl Log {
         self.etcd(InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() })
     }
 
-    /// The first member raises an alarm, or takes it back.
+    /// Raises or disarms an alarm for the first member.
     pub fn alarm(&mut self, action: AlarmAction, kind: AlarmType) -> u64 {
         let (action, alarm) = (action.into(), kind.into());
         let alarm = Some(AlarmRequest { action, member_id: VOTERS[0], alarm });
         self.etcd(InternalRaftRequest { alarm, ..InternalRaftRequest::default() })
     }
 
-    /// The time of leases is over: their ids, and the entries that granted them.
+    /// Expires leases, given as (id, index of the grant).
     pub fn expire(&mut self, leases: &[(i64, u64)]) -> u64 {
         let lease = |(id, granted_index): &(i64, u64)| kv::lease_expiry::Lease {
             id: *id,
@@ -115,7 +115,7 @@ impl Log {
         self.command(kv::Request { kind: Some(kv::request::Kind::Etcd(etcd)) }.encode_to_vec())
     }
 
-    /// Whatever the machine may be given.
+    /// Appends raw bytes as a command for the machine.
     pub fn command(&mut self, request: Vec<u8>) -> u64 {
         let time_ms = self.last_index();
         let command = Command { request: request.into(), time_ms, ..Command::default() };
@@ -127,23 +127,23 @@ impl Log {
         self.append(EntryPayload::Normal(Command { request, for_host: true, ..Command::default() }))
     }
 
-    /// A component's piece, this one of so many.
-    pub fn put_piece(&mut self, component: &[u8], number: usize, pieces: usize) -> u64 {
-        self.piece(component, (number, pieces), false)
+    /// Appends chunk `number` of a machine that is uploaded in `chunks` chunks.
+    pub fn put_chunk(&mut self, component: &[u8], number: usize, chunks: usize) -> u64 {
+        self.chunk(component, (number, chunks), false)
     }
 
-    /// As `put_piece`, of a module.
-    pub fn put_module_piece(&mut self, component: &[u8], number: usize, pieces: usize) -> u64 {
-        self.piece(component, (number, pieces), true)
+    /// Like `put_chunk`, for a module.
+    pub fn put_module_chunk(&mut self, component: &[u8], number: usize, chunks: usize) -> u64 {
+        self.chunk(component, (number, chunks), true)
     }
 
-    fn piece(
+    fn chunk(
         &mut self,
         component: &[u8],
-        (number, pieces): (usize, usize),
+        (number, chunks): (usize, usize),
         for_module: bool,
     ) -> u64 {
-        let bytes = component.len().div_ceil(pieces);
+        let bytes = component.len().div_ceil(chunks);
         let (start, end) = (bytes * number, component.len().min(bytes * (number + 1)));
         self.host(Kind::PutChunk(pb::PutChunk {
             digest: Bytes::copy_from_slice(&digest_of(component)),
@@ -154,12 +154,12 @@ impl Log {
         }))
     }
 
-    /// The whole of it, in one piece.
+    /// Uploads a machine in one chunk.
     pub fn put_component(&mut self, component: &[u8]) -> u64 {
-        self.put_piece(component, 0, 1)
+        self.put_chunk(component, 0, 1)
     }
 
-    /// As `ready_on_all`, of a machine that is not like the built-in one, and was rehearsed on rows of schema 1.
+    /// Like `ready_on_all`, for a machine with its own description and a dry run on schema 1.
     pub fn ready_as(&mut self, digest: MachineDigest, own: &Description) {
         for member_id in VOTERS {
             self.host(Kind::Ready(pb::Ready {
@@ -178,7 +178,7 @@ impl Log {
         self.ready_rehearsed(digest, member_id, None)
     }
 
-    /// As `ready`, with what a rehearsal has come to.
+    /// Like `ready`, with the result of a dry run.
     pub fn ready_rehearsed(
         &mut self,
         digest: MachineDigest,
@@ -186,7 +186,7 @@ impl Log {
         rehearsal: Option<pb::Rehearsal>,
     ) -> u64 {
         let digest = Bytes::copy_from_slice(&digest);
-        // All machines here are made of the built-in one.
+        // All machines in these tests derive from the built-in one.
         let own = guest_kv::describe();
         let tables = own.tables.iter().map(|it| pb::Table {
             id: it.table,
@@ -227,12 +227,12 @@ impl Log {
         self.host(Kind::Finalise(pb::Finalise { expected_active }))
     }
 
-    /// Moves from an environment, or from none, to another.
+    /// Moves from one environment, or from none, to another.
     pub fn settle(&mut self, from: Option<Environment>, to: Environment) -> u64 {
         self.host(Kind::Settle(settle(from, to)))
     }
 
-    /// As `settle`, proposed by a member with a CPU that no test runs on.
+    /// Like `settle`, but proposed by a member with a CPU architecture that no test runs on.
     pub fn settle_elsewhere(&mut self, to: Environment) -> u64 {
         self.host(Kind::Settle(pb::Settle { architecture: "vax".to_owned(), ..settle(None, to) }))
     }
@@ -250,10 +250,10 @@ impl Log {
         }))
     }
 
-    /// The whole of a module, found ready by all members.
+    /// Uploads a module, and reports it ready on all members.
     pub fn put_module(&mut self, component: &[u8], name: &str) -> MachineDigest {
         let digest = digest_of(component);
-        self.put_module_piece(component, 0, 1);
+        self.put_module_chunk(component, 0, 1);
         for member_id in VOTERS {
             self.module_ready(name, digest, member_id);
         }
@@ -287,7 +287,7 @@ impl Log {
         self.host(Kind::RemoveModule(pb::RemoveModule { name: name.to_owned() }))
     }
 
-    /// What the leader goes on with.
+    /// Appends the leader's next step of a removal.
     pub fn remove_module_step(&mut self, name: &str) -> u64 {
         self.host(Kind::RemoveModuleStep(pb::RemoveModuleStep { name: name.to_owned() }))
     }

@@ -1,5 +1,5 @@
-//! Machines that pass every check and break the contract once they serve: the entry that provokes them is applied by the
-//! machine before, on every replica, and its client sees success.
+//! Tests with machines that pass every check and then violate the WIT interface's rules. The
+//! previous machine applies the triggering entry on every replica, and the client sees success.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{Replica, expect_equal, machines, range};
 use crate::apply::WatchEvent;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
-/// Ways to misbehave that are faults.
+/// Misbehaviours that are faults.
 const FAULTS: [&str; 21] = [
     "trap",
     "loop",
@@ -36,10 +36,10 @@ const FAULTS: [&str; 21] = [
     "begin-early",
 ];
 
-/// Ways that nobody sees. The host takes care of that: on probation each entry has an instance of its own, so that there is
-/// nothing hidden to remember, and watchers are told of rows as the storage has them. (Whoever remembers entries becomes active
-/// only if none of the last ones provoked it while it was prepared: see `replay`.)
-const NUISANCES: [&str; 7] = [
+/// Misbehaviours that have no visible effect. On probation each entry gets a fresh instance, so
+/// hidden state is lost, and watchers get rows as storage has them. A machine with hidden state is
+/// activated only if no entry triggered it during the dry run (see `replay`).
+const HARMLESS: [&str; 7] = [
     "third-entry",
     "log-flood",
     "hidden",
@@ -49,11 +49,11 @@ const NUISANCES: [&str; 7] = [
     "end-and-write",
 ];
 
-/// Puts before the provocation, and as many after.
+/// The number of puts before the trigger, and again after it.
 const PUTS: usize = 12;
 
-/// What three replicas make of a machine, in batches of 1, of 5, and all at once. Whatever it does, watchers are told of
-/// each change once, and in order.
+/// Runs a faulty machine on three replicas, in batches of 1, of 5, and of all entries. Checks that
+/// watchers get each change once and in order.
 fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
     let component = ::hostile::kv(mode);
     let (built_in, machine) = (digest_of(BUILT_IN), digest_of(&component));
@@ -63,14 +63,14 @@ fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
     log.ready_on_all(machine);
     let activated = log.activate(machine, built_in);
     let mut puts: Vec<u64> = (0..PUTS).map(|n| log.put(&format!("before/{n}"), mode)).collect();
-    // Two rows, so that there is an order.
+    // Two rows, so that their order matters.
     puts.push(log.put_all(&["provoke/1", "provoke/2"].map(str::to_owned), mode, 0));
     puts.extend((0..PUTS).map(|n| log.put(&format!("after/{n}"), mode)));
     let replicas = [(1, 1), (2, 5), (3, u64::MAX)].map(|(id, batch)| {
         let mut replica = Replica::new(id, shared.clone());
         replica.apply_to(&log, activated);
         assert_eq!(replica.active(), machine, "{mode}: it is not active");
-        let feed = replica.applier().feed.clone();
+        let feed = replica.applier().outputs().feed.clone();
         feed.set_active(0, true);
         while replica.applied_index() < log.last_index() {
             let index = replica.applied_index().saturating_add(batch);
@@ -80,17 +80,17 @@ fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
                 let is_before = |one: &Arc<WatchEvent>, next: &Arc<WatchEvent>| {
                     (one.revision, one.key()) < (next.revision, next.key())
                 };
-                assert!(events.is_sorted_by(is_before), "{mode}: watchers are told {events:?}");
+                assert!(events.is_sorted_by(is_before), "{mode}: watchers received {events:?}");
             }
         }
         replica
     });
     for replica in &replicas {
-        let answers = replica.answers.0.lock().expect("nobody panics");
+        let responses = replica.responses.0.lock().expect("not poisoned");
         for index in &puts {
-            assert!(answers[index].response.is_ok(), "{mode}: {index}: {:?}", answers[index]);
+            assert!(responses[index].response.is_ok(), "{mode}: {index}: {:?}", responses[index]);
         }
-        drop(answers);
+        drop(responses);
         let keys = replica.keys();
         assert_eq!(keys.len(), 2 * PUTS + 2, "{mode}: keys are lost, or there are others");
         assert!(keys.values().all(|value| value == mode), "{mode}: a value is another one");
@@ -99,7 +99,7 @@ fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
 }
 
 #[test]
-fn a_fault_brings_the_machine_before_back() {
+fn fault_rolls_back_to_the_previous_machine() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     for mode in FAULTS {
@@ -110,10 +110,10 @@ fn a_fault_brings_the_machine_before_back() {
 }
 
 #[test]
-fn what_is_no_fault_changes_nothing() {
+fn harmless_misbehaviour_causes_no_rollback() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
-    for mode in NUISANCES {
+    for mode in HARMLESS {
         let replicas = provoked(mode, &shared);
         let machine = digest_of(&::hostile::kv(mode));
         assert_eq!(replicas[0].active(), machine, "{mode}: it was rolled back");
@@ -121,10 +121,11 @@ fn what_is_no_fault_changes_nothing() {
     }
 }
 
-/// A machine that spends forty million units of fuel on an entry, beside the few that it needs, is rolled back: it might
-/// be one that never ends. Not so where the machine before needs much as well, as to delete a thousand keys.
+/// A machine that wastes 40 million units of fuel on a cheap entry is rolled back, since it might
+/// be looping. It stays active if the entry is expensive for the previous machine too, like
+/// deleting a thousand keys.
 #[test]
-fn what_costs_the_machine_before_much_may_cost_the_new_one_more() {
+fn probation_fuel_scales_with_the_previous_machines_cost() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let component = ::hostile::kv("slow");
@@ -156,9 +157,10 @@ fn what_costs_the_machine_before_much_may_cost_the_new_one_more() {
     }
 }
 
-/// While a machine is on probation, the one before it answers what it cannot, and it is told of.
+/// During probation, the previous machine answers a query that the new one faults on, and the fault
+/// is reported.
 #[test]
-fn a_query_that_fails_is_answered_by_the_machine_before() {
+fn previous_machine_answers_a_faulting_query() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     for mode in ["query", "query-loop"] {
@@ -184,35 +186,39 @@ fn a_query_that_fails_is_answered_by_the_machine_before() {
         get("honest");
         assert!(!failing.has_changed().expect("it is there"), "{mode}: it has not failed yet");
         get("provoke");
-        assert_eq!(*failing.borrow_and_update(), Some(machine), "{mode}: nobody is told");
+        assert_eq!(
+            *failing.borrow_and_update(),
+            Some(machine),
+            "{mode}: the fault was not reported"
+        );
         log.roll_back(machine);
         replica.apply_to(&log, log.last_index());
         assert_eq!(replica.active(), built_in, "{mode}: it is still active");
     }
 }
 
-/// What a machine remembers shows nowhere as long as it is on probation. Members would disagree once it is finalised: a
-/// rehearsal on live entries finds it before, where the last ones before it was prepared did not provoke it.
+/// Hidden state has no effect during probation, but members would diverge after `finalise`. A
+/// shadow run on live entries finds it even if the dry run did not trigger it.
 #[test]
-fn a_rehearsal_finds_a_machine_that_remembers_entries() {
+fn shadow_run_detects_hidden_state() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     for (mode, is_found) in [("answer", false), ("hidden", true)] {
         let mut replica = Replica::new(1, shared.clone());
         let machine = shared.compile(&::hostile::kv(mode)).expect("a machine");
-        let shadows = replica.applier().shadows.clone();
-        let rehearsal = shadows.begin(machine, &replica.view()).expect("a rehearsal");
+        let shadows = replica.applier().outputs().shadows.clone();
+        let run = shadows.begin(machine, &replica.view()).expect("a rehearsal");
         let mut log = Log::new();
         log.put("honest", mode);
         let provocation = log.put("provoke", mode);
         replica.apply_to(&log, provocation);
-        rehearsal.close();
-        while !rehearsal.is_done() {
+        run.close();
+        while !run.is_done() {
             std::thread::yield_now();
         }
-        let report = rehearsal.report();
+        let report = run.report();
         assert_eq!(report.differing_entries, 1, "{mode}: {report:?}");
-        let found = format!("something else of entry {provocation}");
+        let found = format!("a different result for entry {provocation}");
         assert_eq!(report.aborted.contains(&found), is_found, "{mode}: {report:?}");
     }
 }

@@ -1,14 +1,14 @@
-//! Replicas that apply one log, each in batches of its own, and die and come back as they like: what of the protocol
-//! does not depend on raft, many times a second.
+//! Tests of applying without Raft. Replicas apply one log in different batch sizes, and crash and
+//! restart at any point, many times a second.
 
 mod component_gc;
 mod disk_faults;
 mod environments;
 mod failure_policies;
 mod fake_cluster;
-mod fake_log;
+pub(crate) mod fake_log;
 mod faulty_machines;
-mod leader_tasks;
+
 mod module_alarms;
 mod module_bench;
 mod module_removal;
@@ -16,7 +16,7 @@ mod random_migrations;
 mod random_modules;
 mod random_requests;
 mod random_upgrades;
-mod replay;
+
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -34,12 +34,9 @@ use proto::instar::kv;
 use tokio::sync::mpsc;
 
 use self::fake_log::Log;
-use super::Applier;
-use super::active::ActiveComponents;
-use super::digests::{Digest, DigestHistory};
-use super::events::feed::EventFeed;
-use super::machine::commands::{self as machine_commands, MachineDigest};
+use super::host_table::{self, MachineDigest};
 use super::observer::Observer;
+use super::{Applier, RaftLinks, RecoveredState};
 use crate::apply::handles::Handles;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::handle::RaftChannels;
@@ -48,60 +45,60 @@ use crate::raft::status::MemberStatus;
 use crate::raft::types::Entry;
 use crate::runtime::{BUILT_IN, Budgets, ComponentRegistry, Outcome, Rejection, Runtime};
 
-/// The built-in machine with a section that means nothing: another component, another digest.
+/// The built-in machine with an extra custom section, which gives it another digest.
 pub(crate) fn twin() -> Vec<u8> {
     let mut component = BUILT_IN.to_vec();
     component.extend_from_slice(&[0, 6, 4, b't', b'w', b'i', b'n', 1]);
     component
 }
 
-fn machines(cache: &Path) -> Arc<ComponentRegistry> {
+pub(crate) fn machines(cache: &Path) -> Arc<ComponentRegistry> {
     let runtime = Runtime::with_budgets(Some(cache.to_owned()), Budgets::SMALL).expect("an engine");
     let machine = runtime.load(BUILT_IN).expect("the built-in machine loads");
     ComponentRegistry::new(runtime, machine, None)
 }
 
-/// What an entry was answered, and the state's digest with it.
+/// An entry's response and outcome digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Applied {
     digest: u128,
     response: Result<Bytes, Rejection>,
 }
 
-/// Notes every answer by its index.
+/// Records the result of every entry by index.
 #[derive(Default)]
-struct Answers(Mutex<BTreeMap<u64, Applied>>);
+struct Responses(Mutex<BTreeMap<u64, Applied>>);
 
-impl Observer for Answers {
+impl Observer for Responses {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
         let last = view.mark().applied_index();
         let first = last + 1 - outcomes.len() as u64;
-        let mut answers = self.0.lock().expect("nobody panics");
+        let mut responses = self.0.lock().expect("not poisoned");
         for (index, outcome) in (first..).zip(outcomes) {
             let applied = Applied { digest: outcome.digest, response: outcome.response.clone() };
-            let before = answers.insert(index, applied.clone());
-            // Applied again after a crash, it is the same.
+            let before = responses.insert(index, applied.clone());
+            // An entry that is applied again after a crash must give the same result.
             assert!(before.is_none_or(|before| before == applied), "entry {index} differs");
         }
     }
 }
 
-/// One member's state and apply thread, without the thread.
-struct Replica {
+/// One member's state and `Applier`, without the thread.
+pub(crate) struct Replica {
     id: u64,
     directory: tempfile::TempDir,
-    machines: Arc<ComponentRegistry>,
-    answers: Arc<Answers>,
+    pub(crate) machines: Arc<ComponentRegistry>,
+    responses: Arc<Responses>,
     running: Option<Applier>,
-    /// The log as far as it was handed to it.
+    /// The entries that were delivered to this replica.
     kept: Arc<Mutex<BTreeMap<u64, Entry>>>,
 }
 
 impl Replica {
-    fn new(id: u64, machines: Arc<ComponentRegistry>) -> Self {
+    pub(crate) fn new(id: u64, machines: Arc<ComponentRegistry>) -> Self {
         let directory = scratch();
-        let (answers, kept) = (Arc::default(), Arc::default());
-        let mut replica = Self { id, directory, machines, answers, running: None, kept };
+        let (responses, kept) = (Arc::default(), Arc::default());
+        let mut replica = Self { id, directory, machines, responses, running: None, kept };
         replica.start();
         replica.persist();
         replica
@@ -111,62 +108,43 @@ impl Replica {
         self.directory.path().join("state")
     }
 
-    /// As a process starts: from what is on disk, and nothing else.
+    /// Starts like a new process, from the files on disk only.
     fn start(&mut self) {
-        // What an earlier process had compiled is gone.
+        // A new process has no compiled components.
         let built_in = self.machines.compile(BUILT_IN).expect("the built-in machine loads");
         self.machines.set_active(built_in.clone(), None);
         self.machines.retain(|_| false);
         let tables = instar_storage::host_table::with_host_tables(&built_in.description().tables);
         fs::create_dir_all(self.state()).expect("a directory");
         let state = State::open(&self.state(), &files(), &tables).expect("the state opens");
-        let started = super::active::RecoveredState::new(state, self.machines.clone());
-        let super::active::RecoveredState { state, running, stall, .. } =
-            started.expect("it starts");
-        let ActiveComponents { machine, slots, modules } = running;
-        let view = state.view();
+        let recovered = RecoveredState::new(state, self.machines.clone()).expect("it starts");
+        let (view, slots) = (recovered.state.view(), &recovered.running.slots);
         let mark = view.mark();
         if !slots.active.is_empty() {
             assert_eq!(mark.machine.as_slice(), slots.active, "the mark and the slots disagree");
         }
-        let applied_index = mark.applied_index();
-        let progress = Arc::new(MemberStatus::new(applied_index));
+        let progress = Arc::new(MemberStatus::new(mark.applied_index()));
         let membership = AppliedMembership::decode(&mark.membership).expect("a membership");
         progress.set_applied_membership(membership);
-        let digests = DigestHistory::default();
-        digests.restart_from(Digest { index: applied_index, digest: mark.digest });
-        let (stall, reason) = stall.unzip();
-        progress.set_stalled(reason);
         let kept = self.kept.clone();
-        self.running = Some(Applier {
-            own_id: self.id,
-            slow_apply: Duration::from_secs(1),
-            machine,
-            machines: self.machines.clone(),
-            slots,
-            modules,
-            shards: Arc::new(Handles::new(1, &self.links(progress.clone()))),
+        let raft = RaftLinks {
+            member_id: self.id,
+            handles: Arc::new(Handles::new(1, &self.links(progress.clone()))),
             progress,
             clock: Arc::new(ReplicatedClock::starting_at(mark.time_ms)),
-            feed: Arc::new(EventFeed::new(mark.revision, 1)),
             durable_applied_index: Arc::default(),
-            log_pace: Arc::default(),
-            observers: vec![self.answers.clone()],
-            digests: Arc::new(digests),
-            shadows: Arc::default(),
-            arrivals: Arc::default(),
-            passed_over_index: 0,
-            stall,
-            backlog: Box::new(move |first, last| {
-                let kept = kept.lock().expect("nobody panics");
+            sync_scheduler: Arc::default(),
+            read_log: Box::new(move |first, last| {
+                let kept = kept.lock().expect("not poisoned");
                 Ok(kept.range(first..=last).map(|(_, entry)| entry.clone()).collect())
             }),
-            state,
-        });
+        };
+        let observers: Vec<Arc<dyn Observer>> = vec![self.responses.clone()];
+        self.running = Some(Applier::new(recovered, raft, observers, Duration::from_secs(1)));
     }
 
-    /// Nobody proposes anything here.
-    fn links(&self, progress: Arc<MemberStatus>) -> RaftChannels {
+    /// Channels that are never used, since these tests propose nothing.
+    pub(crate) fn links(&self, progress: Arc<MemberStatus>) -> RaftChannels {
         let (proposals, _) = mpsc::channel(1);
         let (read_rounds, _) = mpsc::channel(1);
         RaftChannels {
@@ -179,29 +157,30 @@ impl Replica {
         }
     }
 
-    fn applier(&mut self) -> &mut Applier {
-        self.running.as_mut().expect("it runs")
+    pub(crate) fn applier(&mut self) -> &mut Applier {
+        self.running.as_mut().expect("the replica is running")
     }
 
-    fn view(&self) -> Arc<View> {
-        self.running.as_ref().expect("it runs").state.view()
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.running.as_ref().expect("the replica is running").state().view()
     }
 
-    fn applied_index(&self) -> u64 {
+    pub(crate) fn applied_index(&self) -> u64 {
         self.view().mark().applied_index()
     }
 
-    fn active(&self) -> MachineDigest {
-        self.running.as_ref().expect("it runs").machine.digest()
+    pub(crate) fn active(&self) -> MachineDigest {
+        self.running.as_ref().expect("the replica is running").machine().digest()
     }
 
-    /// What an entry was refused with; none if it was carried out.
-    fn refusal(&self, index: u64) -> Option<String> {
-        let answers = self.answers.0.lock().expect("nobody panics");
-        answers[&index].response.as_ref().err().map(|refusal| refusal.message.clone())
+    /// The rejection message of an entry, or `None` if it succeeded.
+    pub(crate) fn refusal(&self, index: u64) -> Option<String> {
+        let responses = self.responses.0.lock().expect("not poisoned");
+        responses[&index].response.as_ref().err().map(|refusal| refusal.message.clone())
     }
 
-    /// It is what a model of the log says: which machine runs, the keys, and whether each entry is carried out.
+    /// Checks the replica against a model: the active machine, the keys, and which entries
+    /// succeeded.
     fn expect(
         &self,
         active: MachineDigest,
@@ -210,30 +189,30 @@ impl Replica {
     ) {
         assert_eq!(self.active(), active, "another machine runs than should");
         assert_eq!(&self.keys(), keys, "a write is lost, or there are others");
-        for (index, applied) in self.answers.0.lock().expect("nobody panics").iter() {
+        for (index, applied) in self.responses.0.lock().expect("not poisoned").iter() {
             if let Some(accepted) = accepted.get(index) {
                 assert_eq!(applied.response.is_ok(), *accepted, "{index}: {applied:?}");
             }
         }
     }
 
-    /// Applies the next entries of the log, up to this one, as one batch.
-    fn apply_to(&mut self, log: &Log, index: u64) {
+    /// Applies the next entries up to `index` as one batch.
+    pub(crate) fn apply_to(&mut self, log: &Log, index: u64) {
         let entries = log.entries(self.applied_index() + 1, index);
         if !entries.is_empty() {
             let kept = entries.iter().map(|entry| (entry.log_id.index, entry.clone()));
-            self.kept.lock().expect("nobody panics").extend(kept);
+            self.kept.lock().expect("not poisoned").extend(kept);
             self.applier().apply(entries).expect("it is applied");
         }
     }
 
-    /// Brings everything applied to disk, and keeps what a crash would leave.
+    /// Persists all applied entries, and saves a copy of the files for `crash`.
     fn persist(&mut self) {
-        self.applier().state.persist().expect("it is written");
+        self.applier().state_mut().persist().expect("it is written");
         copy(&self.state(), &self.directory.path().join("durable"));
     }
 
-    /// Loses everything that was not brought to disk, and starts again.
+    /// Discards everything that was not persisted, and restarts.
     fn crash(&mut self) {
         drop(self.running.take());
         fs::remove_dir_all(self.state()).expect("no state");
@@ -241,23 +220,23 @@ impl Replica {
         self.start();
     }
 
-    /// From now on it cannot come by this machine, though it may be running it.
+    /// Makes a machine impossible to load from now on, even if it is active.
     fn forbid(&self, machine: MachineDigest) {
-        *self.machines.forbidden.lock().expect("nobody panics") = Some(machine);
+        *self.machines.forbidden.lock().expect("not poisoned") = Some(machine);
     }
 
-    /// It can run everything again, and applies what it has passed over. Says whether there was anything to recover from.
+    /// Undoes `forbid` and replays the skipped entries. Returns whether the replica was stalled.
     fn recover(&mut self) -> bool {
-        *self.machines.forbidden.lock().expect("nobody panics") = None;
-        let was_stalled = self.applier().stall.is_some();
+        *self.machines.forbidden.lock().expect("not poisoned") = None;
+        let was_stalled = self.applier().is_stalled();
         for _ in 0..100 {
             self.applier().resume();
         }
-        assert_eq!(self.applier().progress.out_of_service(), None);
+        assert_eq!(self.applier().progress().out_of_service(), None);
         was_stalled
     }
 
-    /// Takes over another one's state, as a member does that the log has left behind.
+    /// Installs a snapshot of another replica, as a lagging member does.
     fn install(&mut self, from: &Replica) {
         let path = self.directory.path().join("snapshot");
         snapshot::write(&from.view(), &path).expect("a snapshot");
@@ -265,10 +244,10 @@ impl Replica {
         self.persist();
     }
 
-    /// Every key and its value, as the machine that runs reads them.
-    fn keys(&self) -> BTreeMap<Bytes, Bytes> {
+    /// All keys and values, as the active machine reads them.
+    pub(crate) fn keys(&self) -> BTreeMap<Bytes, Bytes> {
         let query = range("\0", "\0");
-        let reader = self.running.as_ref().expect("it runs").machine.reader();
+        let reader = self.running.as_ref().expect("the replica is running").machine().reader();
         let answer = { reader }.query(&self.view(), &query).expect("it answers");
         let response = RangeResponse::decode(answer.body).expect("a response");
         response.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
@@ -291,19 +270,31 @@ fn range(key: &'static str, range_end: &'static str) -> Vec<u8> {
     kv::Request { kind: Some(kv::request::Kind::Etcd(etcd)) }.encode_to_vec()
 }
 
-/// All that two replicas at the same entry must agree on.
+/// Checks that replicas at the same index agree on everything.
 fn expect_equal(replicas: &[Replica]) {
     let first = &replicas[0];
-    let slots = |replica: &Replica| machine_commands::slots(&*replica.view()).expect("slots");
+    let slots = |replica: &Replica| host_table::slots(&*replica.view()).expect("slots");
     for other in &replicas[1..] {
         assert_eq!(first.view().mark(), other.view().mark(), "marks differ");
         assert_eq!(slots(first), slots(other), "slots differ");
         assert_eq!(first.active(), other.active(), "another machine runs");
         assert_eq!(first.keys(), other.keys(), "keys differ");
-        let answers = other.answers.0.lock().expect("nobody panics");
-        for (index, applied) in first.answers.0.lock().expect("nobody panics").iter() {
-            let same = answers.get(index).is_none_or(|other| other == applied);
-            assert!(same, "entry {index}: {applied:?} and {:?}", answers.get(index));
+        let responses = other.responses.0.lock().expect("not poisoned");
+        for (index, applied) in first.responses.0.lock().expect("not poisoned").iter() {
+            let same = responses.get(index).is_none_or(|other| other == applied);
+            assert!(same, "entry {index}: {applied:?} and {:?}", responses.get(index));
         }
     }
+}
+
+#[test]
+fn gap_in_the_log_is_an_error_and_applies_nothing() {
+    let cache = scratch();
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    let [first, _, third] = ["1", "2", "3"].map(|value| log.put("key", value));
+    replica.apply_to(&log, first);
+    let error = replica.applier().apply(log.entries(third, third)).expect_err("a gap");
+    assert_eq!(error.to_string(), "cannot apply entry 4: the last applied entry is 2");
+    assert_eq!(replica.applied_index(), first);
 }

@@ -1,4 +1,4 @@
-//! What modules may still do while an alarm is raised.
+//! Tests of what modules may write while an alarm is active.
 
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -7,13 +7,13 @@ use super::fake_log::Log;
 use super::module_removal::rows_of;
 use super::{Replica, expect_equal, machines};
 
-/// Those that the hostile module leaves when it is asked to.
+/// The number of rows that the hostile module's `prepare-rows` writes.
 const ROWS: usize = 1_000;
 
-/// A module went on filling the database with rows of its own while everybody else's puts were refused: only the machine
-/// looked at alarms, and such a call never came to it.
+/// Regression test: a module kept filling the database with private rows while puts were rejected,
+/// because only the machine checked alarms and such a call never reached it.
 #[test]
-fn a_module_puts_no_rows_where_nobody_may_put_keys() {
+fn alarm_that_blocks_puts_blocks_module_rows() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());

@@ -1,4 +1,5 @@
-//! Measurements, printed: `cargo test --release -p host module_costs -- --ignored --nocapture --test-threads 1`.
+//! Benchmarks of modules: `cargo test --release -p host module_bench -- --ignored --nocapture
+//! --test-threads 1`.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +9,10 @@ use super::fake_log::Log;
 use super::{Replica, machines};
 use crate::runtime::Export;
 
-/// Whatever a module does with its fuel, apply goes on within this.
+/// The longest that a module may block applying, however it spends its fuel.
 const STALL: Duration = Duration::from_millis(50);
 
-/// Everything that goes on until it is stopped, as `tests/modules/hostile` names it.
+/// The procedures of `tests/modules/hostile` that run until their fuel is gone.
 const COSTLY: [&str; 23] = [
     "count",
     "divide",
@@ -40,7 +41,7 @@ const COSTLY: [&str; 23] = [
 
 #[test]
 #[ignore = "a measurement"]
-fn the_longest_stalls() {
+fn longest_apply_stalls() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -58,7 +59,7 @@ fn the_longest_stalls() {
                 let started = Instant::now();
                 replica.apply_to(&log, log.last_index());
                 let took = started.elapsed();
-                // It is not to be disabled.
+                // Reset the failure count, so that the module stays enabled.
                 log.call("hostile", "echo", "");
                 replica.apply_to(&log, log.last_index());
                 took
@@ -70,17 +71,17 @@ fn the_longest_stalls() {
         println!("{how:12} {:8.1} {:8.1} {per_unit:8.3}", ms(least), ms(most));
         longest = longest.max(*least);
     }
-    let shown = as_many_keys_as_may_be(&mut replica, &mut log);
+    let shown = time_max_events(&mut replica, &mut log);
     println!("{MODULE_EVENTS} keys deleted at once, and shown: {shown:?}");
     assert!(shown < STALL, "what a module is shown stalls apply for {shown:?}");
-    let maintenance = replica.machines.journal().maintenance();
-    let calls = maintenance.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
+    let works = replica.machines.journal().works();
+    let calls = works.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
     println!("{:?}", calls.2);
     assert!(longest < STALL, "a module stalls apply for {longest:?}");
 }
 
-/// How long an entry takes of which a module is shown as much as may be.
-fn as_many_keys_as_may_be(replica: &mut Replica, log: &mut Log) -> Duration {
+/// The time for an entry that gives a module the maximum number of events.
+fn time_max_events(replica: &mut Replica, log: &mut Log) -> Duration {
     for number in 0..MODULE_EVENTS {
         log.put(&format!("/hostile/many/{number:06}"), "value");
     }
@@ -96,7 +97,7 @@ fn as_many_keys_as_may_be(replica: &mut Replica, log: &mut Log) -> Duration {
 
 #[test]
 #[ignore = "a measurement"]
-fn what_modules_cost_a_put() {
+fn module_overhead_per_put() {
     let cache = tempfile::tempdir().expect("a directory");
     let machines = machines(cache.path());
     println!("microseconds a put, in batches of 100, under the modules' prefix and elsewhere");

@@ -1,4 +1,4 @@
-//! What is left of a module that was removed: nothing, and room for another one.
+//! Tests that a removed module leaves nothing behind, and frees its slot.
 
 use instar_config::limits::{
     MACHINE_CHUNK_BYTES, MODULE_REMOVED_BYTES, MODULE_REMOVED_ROWS, MODULES,
@@ -8,14 +8,14 @@ use instar_storage::host_table::HOST_TABLE;
 
 use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines};
-use crate::apply::machine::commands::{after_prefix, blobs, component};
+use crate::apply::host_table::{after_prefix, blobs, component};
 use crate::apply::module::commands::{module_slots, row_prefix};
 use crate::apply::module::removal::next_step;
 
-/// Those that the hostile module leaves when it is asked to.
+/// The number of rows that the hostile module's `prepare-rows` writes.
 const ROWS: usize = 1_000;
 
-/// How many rows of its own a module has.
+/// The number of a module's private rows.
 pub fn rows_of(replica: &Replica, module: &str) -> usize {
     let prefix = row_prefix(module);
     let count = replica.view().count(HOST_TABLE, &prefix, &after_prefix(&prefix));
@@ -23,7 +23,7 @@ pub fn rows_of(replica: &Replica, module: &str) -> usize {
 }
 
 #[test]
-fn a_module_goes_in_steps_and_another_of_its_name_is_left_alone() {
+fn removal_takes_steps_and_spares_a_later_module_of_the_same_name() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());
@@ -47,7 +47,7 @@ fn a_module_goes_in_steps_and_another_of_its_name_is_left_alone() {
         let now = rows_of(&replica, "hostile");
         assert!(left - now <= MODULE_REMOVED_ROWS, "{} rows went at once", left - now);
         (steps, left) = (steps + 1, now);
-        // Wherever it dies, it goes on from there.
+        // The removal continues after a crash at any step.
         replica.persist();
         replica.crash();
     }
@@ -60,25 +60,25 @@ fn a_module_goes_in_steps_and_another_of_its_name_is_left_alone() {
     let late = log.remove_module_step("hostile");
     let called = log.call("hostile", "echo", "");
     replica.apply_to(&log, called);
-    assert!(replica.refusal(late).is_some(), "a step of the one before was taken");
+    assert!(replica.refusal(late).is_some(), "a late step of the earlier removal was accepted");
     assert_eq!((replica.refusal(called), rows_of(&replica, "hostile")), (None, ROWS));
     let mut other = Replica::new(2, shared);
     other.apply_to(&log, called);
     expect_equal(&[replica, other]);
 }
 
-/// Everybody waits for an entry, and a component may be large.
+/// A component may be large, and a slow entry delays all requests.
 #[test]
-fn a_large_component_goes_in_parts_from_its_end() {
+fn large_component_is_removed_in_steps_from_its_end() {
     const AT_ONCE: usize = MODULE_REMOVED_BYTES / MACHINE_CHUNK_BYTES;
-    const PIECES: usize = AT_ONCE + 4;
+    const CHUNKS: usize = AT_ONCE + 4;
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
-    let bytes = vec![7_u8; PIECES * MACHINE_CHUNK_BYTES];
+    let bytes = vec![7_u8; CHUNKS * MACHINE_CHUNK_BYTES];
     let digest = digest_of(&bytes);
-    for number in 0..PIECES {
-        log.put_module_piece(&bytes, number, PIECES);
+    for number in 0..CHUNKS {
+        log.put_module_chunk(&bytes, number, CHUNKS);
     }
     log.module_ready("large", digest, 1);
     let removed = log.remove_module("large");
@@ -87,9 +87,9 @@ fn a_large_component_goes_in_parts_from_its_end() {
     let left = blobs(&*replica.view()).expect("components")[&digest].clone();
     assert_eq!((left.chunks, left.received_bytes), (4, 4 * MACHINE_CHUNK_BYTES as u64));
 
-    // It has merely begun to arrive: whoever puts it goes on from there.
-    for number in 4..PIECES {
-        log.put_module_piece(&bytes, number, PIECES);
+    // The rest is a valid partial upload, which can be resumed.
+    for number in 4..CHUNKS {
+        log.put_module_chunk(&bytes, number, CHUNKS);
     }
     replica.apply_to(&log, log.last_index());
     let whole = component(&*replica.view(), &digest).expect("a read");
@@ -102,11 +102,11 @@ fn a_large_component_goes_in_parts_from_its_end() {
 }
 
 #[test]
-fn a_removed_module_makes_room_for_another() {
+fn removal_frees_a_module_slot() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
-    // One component, which here goes by another name each time.
+    // The same component, reported under a different name each time.
     let activate = |log: &mut Log, name: &str| {
         let digest = log.put_module(::modules::RATE_LIMIT, name);
         log.activate_module(name, digest, "/limits/")
@@ -124,7 +124,7 @@ fn a_removed_module_makes_room_for_another() {
     assert_eq!((replica.refusal(removed), replica.refusal(taken)), (None, None));
     let slots = module_slots(&*replica.view()).expect("slots");
     assert_eq!(slots.len(), MODULES);
-    // The others still run the component.
+    // The other modules still run the component.
     replica.persist();
     replica.crash();
     assert_eq!(blobs(&*replica.view()).expect("components").len(), 1);

@@ -1,6 +1,6 @@
-//! Seeded runs of a change of schema: an operator goes back and forth between two machines and finalises one, leaders
-//! propose steps of the migration, late ones too, and clients write all the while; and members die at any of these steps,
-//! fall behind, and are sent snapshots.
+//! Randomised test of a schema upgrade. An operator switches between two machines and finalises
+//! one, leaders propose migration steps (including late ones), and clients keep writing. Members
+//! crash at any step, lag, and install snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,22 +8,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::Rng;
 
-use super::fake_cluster::{MEMBERS, Members, campaign, compilers};
+use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};
 use super::fake_log::digest_of;
 use super::{Replica, expect_equal};
 use crate::apply::component_gc;
-use crate::apply::machine::commands::{self as machine_commands, MachineDigest};
+use crate::apply::host_table::{self, MachineDigest};
 use crate::apply::machine::schema;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 const RUNS: u64 = 60;
 const STEPS: usize = 60;
-/// Keys that are there before, so that the migration takes some steps, and how many of them one entry writes.
+/// The number of initial keys, enough for several migration steps, and how many of them one entry
+/// writes.
 const KEYS: usize = 3_000;
 const KEYS_PER_ENTRY: usize = 1_000;
 const DIRECTORIES: usize = 7;
 
-/// The machines' places, which are their schemas, counted from 0.
+/// Indices of the machines. Each is also its schema version minus one.
 const OLD: usize = 0;
 const NEW: usize = 1;
 const COMPONENTS: [&[u8]; 2] = [BUILT_IN, ::machines::KV_1_1];
@@ -34,42 +35,42 @@ enum Step {
     Activate(usize),
     RollBack,
     Finalise,
-    /// The step that this member takes to be the next, of the migration, or of what removes the old machine.
+    /// The next step according to this member: of the migration, or of removing the old machine.
     Migrate(usize),
     Put,
     Delete,
 }
 
-/// One kind of step a run.
-const DEADLY: [fn(Step) -> bool; 4] = [
+/// The steps at which members crash: one kind per run.
+const CRASH_POINTS: [fn(Step) -> bool; 4] = [
     |step| matches!(step, Step::Activate(_) | Step::RollBack),
     |step| matches!(step, Step::Finalise),
     |step| matches!(step, Step::Migrate(_)),
     |step| matches!(step, Step::Put | Step::Delete),
 ];
 
-/// What the log means, as far as it goes.
+/// The expected state after the log so far.
 struct Model {
     machines: [MachineDigest; 2],
     active: usize,
     previous: Option<usize>,
-    /// Whether any was activated.
+    /// Whether any machine was activated.
     is_chosen: bool,
-    /// The schema that the rows have, or are brought to.
+    /// The schema of the rows, or the target of the migration.
     rows: usize,
     keys: BTreeMap<Bytes, Bytes>,
-    /// Whether each entry is carried out, by its index.
-    answers: BTreeMap<u64, bool>,
+    /// Whether each entry succeeds, by index.
+    accepted: BTreeMap<u64, bool>,
 }
 
 struct Run {
     members: Members,
     model: Model,
-    deadly: fn(Step) -> bool,
+    crashes_at: fn(Step) -> bool,
 }
 
 impl Run {
-    /// Both machines are there, and ready.
+    /// Starts with both machines uploaded and ready.
     fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         let mut members = Members::new(seed, machines);
         for component in COMPONENTS {
@@ -91,9 +92,13 @@ impl Run {
             is_chosen: false,
             rows: OLD,
             keys,
-            answers: BTreeMap::new(),
+            accepted: BTreeMap::new(),
         };
-        Self { members, model, deadly: DEADLY[(seed % DEADLY.len() as u64) as usize] }
+        Self {
+            members,
+            model,
+            crashes_at: CRASH_POINTS[(seed % CRASH_POINTS.len() as u64) as usize],
+        }
     }
 
     fn step(&mut self) -> Step {
@@ -109,7 +114,7 @@ impl Run {
         }
     }
 
-    /// Appends what a step is in the log, and follows it in the model.
+    /// Appends a step to the log and applies it to the model.
     fn append(&mut self, step: Step) -> u64 {
         let number = self.members.random.random_range(0..KEYS);
         let (log, model) = (&mut self.members.log, &mut self.model);
@@ -131,7 +136,7 @@ impl Run {
                     model.keys.insert("nothing/to/migrate".into(), value.clone().into());
                     return log.put("nothing/to/migrate", &value);
                 };
-                // Whether it comes too late, the log decides.
+                // The model does not predict whether the step is late.
                 return log.migrate(step);
             }
             Step::Put => {
@@ -146,7 +151,7 @@ impl Run {
                 (log.delete(&from, &to), true)
             }
         };
-        model.answers.insert(index, accepted);
+        model.accepted.insert(index, accepted);
         index
     }
 
@@ -154,13 +159,13 @@ impl Run {
         for _ in 0..STEPS {
             let step = self.step();
             let index = self.append(step);
-            if (self.deadly)(step) && self.members.random.random_bool(0.3) {
+            if (self.crashes_at)(step) && self.members.random.random_bool(0.3) {
                 self.members.kill_at(index);
             }
             self.members.disturb();
         }
         self.members.catch_up();
-        // What the leader does until there is nothing left to do.
+        // Finish the migration, as the leader would.
         while let Some(step) = next_step(&self.members.replicas[0]) {
             self.members.log.migrate(step);
             self.members.catch_up();
@@ -172,22 +177,22 @@ impl Run {
         (self.members.kills, self.members.snapshots)
     }
 
-    /// It is what the model says, and the counts that the new schema has are right.
+    /// Checks a replica against the model, and the new schema's counts against the keys.
     fn check(&self, replica: &Replica) {
         let active = self.model.machines[self.model.active];
-        replica.expect(active, &self.model.keys, &self.model.answers);
-        let slots = machine_commands::slots(&*replica.view()).expect("slots");
+        replica.expect(active, &self.model.keys, &self.model.accepted);
+        let slots = host_table::slots(&*replica.view()).expect("slots");
         assert!(slots.migration.is_none(), "a migration does not end: {slots:?}");
         if self.model.is_chosen {
             assert_eq!(slots.schema_version as usize, self.model.rows + 1, "{slots:?}");
         }
-        let machine = &replica.running.as_ref().expect("it runs").machine;
+        let machine = replica.running.as_ref().expect("the replica is running").machine();
         machine.check(&replica.view()).expect("its invariants hold");
     }
 }
 
 fn next_step(replica: &Replica) -> Option<proto::instar::log::MigrateStep> {
-    schema::next_step(&machine_commands::slots(&*replica.view()).expect("slots"))
+    schema::next_step(&host_table::slots(&*replica.view()).expect("slots"))
 }
 
 impl Model {
@@ -217,8 +222,8 @@ impl Model {
 }
 
 #[test]
-fn members_die_while_the_schema_changes() {
+fn migration_survives_crashes_at_every_step() {
     let cache = tempfile::tempdir().expect("a directory");
-    let machines = compilers(cache.path());
-    campaign(RUNS, |seed| Run::new(seed, &machines).run());
+    let machines = registries(cache.path());
+    run_seeds(RUNS, |seed| Run::new(seed, &machines).run());
 }

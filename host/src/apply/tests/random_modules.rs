@@ -1,6 +1,6 @@
-//! Seeded runs with modules: an operator puts, activates, disables and removes them, clients call them and write under their
-//! prefixes, one of them fails on demand, and the machine below is switched meanwhile; and members die at any of these
-//! steps, fall behind, and are sent snapshots.
+//! Randomised test of modules. An operator uploads, activates, disables and removes them, clients
+//! call them and write under their prefixes, one module fails on demand, and the machine is
+//! switched meanwhile. Members crash at any step, lag, and install snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use prost::Message;
 use proto::instar::kv::LeaseExpiryProgress;
 use rand::Rng;
 
-use super::fake_cluster::{MEMBERS, Members, campaign, compilers};
+use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};
 use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines, twin};
-use crate::apply::machine::commands::MachineDigest;
+use crate::apply::host_table::MachineDigest;
 use crate::apply::module::commands::module_slots;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 const RUNS: u64 = 100;
 const STEPS: usize = 120;
-/// A component travels in so many.
-const PIECES: usize = 2;
+/// The number of chunks per upload.
+const CHUNKS: usize = 2;
 
-/// What the quota allows, and how many names clients choose from.
+/// The tenant's key quota, and the number of key names that clients choose from.
 const QUOTA: i64 = 3;
 const NAMES: u32 = 7;
 
-/// The modules' places.
+/// Indices into `MODULES`.
 const LIMITER: usize = 0;
 const QUOTAS: usize = 1;
 const HOSTILE: usize = 2;
@@ -40,39 +40,39 @@ const MODULES: [(&str, &str, &[u8]); 3] = [
 /// One entry of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    Piece(usize, usize),
+    Chunk(usize, usize),
     Ready(usize, u64),
     Activate(usize),
     Disable(usize),
     Remove(usize),
-    /// The leader goes on with a removal, or is late.
-    GoOn(usize),
+    /// A removal step from the leader, possibly a late one.
+    RemoveStep(usize),
     /// A call that writes a key.
     Configure(u32),
-    /// A put that counts for the quota.
+    /// A put that counts against the quota.
     PutForTenant(u32),
-    /// A call or a put that the hostile module sees; whether it fails on it.
+    /// A call or a put that the hostile module sees, and whether the module fails on it.
     Call(bool),
     Put(bool),
-    /// To the other machine.
+    /// Activates the other machine.
     Switch,
 }
 
-/// One kind of step a run.
-const DEADLY: [fn(Step) -> bool; 7] = [
-    |step| matches!(step, Step::Piece(..) | Step::Ready(..)),
+/// The steps at which members crash: one kind per run.
+const CRASH_POINTS: [fn(Step) -> bool; 7] = [
+    |step| matches!(step, Step::Chunk(..) | Step::Ready(..)),
     |step| matches!(step, Step::Activate(_)),
     |step| matches!(step, Step::Disable(_)),
-    |step| matches!(step, Step::Remove(_) | Step::GoOn(_)),
+    |step| matches!(step, Step::Remove(_) | Step::RemoveStep(_)),
     |step| matches!(step, Step::Configure(_) | Step::PutForTenant(_)),
     |step| matches!(step, Step::Call(_) | Step::Put(_)),
     |step| matches!(step, Step::Switch),
 ];
 
-/// What a module is to be in the state.
+/// The expected state of one module.
 #[derive(Default)]
 struct Slot {
-    pieces: usize,
+    chunks: usize,
     ready: BTreeSet<u64>,
     is_known: bool,
     enabled: bool,
@@ -80,27 +80,27 @@ struct Slot {
     removing: bool,
 }
 
-/// What the log means, as far as it goes.
+/// The expected state after the log so far.
 struct Model {
     slots: [Slot; 3],
     machines: [MachineDigest; 2],
     active: usize,
-    /// As the quota module has counted them.
+    /// The keys that the quota module has counted.
     counted: i64,
     keys: BTreeMap<Bytes, Bytes>,
-    /// Whether each entry is carried out, by its index.
-    answers: BTreeMap<u64, bool>,
+    /// Whether each entry succeeds, by index.
+    responses: BTreeMap<u64, bool>,
 }
 
 impl Slot {
-    /// It was run, and failed or did not.
+    /// Records one run of the module.
     fn ran(&mut self, failed: bool) {
         self.failures = if failed { self.failures + 1 } else { 0 };
         self.enabled &= self.failures < MODULE_FAILURES;
     }
 
     fn can_be_activated(&self) -> bool {
-        self.pieces == PIECES && self.ready.len() as u64 == MEMBERS && !self.removing
+        self.chunks == CHUNKS && self.ready.len() as u64 == MEMBERS && !self.removing
     }
 }
 
@@ -109,7 +109,7 @@ impl Model {
         self.keys.insert(key.to_owned().into(), value.to_owned().into());
     }
 
-    /// The quota module looks at a put.
+    /// Models a put that the quota module checks.
     fn put_for_tenant(&mut self, key: &str, value: &str) -> bool {
         let is_new = !self.keys.contains_key(key.as_bytes());
         let counts = self.slots[QUOTAS].enabled && is_new;
@@ -136,14 +136,14 @@ impl Model {
         accepted
     }
 
-    /// The component goes, if members have looked at it; else all rows, and the name with them.
+    /// Removes the component if any member has reported it, and otherwise all rows and the slot.
     fn remove_step(&mut self, which: usize) -> bool {
         let slot = &mut self.slots[which];
         let accepted = slot.removing;
         if accepted && !slot.ready.is_empty() {
-            (slot.pieces, slot.ready) = (0, BTreeSet::new());
+            (slot.chunks, slot.ready) = (0, BTreeSet::new());
         } else if accepted {
-            *slot = Slot { pieces: slot.pieces, ..Slot::default() };
+            *slot = Slot { chunks: slot.chunks, ..Slot::default() };
             if which == QUOTAS {
                 self.counted = 0;
             }
@@ -151,7 +151,7 @@ impl Model {
         accepted
     }
 
-    /// The hostile module looks at a request, and lets it pass if it can.
+    /// Models a request that the hostile module sees. Returns whether it is accepted.
     fn provoke(&mut self, fails: bool) -> bool {
         let slot = &mut self.slots[HOSTILE];
         let enabled = slot.enabled;
@@ -165,11 +165,11 @@ impl Model {
 struct Run {
     members: Members,
     model: Model,
-    deadly: fn(Step) -> bool,
+    crashes_at: fn(Step) -> bool,
 }
 
 impl Run {
-    /// Both machines are there, and ready.
+    /// Starts with both machines uploaded and ready.
     fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         let mut members = Members::new(seed, machines);
         let both = [BUILT_IN.to_vec(), twin()];
@@ -183,26 +183,30 @@ impl Run {
             active: 0,
             counted: 0,
             keys: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         };
         members.log.put("/tenants/a/.quota", &QUOTA.to_string());
         model.put("/tenants/a/.quota", &QUOTA.to_string());
-        Self { members, model, deadly: DEADLY[(seed % DEADLY.len() as u64) as usize] }
+        Self {
+            members,
+            model,
+            crashes_at: CRASH_POINTS[(seed % CRASH_POINTS.len() as u64) as usize],
+        }
     }
 
     fn step(&mut self) -> Step {
         let random = &mut self.members.random;
         let which = random.random_range(0..MODULES.len());
         let slot = &self.model.slots[which];
-        // As an operator goes on, but for slips.
-        let next = match (slot.pieces, slot.ready.len() as u64) {
-            _ if slot.removing => Step::GoOn(which),
-            (pieces @ 0..PIECES, _) => Step::Piece(which, pieces),
+        // The operator's next correct step. The first cases below are mistakes.
+        let next = match (slot.chunks, slot.ready.len() as u64) {
+            _ if slot.removing => Step::RemoveStep(which),
+            (chunks @ 0..CHUNKS, _) => Step::Chunk(which, chunks),
             (_, ready @ 0..MEMBERS) => Step::Ready(which, ready + 1),
             _ => Step::Activate(which),
         };
         match random.random_range(0..22) {
-            0 => Step::Piece(which, random.random_range(0..PIECES)),
+            0 => Step::Chunk(which, random.random_range(0..CHUNKS)),
             1 => Step::Ready(which, random.random_range(1..=MEMBERS)),
             2 => Step::Activate(which),
             3 => Step::Disable(which),
@@ -213,25 +217,25 @@ impl Run {
             14..17 => Step::Put(random.random_bool(0.8)),
             17..20 => Step::Call(random.random_bool(0.8)),
             20 => Step::Remove(which),
-            _ => Step::GoOn(which),
+            _ => Step::RemoveStep(which),
         }
     }
 
-    /// Appends what a step is in the log, and follows it in the model.
+    /// Appends a step to the log and applies it to the model.
     fn append(&mut self, step: Step) -> u64 {
         let (log, model) = (&mut self.members.log, &mut self.model);
         let value = log.last_index().to_string();
         let (index, accepted) = match step {
-            Step::Piece(which, number) => {
-                let pieces = &mut model.slots[which].pieces;
-                let accepted = number <= *pieces;
-                *pieces += usize::from(number == *pieces);
-                (log.put_module_piece(MODULES[which].2, number, PIECES), accepted)
+            Step::Chunk(which, number) => {
+                let chunks = &mut model.slots[which].chunks;
+                let accepted = number <= *chunks;
+                *chunks += usize::from(number == *chunks);
+                (log.put_module_chunk(MODULES[which].2, number, CHUNKS), accepted)
             }
             Step::Ready(which, member) => {
                 let (name, _, component) = MODULES[which];
                 let slot = &mut model.slots[which];
-                let accepted = slot.pieces == PIECES;
+                let accepted = slot.chunks == CHUNKS;
                 if accepted {
                     slot.ready.insert(member);
                 }
@@ -248,7 +252,7 @@ impl Run {
             }
             Step::Disable(which) => (log.disable_module(MODULES[which].0), model.disable(which)),
             Step::Remove(which) => (log.remove_module(MODULES[which].0), model.remove(which)),
-            Step::GoOn(which) => {
+            Step::RemoveStep(which) => {
                 (log.remove_module_step(MODULES[which].0), model.remove_step(which))
             }
             Step::Configure(name) => {
@@ -282,7 +286,7 @@ impl Run {
                 (log.activate(model.machines[to], model.machines[from]), true)
             }
         };
-        model.answers.insert(index, accepted);
+        model.responses.insert(index, accepted);
         index
     }
 
@@ -290,7 +294,7 @@ impl Run {
         for _ in 0..STEPS {
             let step = self.step();
             let index = self.append(step);
-            if (self.deadly)(step) && self.members.random.random_bool(0.2) {
+            if (self.crashes_at)(step) && self.members.random.random_bool(0.2) {
                 self.members.kill_at(index);
             }
             self.members.disturb();
@@ -303,10 +307,10 @@ impl Run {
         (self.members.kills, self.members.snapshots)
     }
 
-    /// It is what the model says.
+    /// Checks a replica against the model.
     fn check(&self, replica: &Replica) {
         let active = self.model.machines[self.model.active];
-        replica.expect(active, &self.model.keys, &self.model.answers);
+        replica.expect(active, &self.model.keys, &self.model.responses);
         let slots = module_slots(&*replica.view()).expect("slots");
         for (slot, (name, _, _)) in self.model.slots.iter().zip(MODULES) {
             let stored = slots.iter().find(|it| it.name == name);
@@ -318,18 +322,18 @@ impl Run {
 }
 
 #[test]
-fn members_die_at_every_step() {
+fn modules_survive_crashes_at_every_step() {
     let cache = tempfile::tempdir().expect("a directory");
-    let machines = compilers(cache.path());
-    campaign(RUNS, |seed| Run::new(seed, &machines).run());
+    let machines = registries(cache.path());
+    run_seeds(RUNS, |seed| Run::new(seed, &machines).run());
 }
 
-/// Whoever joins late has never seen the entries that brought the modules.
+/// A member that joins late never sees the entries that uploaded the modules.
 #[test]
-fn a_newcomer_has_modules_from_a_snapshot() {
+fn new_member_gets_modules_from_a_snapshot() {
     let caches = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let replica = |id, at: usize| Replica::new(id, machines(caches[at].path()));
-    let (mut first, mut newcomer) = (replica(1, 0), replica(2, 1));
+    let (mut first, mut new_member) = (replica(1, 0), replica(2, 1));
     let mut log = Log::new();
     for (name, prefix, component) in MODULES {
         let digest = log.put_module(component, name);
@@ -339,25 +343,25 @@ fn a_newcomer_has_modules_from_a_snapshot() {
     log.put("/tenants/a/one", "x");
     log.call("rate-limit", "configure", r#"{"key":"api","capacity":2,"per_second":1}"#);
     first.apply_to(&log, log.last_index());
-    newcomer.install(&first);
-    assert_eq!(module_slots(&*newcomer.view()).expect("slots").len(), MODULES.len());
+    new_member.install(&first);
+    assert_eq!(module_slots(&*new_member.view()).expect("slots").len(), MODULES.len());
     let refused = log.put("/tenants/a/two", "x");
     let taken = log.call("rate-limit", "take", r#"{"key":"api","n":2}"#);
     let failed = log.call("hostile", "panic", "");
-    let mut both = [first, newcomer];
+    let mut both = [first, new_member];
     for replica in &mut both {
         replica.apply_to(&log, log.last_index());
-        let answers = replica.answers.0.lock().expect("nobody panics");
-        let body = answers[&taken].response.as_ref().expect("it is answered");
+        let responses = replica.responses.0.lock().expect("not poisoned");
+        let body = responses[&taken].response.as_ref().expect("it is answered");
         assert_eq!(**body, *br#"{"allowed":true,"left":0,"retry_after_ms":0}"#);
         for index in [refused, failed] {
-            assert!(answers[&index].response.is_err(), "{index}: {:?}", answers[&index]);
+            assert!(responses[&index].response.is_err(), "{index}: {:?}", responses[&index]);
         }
     }
     expect_equal(&both);
 }
 
-/// Grants a lease that so many users hang on, whom an index follows. Gives what ends it.
+/// Grants a lease and attaches `count` indexed user keys to it. Returns the argument for `expire`.
 fn lease_users(log: &mut Log, id: i64, count: usize) -> (i64, u64) {
     let granted_index = log.grant(id);
     let users: Vec<String> = (0..count).map(|user| format!("/users/{id}-{user}")).collect();
@@ -367,17 +371,17 @@ fn lease_users(log: &mut Log, id: i64, count: usize) -> (i64, u64) {
     (id, granted_index)
 }
 
-/// How many leases an entry has ended, of those whose time was over.
+/// The number of leases that an expiry entry revoked.
 fn ended(replica: &Replica, index: u64) -> u32 {
-    let answers = replica.answers.0.lock().expect("nobody panics");
-    let body = answers[&index].response.clone().expect("time cannot be refused");
+    let responses = replica.responses.0.lock().expect("not poisoned");
+    let body = responses[&index].response.clone().expect("an expiry cannot be rejected");
     LeaseExpiryProgress::decode(body).expect("an answer").handled
 }
 
-/// Of leases that ended, modules were shown up to 10,000 keys in one entry, and applying stood still for a fifth of a
-/// second. What is too much at once now ends in parts; only a lease that is too much by itself passes modules by.
+/// Regression test: one expiry gave modules up to 10,000 events, and blocked applying for 200 ms.
+/// Large expiries are now split. Modules miss events only if a single lease exceeds the limit.
 #[test]
-fn leases_end_in_parts_that_modules_can_be_shown() {
+fn large_expiry_is_split_to_fit_the_event_limit() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());
@@ -386,7 +390,7 @@ fn leases_end_in_parts_that_modules_can_be_shown() {
     log.activate_module("secondary-index", digest, "/users");
     let counts = [(1, 400), (2, 400), (3, 400), (4, MODULE_EVENTS + 1)];
     let leases = counts.map(|(id, count)| lease_users(&mut log, id, count));
-    // As the leader does, which asks again for what is left.
+    // Like the leader, propose the remaining leases again.
     let parts = [&leases[..3], &leases[2..3], &leases[3..]].map(|over| {
         let index = log.expire(over);
         replica.apply_to(&log, index);
@@ -396,16 +400,16 @@ fn leases_end_in_parts_that_modules_can_be_shown() {
     let keys = replica.keys();
     let is_of_large = |key: &Bytes| key.starts_with(b"/users-by-email/a@b/4-");
     assert!(keys.keys().all(is_of_large), "the index does not follow, or a lease has keys left");
-    assert_eq!(keys.len(), MODULE_EVENTS + 1, "it was told of more than may be");
+    assert_eq!(keys.len(), MODULE_EVENTS + 1, "the module got more events than the limit");
     let mut other = Replica::new(2, shared);
     other.apply_to(&log, log.last_index());
     expect_equal(&[replica, other]);
 }
 
-/// A module that failed on the end of a lease kept it alive, and all that were over with it, as long as it did other things
-/// well in between: the same entry was refused again and again. So it was where the machine refused what a module wrote.
+/// Regression test: a module that failed on an expiry, but succeeded on other entries in between,
+/// kept all leases of that expiry alive. So did a module whose writes the machine rejected.
 #[test]
-fn leases_end_whatever_modules_make_of_it() {
+fn modules_cannot_block_lease_expiry() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -416,7 +420,8 @@ fn leases_end_whatever_modules_make_of_it() {
         let digest = log.put_module(component, name);
         log.activate_module(name, digest, prefix);
     }
-    // Whoever loops leaves nothing to those behind it, and what the machine refuses it refuses as a whole.
+    // A module that loops leaves no fuel for later ones, and the machine rejects all reactions
+    // together.
     for (how, failures, index_follows) in
         [("panic", 1, true), ("same-key", 1, true), ("loop", 1, false), ("lease", 0, false)]
     {
@@ -434,9 +439,9 @@ fn leases_end_whatever_modules_make_of_it() {
     }
 }
 
-/// All members stand still while modules run. How long that may be no test can say on a busy machine, but the fuel bounds it
-/// (`MODULE_FUEL`, which says what a unit takes), and all modules share it: five of them do not hold apply up for five times
-/// as long.
+/// Applying is blocked on all members while modules run. A test on a busy host cannot measure that
+/// time, but `MODULE_FUEL` bounds it, and all modules share it: five modules do not block five
+/// times as long.
 #[test]
 fn modules_share_the_fuel_of_one_entry() {
     let cache = tempfile::tempdir().expect("a directory");
@@ -449,7 +454,7 @@ fn modules_share_the_fuel_of_one_entry() {
     }
     replica.apply_to(&log, log.last_index());
     let all_used = |replica: &Replica| -> u64 {
-        replica.machines.journal().maintenance().iter().map(|(_, _, work)| work.fuel).sum()
+        replica.machines.journal().works().iter().map(|(_, _, work)| work.fuel).sum()
     };
     for (value, reason) in [
         ("react:prepare-rows", "several modules, which compute longer"),

@@ -1,5 +1,5 @@
-//! Everything that clients can do, taken by replicas that divide it into batches of their own, die, fall behind, and are
-//! sent snapshots: the same input is the same state.
+//! Randomised test of determinism. Replicas apply every kind of client request in different batch
+//! sizes, crash, lag and install snapshots, and must reach the same state.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,17 +10,17 @@ use guest_kv::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits};
 use rand::Rng;
 
 use super::expect_equal;
-use super::fake_cluster::{Members, campaign, compilers};
+use super::fake_cluster::{Members, registries, run_seeds};
 
 const RUNS: u64 = 10;
 const STEPS: u64 = 1_000;
-/// How many entries come between two disturbances, at most.
-const PACE: usize = 12;
+/// The maximum number of entries between two faults.
+const MAX_FAULT_INTERVAL: usize = 12;
 
 type Commands = Rc<RefCell<Vec<Vec<u8>>>>;
 
-/// Notes what the generator of the model's campaigns has applied: transactions, compactions and their steps, leases,
-/// and commands that are refused.
+/// Records the commands that the KV model test generates: transactions, compactions and their
+/// steps, leases, and invalid commands.
 struct Recorder {
     linked: NativeSubject,
     commands: Commands,
@@ -65,24 +65,24 @@ fn history(seed: u64) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_same_input_is_the_same_state() {
+fn same_log_gives_the_same_state() {
     let cache = tempfile::tempdir().expect("a directory");
-    let machines = compilers(cache.path());
-    campaign(RUNS, |seed| {
+    let machines = registries(cache.path());
+    run_seeds(RUNS, |seed| {
         let mut members = Members::new(seed, &machines);
-        let mut calm = 0;
+        let mut until_fault = 0;
         for command in history(seed) {
             members.log.command(command);
-            if calm == 0 {
+            if until_fault == 0 {
                 members.disturb();
-                calm = members.random.random_range(0..PACE);
+                until_fault = members.random.random_range(0..MAX_FAULT_INTERVAL);
             }
-            calm = calm.saturating_sub(1);
+            until_fault = until_fault.saturating_sub(1);
         }
         members.catch_up();
         expect_equal(&members.replicas);
         for replica in &members.replicas {
-            let machine = &replica.running.as_ref().expect("it runs").machine;
+            let machine = replica.running.as_ref().expect("the replica is running").machine();
             machine.check(&replica.view()).expect("no complaint");
         }
         (members.kills, members.snapshots)

@@ -1,5 +1,5 @@
-//! Seeded runs of the whole protocol: two operators and a client at once, members that die at any of its steps, fall
-//! behind, are sent snapshots across switches, and for a while cannot run a machine. A model says what the log means.
+//! Randomised test of the upgrade protocol against a model, with two operators and a client at
+//! once. Members crash at any step, lag, install snapshots across switches, and stall for a while.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,46 +9,47 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::fake_cluster::{MEMBERS, Members, campaign, compilers};
+use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};
 use super::fake_log::{Log, digest_of};
 use super::{expect_equal, twin};
-use crate::apply::machine::commands::MachineDigest;
+use crate::apply::host_table::MachineDigest;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
 const RUNS: u64 = 200;
-/// A component travels in so many.
-const PIECES: usize = 4;
+/// The number of chunks per upload.
+const CHUNKS: usize = 4;
 
-/// What an operator or a client does: one entry of the log.
+/// An action of an operator or a client: one log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    Piece(usize, usize),
+    Chunk(usize, usize),
     Ready(usize, u64),
     Activate(usize),
     RollBack,
     Finalise,
     Put,
-    /// The put that one of the machines fails on.
+    /// The put that the trapping machine faults on.
     Provoke,
 }
 
-/// What the log means, as far as it goes.
+/// The expected state after the log so far.
 struct Model {
     components: [Vec<u8>; 3],
     digests: [MachineDigest; 3],
-    pieces: [usize; 3],
+    chunks: [usize; 3],
     ready: [BTreeSet<u64>; 3],
     active: usize,
     previous: Option<usize>,
     is_on_probation: bool,
-    /// Whether any was activated.
+    /// Whether any machine was activated.
     is_chosen: bool,
     keys: BTreeMap<Bytes, Bytes>,
-    /// Whether each entry is carried out, by its index.
-    answers: BTreeMap<u64, bool>,
+    /// Whether each entry succeeds, by index.
+    responses: BTreeMap<u64, bool>,
 }
 
-/// The components' places: the machine that all begin with, an honest successor, and one that fails when provoked.
+/// Indices of the components: the initial machine, a correct successor, and one that traps when
+/// provoked.
 const BASE: usize = 0;
 const TWIN: usize = 1;
 const TRAP: usize = 2;
@@ -60,29 +61,30 @@ impl Model {
         Self {
             components,
             digests,
-            pieces: [0; 3],
+            chunks: [0; 3],
             ready: Default::default(),
             active: BASE,
             previous: None,
             is_on_probation: false,
             is_chosen: false,
             keys: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         }
     }
 
-    /// Appends what a step is in the log. `expected` is the machine that an operator takes to be active.
+    /// Appends a step to the log and applies it to the model. `expected` is the machine that the
+    /// operator believes is active.
     fn append(&mut self, log: &mut Log, step: Step, expected: usize) -> u64 {
         let value = log.last_index().to_string();
         let (index, accepted) = match step {
-            Step::Piece(which, number) => {
-                let index = log.put_piece(&self.components[which], number, PIECES);
-                let accepted = number <= self.pieces[which];
-                self.pieces[which] += usize::from(number == self.pieces[which]);
+            Step::Chunk(which, number) => {
+                let index = log.put_chunk(&self.components[which], number, CHUNKS);
+                let accepted = number <= self.chunks[which];
+                self.chunks[which] += usize::from(number == self.chunks[which]);
                 (index, accepted)
             }
             Step::Ready(which, member) => {
-                let accepted = self.pieces[which] == PIECES;
+                let accepted = self.chunks[which] == CHUNKS;
                 if accepted {
                     self.ready[which].insert(member);
                 }
@@ -117,12 +119,12 @@ impl Model {
                 (log.put("provoke", &value), accepted)
             }
         };
-        self.answers.insert(index, accepted);
+        self.responses.insert(index, accepted);
         index
     }
 
     fn activate(&mut self, which: usize, expected: usize) -> bool {
-        let is_whole = |which: usize| self.pieces[which] == PIECES;
+        let is_whole = |which: usize| self.chunks[which] == CHUNKS;
         let is_ready = self.ready[which].len() as u64 == MEMBERS;
         let accepted = expected == self.active
             && which != self.active
@@ -160,16 +162,16 @@ impl Model {
     }
 }
 
-/// What one operator is going to do with a component.
+/// The steps that one operator takes with a component.
 fn operator(random: &mut StdRng, which: usize) -> VecDeque<Step> {
     let mut steps = VecDeque::new();
     for component in [BASE, which] {
-        for number in 0..PIECES {
-            steps.push_back(Step::Piece(component, number));
-            // An answer was lost, and the client sends more than is needed; or a piece is lost midway.
+        for number in 0..CHUNKS {
+            steps.push_back(Step::Chunk(component, number));
+            // A response is lost and the client resends a chunk, or a chunk arrives out of order.
             match random.random_range(0..8) {
-                0 => steps.push_back(Step::Piece(component, random.random_range(0..=number))),
-                1 => steps.push_front(Step::Piece(component, number)),
+                0 => steps.push_back(Step::Chunk(component, random.random_range(0..=number))),
+                1 => steps.push_front(Step::Chunk(component, number)),
                 _ => {}
             }
         }
@@ -193,13 +195,13 @@ fn operator(random: &mut StdRng, which: usize) -> VecDeque<Step> {
 struct Run {
     members: Members,
     model: Model,
-    /// At which steps members die.
-    deadly: fn(Step) -> bool,
+    /// The steps at which members crash.
+    crashes_at: fn(Step) -> bool,
 }
 
-/// One kind of step a run.
-const DEADLY: [fn(Step) -> bool; 7] = [
-    |step| matches!(step, Step::Piece(_, 1..PIECES)),
+/// One kind of step per run.
+const CRASH_POINTS: [fn(Step) -> bool; 7] = [
+    |step| matches!(step, Step::Chunk(_, 1..CHUNKS)),
     |step| matches!(step, Step::Ready(..)),
     |step| matches!(step, Step::Activate(_)),
     |step| matches!(step, Step::Provoke),
@@ -213,11 +215,11 @@ impl Run {
         Self {
             members: Members::new(seed, machines),
             model: Model::new(),
-            deadly: DEADLY[(seed % DEADLY.len() as u64) as usize],
+            crashes_at: CRASH_POINTS[(seed % CRASH_POINTS.len() as u64) as usize],
         }
     }
 
-    /// How many members were killed, sent snapshots, and stalled.
+    /// Returns the number of crashes, snapshots and stalls.
     fn run(mut self) -> (u64, u64, u64) {
         let random = &mut self.members.random;
         let mut operators = [operator(random, TWIN), operator(random, TRAP)];
@@ -233,40 +235,40 @@ impl Run {
             let guess = random.random_range(0..3);
             let expected = if is_informed { self.model.active } else { guess };
             let index = self.model.append(&mut self.members.log, step, expected);
-            if (self.deadly)(step) && self.members.random.random_bool(0.3) {
+            if (self.crashes_at)(step) && self.members.random.random_bool(0.3) {
                 self.members.kill_at(index);
             }
             if self.members.random.random_bool(0.1) {
                 let machine = self.members.random.random_range(TWIN..=TRAP);
-                self.members.hinder(self.model.digests[machine]);
+                self.members.stall_or_recover(self.model.digests[machine]);
             }
             self.members.disturb();
         }
-        self.settle();
+        self.check();
         (self.members.kills, self.members.snapshots, self.members.stalls)
     }
 
-    /// All apply the rest, and are what the model says.
-    fn settle(&mut self) {
+    /// Lets all replicas catch up, and checks them against the model.
+    fn check(&mut self) {
         self.members.catch_up();
         for replica in &self.members.replicas {
             let active = self.model.digests[self.model.active];
-            replica.expect(active, &self.model.keys, &self.model.answers);
+            replica.expect(active, &self.model.keys, &self.model.responses);
         }
         expect_equal(&self.members.replicas);
     }
 }
 
 #[test]
-fn members_die_at_every_step() {
+fn upgrade_survives_crashes_at_every_step() {
     let cache = tempfile::tempdir().expect("a directory");
-    let machines = compilers(cache.path());
+    let machines = registries(cache.path());
     let stalls = Cell::new(0);
-    campaign(RUNS, |seed| {
+    run_seeds(RUNS, |seed| {
         let (kills, snapshots, stalled) = Run::new(seed, &machines).run();
         stalls.set(stalls.get() + stalled);
         (kills, snapshots)
     });
-    println!("{} times a member could not run what it should", stalls.get());
-    assert!(stalls.get() > RUNS / 4, "hardly ever");
+    println!("{} stalls", stalls.get());
+    assert!(stalls.get() > RUNS / 4, "too few stalls were injected");
 }

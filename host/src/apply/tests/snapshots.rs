@@ -1,4 +1,4 @@
-//! What openraft is given when it wants a snapshot, and what a member does with one that is a little old.
+//! Tests of building a snapshot for openraft, and of installing a slightly outdated one.
 
 use instar_storage::snapshot;
 use instar_storage::testing::scratch;
@@ -11,35 +11,37 @@ use crate::apply::ApplyThread;
 use crate::raft::OutOfService;
 use crate::raft::state_machine::StateMachine;
 
-/// openraft wants one after so many entries that are committed, applied or not. A member that could run nothing from its first
-/// entry on was to keep the log and try again; it ended there, with "nothing was applied yet", and did so after each start.
+/// Regression test: openraft requests a snapshot after a number of committed entries, applied or
+/// not. A member that was stalled from its first entry exited at that point with "nothing was
+/// applied yet", after every restart.
 #[tokio::test]
-async fn of_a_state_without_entries_it_is_no_failure() {
+async fn snapshot_of_an_empty_state_succeeds() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
-    let applier = replica.running.take().expect("it runs");
-    let (views, progress) = (applier.state.views(), applier.progress.clone());
+    let applier = replica.running.take().expect("the replica is running");
+    let (views, progress) = (applier.state().views(), applier.progress().clone());
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");
     let mut state_machine = StateMachine::new(std::sync::Arc::new(apply), views, progress);
     let mut builder = state_machine.get_snapshot_builder().await;
     let snapshot = builder.build_snapshot().await.expect("it is no failure");
-    assert_eq!(snapshot.meta.last_log_id, None, "openraft passes over it");
+    assert_eq!(snapshot.meta.last_log_id, None, "openraft skips such a snapshot");
     drop((state_machine, builder));
     thread.join().expect("no panic");
 }
 
-/// A member in quarantine refused its leader's state if anything had been written while that was on its way. With 150 MB and one
-/// client that wrote all the time, it was sent all of it every second, and never served again.
+/// Regression test: a quarantined member rejected the leader's snapshot if any write was committed
+/// during the transfer. With 150 MB and one constantly writing client, it fetched the snapshot
+/// every second and never served again.
 #[test]
-fn a_member_goes_on_from_a_state_that_is_older_than_what_it_has_passed_over() {
+fn skipped_entries_are_replayed_after_an_older_snapshot() {
     let cache = scratch();
     let shared = machines(cache.path());
     let mut log = Log::new();
-    let (mut leader, mut wrong) = (Replica::new(1, shared.clone()), Replica::new(2, shared));
+    let (mut leader, mut diverged) = (Replica::new(1, shared.clone()), Replica::new(2, shared));
     let common = log.put("a", "1");
     leader.apply_to(&log, common);
-    wrong.apply_to(&log, common);
-    wrong.applier().progress.set_corrupt(true);
+    diverged.apply_to(&log, common);
+    diverged.applier().progress().set_corrupt(true);
 
     let sent = log.put("a", "2");
     leader.apply_to(&log, sent);
@@ -47,12 +49,12 @@ fn a_member_goes_on_from_a_state_that_is_older_than_what_it_has_passed_over() {
     snapshot::write(&leader.view(), &path).expect("a snapshot");
     let last = log.put("a", "3");
     leader.apply_to(&log, last);
-    wrong.apply_to(&log, last);
+    diverged.apply_to(&log, last);
 
-    wrong.applier().reinstall(&path).expect("it is installed");
-    let why = wrong.applier().progress.out_of_service();
+    diverged.applier().reinstall(&path).expect("it is installed");
+    let why = diverged.applier().progress().out_of_service();
     assert!(matches!(why, Some(OutOfService::Stalled(_))), "it lacks an entry: {why:?}");
-    wrong.applier().resume();
-    assert_eq!(wrong.applier().progress.out_of_service(), None);
-    expect_equal(&[leader, wrong]);
+    diverged.applier().resume();
+    assert_eq!(diverged.applier().progress().out_of_service(), None);
+    expect_equal(&[leader, diverged]);
 }

@@ -1,8 +1,10 @@
-//! etcd's corruption checks, which compare HashKV between members: at the start (`InitialCorruptCheck`), periodically
-//! (`--corrupt-check-time`), and after compactions (`CompactHashCheck`). All are off by default.
+//! etcd's corruption checks, which compare HashKV between members: at startup
+//! (`InitialCorruptCheck`), periodically (`--corrupt-check-time`), and after compactions
+//! (`CompactHashCheck`). All are off by default.
 //!
-//! They find rows that differ although every checksum is right, such as damage that an earlier version has copied. As in etcd,
-//! hashes count only at the same revision and the same compact revision, and a member that does not answer is skipped.
+//! They find rows that differ although every checksum is valid, such as damage that an earlier
+//! version copied. As in etcd, hashes are compared only at the same revision and compact revision,
+//! and a member that does not respond is skipped.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,10 +14,11 @@ use prost::Message;
 use proto::etcdserverpb::HashKvResponse;
 use proto::{Alarm, AlarmKind};
 
+use crate::node::peer_queries::query_each_peer;
 use crate::node::{LocalQueries, Node, kv_requests};
 use crate::server::ServerError;
 
-/// The member id of an alarm whose culprit is not known.
+/// The member id in an alarm if the corrupt member is unknown.
 const UNKNOWN_MEMBER: u64 = 0;
 
 /// The checks of one member.
@@ -27,13 +30,13 @@ pub struct HashChecks {
 /// The hashes of one revision.
 struct Comparison {
     revision: i64,
-    /// Member id and hash of those that can be compared, this member's first.
+    /// (member id, hash) of the comparable members, this member first.
     hashes: Vec<(u64, u32)>,
     members: usize,
 }
 
 impl Comparison {
-    /// The members whose hash is not that of the majority.
+    /// The members whose hash differs from the majority's.
     fn suspects(&self) -> Vec<u64> {
         let count = |hash: u32| self.hashes.iter().filter(|(_, other)| *other == hash).count();
         let is_good =
@@ -46,10 +49,10 @@ impl Comparison {
 }
 
 impl HashChecks {
-    /// Makes the check at the start, and spawns the others on this runtime.
+    /// Runs the startup check, and spawns the others on the current runtime.
     ///
     /// # Errors
-    /// A peer has another hash: this member must not serve.
+    /// A peer has a different hash, so this member must not serve.
     pub async fn start(self, config: HashChecksConfig) -> Result<(), ServerError> {
         if config.at_start
             && let Some(comparison) = self.compare().await
@@ -96,7 +99,8 @@ impl HashChecks {
         }
     }
 
-    /// Raises the CORRUPT alarm for each member that differs. True if all members were compared.
+    /// Raises the CORRUPT alarm for each member that differs. Returns true if all members were
+    /// compared.
     async fn check(&self, finished: &str) -> bool {
         let Some(comparison) = self.compare().await else { return false };
         let Comparison { revision, ref hashes, members } = comparison;
@@ -114,16 +118,17 @@ impl HashChecks {
         hashes.len() == members
     }
 
-    /// None if this member has no hash, because it is out of service.
+    /// Returns `None` if this member has no hash because it is out of service.
     async fn compare(&self) -> Option<Comparison> {
-        let began = Instant::now();
+        let started = Instant::now();
         let own = self.own.answer(kv_requests::hash_kv(0), 0).await?;
         let own = HashKvResponse::decode(own).ok()?;
         let query = kv_requests::hash_kv(own.hash_revision);
         // Peers take about as long as this member did.
-        let answers = self.node.ask_each_peer(&query, began.elapsed() * 2).await;
-        let members = answers.len() + 1;
-        let comparable = answers.into_iter().filter_map(|(id, answer)| {
+        let (raft, progress) = (&self.node.raft, &self.node.progress);
+        let responses = query_each_peer(raft, progress, &query, started.elapsed() * 2).await;
+        let members = responses.len() + 1;
+        let comparable = responses.into_iter().filter_map(|(id, answer)| {
             let other = HashKvResponse::decode(answer?).ok()?;
             (other.compact_revision == own.compact_revision).then_some((id, other.hash))
         });
@@ -143,7 +148,7 @@ mod tests {
             Comparison { revision: 1, hashes, members }.suspects()
         };
         assert_eq!(suspects(&[7, 7, 7], 3), [0u64; 0]);
-        assert_eq!(suspects(&[7], 3), [0u64; 0], "nobody else has answered");
+        assert_eq!(suspects(&[7], 3), [0u64; 0], "no peer responded");
         assert_eq!(suspects(&[7, 8, 7], 3), [2]);
         assert_eq!(suspects(&[8, 7, 7], 3), [1], "the leader itself");
         assert_eq!(suspects(&[7, 8], 3), [UNKNOWN_MEMBER]);

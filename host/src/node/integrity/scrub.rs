@@ -1,4 +1,5 @@
-//! Paces the scrub (`storage::Scrub`): a small step at a time, and a rest after each pass that grows with the state.
+//! Paces the [`Scrub`]: small steps, and a pause after each pass that grows with the size of the
+//! state.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,9 +10,9 @@ use instar_storage::Scrub;
 use crate::metrics::metrics;
 use crate::raft::MemberStatus;
 
-/// Runs on raft's runtime as long as that lives. The first pass begins when the member starts.
+/// Runs on the Raft runtime until it shuts down. The first pass starts with the member.
 pub async fn run(mut scrub: Scrub, progress: Arc<MemberStatus>) {
-    let mut began = Instant::now();
+    let mut started = Instant::now();
     loop {
         tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
         let step = tokio::task::spawn_blocking(move || {
@@ -29,14 +30,14 @@ pub async fn run(mut scrub: Scrub, progress: Arc<MemberStatus>) {
                 metrics().maintenance.damage.scrub_bytes.inc_by(scrubbed.bytes);
                 if scrubbed.ends_pass {
                     metrics().maintenance.damage.scrub_passes.inc();
-                    let rest = began.elapsed() * limits::SCRUB_REST_FACTOR;
+                    let rest = started.elapsed() * limits::SCRUB_REST_FACTOR;
                     tokio::time::sleep(rest.max(limits::SCRUB_MIN_REST)).await;
-                    began = Instant::now();
+                    started = Instant::now();
                 }
             }
             Err(damage) if damage.is_damage() => {
                 progress.wait_repaired().await;
-                began = Instant::now();
+                started = Instant::now();
             }
             Err(error) => {
                 tracing::warn!(%error, "the scrub cannot read the state; retrying");

@@ -1,10 +1,15 @@
-//! Has every machine whose component is in the state compiled, and tells the cluster.
+//! Compiles and dry-runs every uploaded component, and reports the result to the cluster.
 //!
-//! It follows the state and nothing else, so a member that starts, joins, or was sent a snapshot does the same. What it
-//! says goes through the log: an activation counts on no member's word but that which all have read.
+//! The task follows only the state, so it works the same after a restart, a join or a snapshot
+//! install. Its readiness reports go through the log, so that all members decide an activation from
+//! the same reports.
 
-pub(crate) mod module;
-pub(crate) mod replay;
+mod migration;
+mod module;
+mod refusal;
+mod replay;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,86 +21,80 @@ use instar_storage::{StorageError, View, Views};
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 
+use self::migration::{add_dry_run, slots_and_machine};
+use self::refusal::{COMPILER_PANICKED, DIGEST_MISMATCH, Refusal};
 use crate::apply::auth_state;
 use crate::apply::handles::Handle;
-use crate::apply::machine::commands::{self as machine_commands, MachineDigest, is_whole};
-use crate::apply::machine::migration::standing;
+use crate::apply::host_table::{self, MachineDigest, is_whole};
+use crate::raft::builder::Shared;
+
 use crate::apply::machine::schema;
-use crate::apply::machine::upload_views::Arrivals;
-use crate::apply::stall::Retry;
+use crate::apply::machine::upload_views::UploadViews;
+use crate::apply::stall::Backoff;
 use crate::raft::error::ProposeError;
 use crate::raft::log::store::LogStore;
 use crate::raft::status::MemberStatus;
-use crate::runtime::{ComponentRegistry, Description, RuntimeError};
+use crate::runtime::{ComponentRegistry, Description, Outcome, RuntimeError};
 
-/// How long it rests after it looked at the state.
+/// The pause after each scan of the state.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) const GAVE_UP: &str = "the compiler gave up";
-pub(crate) const LOST: &str = "the component is not the one that its digest names; put it again";
-
-/// What was found out about a component.
-struct Finding {
+/// The result of preparing a component.
+struct Prepared {
     ready: pb::Ready,
-    /// The schema that the rows had then, on which a machine was rehearsed.
+    /// The schema of the rows that the dry run used.
     rows_schema: Option<u32>,
-    /// It was this member that failed, for reasons that may pass.
-    retry: Option<Retry>,
+    /// Set if the failure was local to this member and may be transient.
+    retry: Option<Backoff>,
 }
 
-impl Finding {
-    /// Whether it is to be found out anew: this member may be better off now, or the rows have come to another schema.
-    fn is_over(&self, rows_schema: Option<u32>) -> bool {
+impl Prepared {
+    /// Whether to prepare the component again: a retry is due, or the rows have another schema.
+    fn is_stale(&self, rows_schema: Option<u32>) -> bool {
         let is_due = self.retry.is_some_and(|retry| retry.remaining().is_zero());
         is_due || (rows_schema.is_some() && self.rows_schema != rows_schema)
     }
 }
 
-/// Why a component is of no use here.
-pub(crate) struct Refusal {
-    pub reason: String,
-    pub is_of_this_member: bool,
+/// The task that prepares components. It runs on the Raft runtime.
+pub struct Preparer {
+    own_id: u64,
+    registry: Arc<ComponentRegistry>,
+    views: Views,
+    progress: Arc<MemberStatus>,
+    handle: Arc<Handle>,
+    upload_views: Arc<UploadViews>,
+    log: LogStore,
 }
 
-impl From<RuntimeError> for Refusal {
-    fn from(error: RuntimeError) -> Self {
-        let is_of_this_member = error.is_of_this_member();
-        let reason = match is_of_this_member {
-            true => format!("{error}; it tries again by itself"),
-            false => error.to_string(),
-        };
-        Self { reason, is_of_this_member }
+impl Preparer {
+    pub fn new(
+        raft: &Shared<Outcome>,
+        registry: Arc<ComponentRegistry>,
+        views: Views,
+        upload_views: Arc<UploadViews>,
+    ) -> Self {
+        Self {
+            own_id: raft.peers.own_id(),
+            registry,
+            views,
+            progress: raft.progress.clone(),
+            handle: raft.shards.own(),
+            upload_views,
+            log: raft.log.clone(),
+        }
     }
-}
 
-impl From<&str> for Refusal {
-    fn from(reason: &str) -> Self {
-        Self { reason: reason.to_owned(), is_of_this_member: false }
-    }
-}
-
-/// The task. It runs on the raft runtime.
-pub struct MachineKeeper {
-    pub own_id: u64,
-    pub machines: Arc<ComponentRegistry>,
-    pub views: Views,
-    pub progress: Arc<MemberStatus>,
-    pub shard: Arc<Handle>,
-    pub arrivals: Arc<Arrivals>,
-    pub log: LogStore,
-}
-
-impl MachineKeeper {
     pub async fn run(self) {
-        let (mut found, mut warnings) = (BTreeMap::new(), BTreeSet::new());
-        // What earlier processes have left. One that cannot read its state finds out below.
-        if let Ok(blobs) = machine_commands::blobs(&*self.views.latest()) {
-            self.machines.sweep(|digest| blobs.contains_key(digest));
+        let (mut results, mut warnings) = (BTreeMap::new(), BTreeSet::new());
+        // Clear the cache of components that earlier processes left. A read error is handled below.
+        if let Ok(blobs) = host_table::blobs(&*self.views.latest()) {
+            self.registry.sweep(|digest| blobs.contains_key(digest));
         }
         loop {
-            let looked = self.look(&mut found).await;
-            let all_told = match self.warn_of_modules(&mut warnings).and(looked) {
-                Ok(all_told) => all_told,
+            let scanned = self.scan(&mut results).await;
+            let all_reported = match module::log_warnings(&self.views, &mut warnings).and(scanned) {
+                Ok(all_reported) => all_reported,
                 Err(error) if error.is_damage() => {
                     self.progress.wait_repaired().await;
                     false
@@ -103,147 +102,152 @@ impl MachineKeeper {
                 Err(error) => return self.progress.fail(error.to_string()),
             };
             tokio::time::sleep(INTERVAL).await;
-            if all_told {
-                let retries = found.values().filter_map(|finding: &Finding| finding.retry.as_ref());
-                let retry = retries.map(Retry::remaining).min().unwrap_or(Duration::MAX);
-                drop(tokio::time::timeout(retry, self.arrivals.news()).await);
+            if all_reported {
+                let retries =
+                    results.values().filter_map(|prepared: &Prepared| prepared.retry.as_ref());
+                let retry = retries.map(Backoff::remaining).min().unwrap_or(Duration::MAX);
+                drop(tokio::time::timeout(retry, self.upload_views.changed()).await);
             }
         }
     }
 
-    /// False if the cluster could not be told of something. That is said again even if nothing else happens: the last
-    /// member to be ready may have been cut off, and where nobody writes it would never get another chance.
-    async fn look(
+    /// Prepares new components and reports them. Returns false if a report could not be proposed.
+    /// The caller then retries without waiting for a change: in an idle cluster, a partitioned
+    /// member would otherwise never report.
+    async fn scan(
         &self,
-        found: &mut BTreeMap<MachineDigest, Finding>,
+        results: &mut BTreeMap<MachineDigest, Prepared>,
     ) -> Result<bool, StorageError> {
-        let mut all_told = true;
+        let mut all_reported = true;
         let view = self.applied_view().await;
-        if self.arrivals.take_replaced() {
-            found.clear();
+        if self.upload_views.take_replaced() {
+            results.clear();
         }
-        let blobs = machine_commands::blobs(&*view)?;
-        let known = found.len();
-        found.retain(|digest, _| blobs.contains_key(digest));
-        if found.len() < known {
-            self.machines.sweep(|digest| blobs.contains_key(digest));
+        let blobs = host_table::blobs(&*view)?;
+        let known = results.len();
+        results.retain(|digest, _| blobs.contains_key(digest));
+        if results.len() < known {
+            self.registry.sweep(|digest| blobs.contains_key(digest));
         }
-        self.machines.retain(|digest| blobs.contains_key(digest));
-        self.arrivals.give_up(&view, |digest| {
-            !found.contains_key(digest) && blobs.get(digest).is_some_and(is_whole)
+        self.registry.retain(|digest| blobs.contains_key(digest));
+        self.upload_views.prune(&view, |digest| {
+            !results.contains_key(digest) && blobs.get(digest).is_some_and(is_whole)
         });
         let rows_schema = self.schema_of(&view);
         drop(view);
-        self.forget_removed_modules()?;
+        module::forget_removed(&self.registry, &self.views)?;
         for (digest, blob) in &blobs {
-            let before = found.get(digest);
-            // What is found out about a module does not depend on the rows.
+            let before = results.get(digest);
+            // A module's result does not depend on the rows.
             let rows_schema = rows_schema.filter(|_| !blob.for_module);
-            if before.is_none_or(|finding| finding.is_over(rows_schema)) {
-                let retry = before.and_then(|finding| finding.retry);
-                let finding = self.find_out(digest, blob.for_module, retry).await?;
-                let Some(finding) = finding else { continue };
-                found.insert(*digest, finding);
+            if before.is_none_or(|prepared| prepared.is_stale(rows_schema)) {
+                let retry = before.and_then(|prepared| prepared.retry);
+                let prepared = self.prepare(digest, blob.for_module, retry).await?;
+                let Some(prepared) = prepared else { continue };
+                results.insert(*digest, prepared);
             }
-            let told = machine_commands::readiness(&*self.views.latest(), digest)?;
-            if let Some(Finding { ready, .. }) = found.get(digest)
-                && told.get(&self.own_id) != Some(ready)
+            let reports = host_table::readiness(&*self.views.latest(), digest)?;
+            if let Some(Prepared { ready, .. }) = results.get(digest)
+                && reports.get(&self.own_id) != Some(ready)
             {
-                all_told &= self.tell(ready.clone()).await;
+                all_reported &= self.report(ready.clone()).await;
             }
         }
-        Ok(all_told)
+        Ok(all_reported)
     }
 
-    /// The latest state, with its arrival: that is noted after the state can be seen, and before it counts as applied.
+    /// The latest view, once it counts as applied. Its upload view is recorded between the two.
     async fn applied_view(&self) -> Arc<View> {
         let view = self.views.latest();
         self.progress.wait_applied(view.mark().applied_index()).await;
         view
     }
 
-    /// The schema of a state's rows; none while they are on their way to one, or if the machine that they are of is not here.
+    /// The schema of a view's rows. `None` during a migration, or if the view's machine is no
+    /// longer compiled here.
     fn schema_of(&self, view: &View) -> Option<u32> {
-        let (slots, machine) = standing(&self.machines, view)?;
+        let (slots, machine) = slots_and_machine(&self.registry, view)?;
         slots.migration.is_none().then(|| schema::of_rows(&slots, machine.description()))
     }
 
-    /// Tries a component out; none if it is not whole.
-    async fn find_out(
+    /// Prepares a component. Returns `None` if it is not fully uploaded.
+    async fn prepare(
         &self,
         digest: &MachineDigest,
         for_module: bool,
-        before: Option<Retry>,
-    ) -> Result<Option<Finding>, StorageError> {
+        before: Option<Backoff>,
+    ) -> Result<Option<Prepared>, StorageError> {
         let view = self.applied_view().await;
-        let Some(component) = machine_commands::component(&*view, digest)? else { return Ok(None) };
-        let arrival = self.arrivals.take(digest);
-        let rows_schema = self.schema_of(arrival.as_ref().unwrap_or(&view));
+        let Some(component) = host_table::component(&*view, digest)? else { return Ok(None) };
+        let upload_view = self.upload_views.take(digest);
+        let rows_schema = self.schema_of(upload_view.as_ref().unwrap_or(&view));
         drop(view);
         let tried = match for_module {
-            true => self.try_out_module(*digest, component).await,
-            false => self.try_out(*digest, component, arrival).await,
+            true => module::compile_module(self.registry.clone(), *digest, component).await,
+            false => self.prepare_machine(*digest, component, upload_view).await,
         };
         let (digest, member_id) = (Bytes::copy_from_slice(digest), self.own_id);
         Ok(Some(match tried {
             Ok(ready) => {
                 let ready = pb::Ready { digest, member_id, ..ready };
-                Finding { ready, rows_schema, retry: None }
+                Prepared { ready, rows_schema, retry: None }
             }
             Err(Refusal { reason: refusal, is_of_this_member }) => {
                 let ready = pb::Ready { digest, member_id, refusal, ..Default::default() };
-                let retry = is_of_this_member.then(|| Retry::after(before));
-                Finding { ready, rows_schema, retry }
+                let retry = is_of_this_member.then(|| Backoff::after(before));
+                Prepared { ready, rows_schema, retry }
             }
         }))
     }
 
-    async fn tell(&self, ready: pb::Ready) -> bool {
-        match self.shard.propose_for_host(Kind::Ready(ready)).await {
-            // Out of service it does not find it in its state, but the log has it.
+    async fn report(&self, ready: pb::Ready) -> bool {
+        match self.handle.propose_for_host(Kind::Ready(ready)).await {
+            // The report is in the log, although a member that is out of service does not apply it.
             Ok(_) | Err(ProposeError::OutOfService(_)) => true,
             Err(error) => {
-                logging::debug!(%error, "the cluster is to be told of a machine again");
+                logging::debug!(%error, "proposing a readiness report failed; retrying");
                 false
             }
         }
     }
 
-    /// Compiles in the same bounded time as the member that took the component: this one may be slower.
-    async fn try_out(
+    /// Compiles and dry-runs a machine. The compile time limit applies here too, because this
+    /// member may be slower than the one that accepted the upload.
+    async fn prepare_machine(
         &self,
         digest: MachineDigest,
         component: Vec<u8>,
-        arrival: Option<Arc<View>>,
+        upload_view: Option<Arc<View>>,
     ) -> Result<pb::Ready, Refusal> {
-        // Before it is compiled: the log is shortened meanwhile.
-        let commands = match &arrival {
-            Some(state) => self.commands_behind(state).await,
+        // Read the log first: it may be purged during compilation.
+        let commands = match &upload_view {
+            Some(state) => replay::read_commands(&self.log, state).await,
             None => Vec::new(),
         };
-        let machines = self.machines.clone();
+        let registry = self.registry.clone();
         let compiling = move || {
-            let machine = match machines.compiled(&digest) {
+            let machine = match registry.compiled(&digest) {
                 Some(machine) => machine,
-                None => machines.try_out(component.into())?,
+                None => registry.try_out(component.into())?,
             };
             let knows_authentication = auth_state::is_known_to(&machine)?;
             Ok::<_, RuntimeError>((machine, knows_authentication))
         };
         let compiled = tokio::task::spawn_blocking(compiling).await;
-        let (machine, knows_authentication) = compiled.map_err(|_| Refusal::from(GAVE_UP))??;
+        let (machine, knows_authentication) =
+            compiled.map_err(|_| Refusal::from(COMPILER_PANICKED))??;
         if machine.digest() != digest {
-            return Err(LOST.into());
+            return Err(DIGEST_MISMATCH.into());
         }
         let description = machine.description();
         tracing::info!(
             machine = instar_storage::host_table::digest_name(&digest),
             version = description.version,
-            "a machine is compiled"
+            "compiled a state machine"
         );
         let ready = pb::Ready { knows_authentication, ..described(description) };
-        let state = arrival.unwrap_or_else(|| self.views.latest());
-        self.rehearse(machine.clone(), state, commands, ready).await
+        let state = upload_view.unwrap_or_else(|| self.views.latest());
+        add_dry_run(&self.registry, machine.clone(), state, commands, ready).await
     }
 }
 
@@ -254,21 +258,5 @@ fn described(description: &Description) -> pb::Ready {
         schema_version: description.schema_version,
         tables: schema::tables_of(description),
         ..pb::Ready::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Only the member that took a component compiled it in a bounded time. The others may be slower than that one: they say
-    /// that they are late, which is nothing against the component.
-    #[test]
-    fn who_compiles_too_slowly_says_so_and_tries_again() {
-        let Refusal { reason, is_of_this_member } =
-            RuntimeError::CompileTime { seconds: 30 }.into();
-        assert!(is_of_this_member);
-        assert!(reason.contains("more than the 30 s that are allowed"), "{reason}");
-        assert!(reason.ends_with("it tries again by itself"), "{reason}");
     }
 }

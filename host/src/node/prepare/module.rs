@@ -1,67 +1,68 @@
-//! Has modules compiled that are in the state, as `machine_keeper` has machines, and warns of those that need attention.
+//! Compiles uploaded modules, and logs warnings about those that need the operator's attention.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use instar_config::limits::MODULE_FAILURES;
-use instar_storage::StorageError;
+use instar_storage::{StorageError, Views};
 use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
-use super::{GAVE_UP, LOST, MachineKeeper, Refusal};
-use crate::apply::machine::commands::MachineDigest;
+use super::refusal::{COMPILER_PANICKED, DIGEST_MISMATCH, Refusal};
+use crate::apply::host_table::MachineDigest;
 use crate::apply::module::commands::{is_disabled_by_failures, module_slots};
 use crate::metrics::metrics;
-use crate::runtime::Fault;
+use crate::runtime::{ComponentRegistry, Fault};
 
-impl MachineKeeper {
-    /// What removed modules did here is of no use any more.
-    pub(crate) fn forget_removed_modules(&self) -> Result<(), StorageError> {
-        let journal = self.machines.journal();
-        // Known before the state is looked at: one that has run since has a slot there.
-        let known = journal.modules();
-        let slots = module_slots(&*self.views.latest())?;
-        let is_gone = |name: &&String| slots.iter().all(|slot| slot.name != **name);
-        known.iter().filter(is_gone).for_each(|name| journal.forget(name));
-        metrics().modules.retain_states(|name| slots.iter().any(|slot| slot.name == name));
-        Ok(())
-    }
+/// Drops the telemetry and metrics of removed modules.
+pub(crate) fn forget_removed(
+    registry: &ComponentRegistry,
+    views: &Views,
+) -> Result<(), StorageError> {
+    let journal = registry.journal();
+    // List the modules before reading the state, so that each one that still exists has a slot
+    // in the view.
+    let known = journal.modules();
+    let slots = module_slots(&*views.latest())?;
+    let is_gone = |name: &&String| slots.iter().all(|slot| slot.name != **name);
+    known.iter().filter(is_gone).for_each(|name| journal.forget(name));
+    metrics().modules.retain_states(|name| slots.iter().any(|slot| slot.name == name));
+    Ok(())
+}
 
-    /// Logs a warning for each module that needs the operator, unless it is among those that were `logged` already.
-    pub(crate) fn warn_of_modules(
-        &self,
-        logged: &mut BTreeSet<String>,
-    ) -> Result<(), StorageError> {
-        let slots = module_slots(&*self.views.latest())?;
-        let warnings: BTreeSet<String> = slots.iter().filter_map(warning).collect();
-        for warning in warnings.difference(logged) {
-            tracing::warn!("{warning}");
-        }
-        *logged = warnings;
-        Ok(())
+/// Logs each warning that is not in `logged` yet.
+pub(crate) fn log_warnings(
+    views: &Views,
+    logged: &mut BTreeSet<String>,
+) -> Result<(), StorageError> {
+    let slots = module_slots(&*views.latest())?;
+    let warnings: BTreeSet<String> = slots.iter().filter_map(warning).collect();
+    for warning in warnings.difference(logged) {
+        tracing::warn!("{warning}");
     }
+    *logged = warnings;
+    Ok(())
+}
 
-    /// What there is to say of a module. It is compiled in a bounded time, as machines are.
-    pub(crate) async fn try_out_module(
-        &self,
-        digest: MachineDigest,
-        component: Vec<u8>,
-    ) -> Result<pb::Ready, Refusal> {
-        let machines = self.machines.clone();
-        let compiling = move || match machines.compiled_module(&digest) {
-            Some(module) => Ok(module),
-            None => machines.try_out_module(component.into()),
-        };
-        let compiled = tokio::task::spawn_blocking(compiling).await;
-        let module = compiled.map_err(|_| Refusal::from(GAVE_UP))??;
-        if module.digest() != digest {
-            return Err(LOST.into());
-        }
-        let (name, version) =
-            (module.description().name.clone(), module.description().version.clone());
-        let digest = instar_storage::host_table::digest_name(&digest);
-        tracing::info!(module = name, digest, "a module is compiled");
-        Ok(pb::Ready { name, version, ..pb::Ready::default() })
+/// Compiles a module under the same time limit as a machine, and returns its readiness report.
+pub(crate) async fn compile_module(
+    registry: Arc<ComponentRegistry>,
+    digest: MachineDigest,
+    component: Vec<u8>,
+) -> Result<pb::Ready, Refusal> {
+    let compiling = move || match registry.compiled_module(&digest) {
+        Some(module) => Ok(module),
+        None => registry.try_out_module(component.into()),
+    };
+    let compiled = tokio::task::spawn_blocking(compiling).await;
+    let module = compiled.map_err(|_| Refusal::from(COMPILER_PANICKED))??;
+    if module.digest() != digest {
+        return Err(DIGEST_MISMATCH.into());
     }
+    let (name, version) = (module.description().name.clone(), module.description().version.clone());
+    let digest = instar_storage::host_table::digest_name(&digest);
+    tracing::info!(module = name, digest, "compiled a module");
+    Ok(pb::Ready { name, version, ..pb::Ready::default() })
 }
 
 fn warning(slot: &pb::ModuleSlot) -> Option<String> {

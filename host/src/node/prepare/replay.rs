@@ -1,17 +1,22 @@
-//! The last entries of the log, applied once more by a machine that is only prepared.
+//! Replays the last log entries with a machine that is being prepared, and discards its writes.
 //!
-//! Every member does so beside the apply thread, on the state behind the entry that brought the component's last piece, and
-//! says what came of it through the log, as a digest. Where two differ, the machine does not do the same on all members, as
-//! one that was compiled wrongly on one of them, and is not activated (`schema::compare_rehearsals`).
+//! Every member does this in parallel with the apply thread, on the view at which the upload
+//! completed, and reports a digest of the results through the log. If two digests differ, the
+//! machine behaves differently across members, for example because one miscompiled it, and it
+//! cannot be activated (`schema::compare_rehearsals`).
 //!
-//! - It is the same entries on the same state, or there is no digest: a member has none if it was restarted since, was sent a
-//!   snapshot, has shortened its log too far, or takes too long. Nobody waits for one, and it is compared with none.
-//! - Each entry has an instance of its own, and little fuel, as on probation. It ends with the first that the machine fails on.
-//! - Then one instance is given all of them. Once a machine is finalised, members give it as many at once as they have, each
-//!   others: one that makes something else of them now remembers entries, as none may, and is refused.
-//! - At last it makes the derived rows anew, as it must on a member that starts.
+//! - A member reports a digest only for the same entries on the same state. It has none if it has
+//!   restarted, installed a snapshot, purged those entries or timed out. An activation neither
+//!   waits for such a member's digest nor compares it.
+//! - Each entry gets a fresh instance and little fuel, as on probation. The replay ends at the
+//!   first fault.
+//! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
+//!   between members. A different result means that the machine wrongly keeps state in memory, and
+//!   it is refused.
+//! - Last, the machine rebuilds the derived tables, as it must at every startup.
 //!
-//! Of a machine of another schema the members compare what its migration writes (`migration`), and the rest of this holds as well.
+//! For a machine with another schema, members compare the writes of its migration instead. The
+//! other checks still apply.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,29 +27,27 @@ use instar_storage::{AppliedState, Overlay, View};
 use proto::instar::log as pb;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::MachineKeeper;
-use crate::apply::command_of;
+use crate::apply::entries::command_of;
+use crate::raft::log::store::LogStore;
 use crate::raft::types::Entry;
 use crate::runtime::{self, Machine, StepError};
 
-impl MachineKeeper {
-    /// What a machine is to apply that has arrived with this state; nothing if the log cannot be read.
-    pub(crate) async fn commands_behind(&self, arrival: &View) -> Vec<runtime::Entry> {
-        let (log, mark) = (self.log.clone(), arrival.mark().clone());
-        let read = move || last_commands(|first, last| log.portion(first, last), &mark);
-        match tokio::task::spawn_blocking(read).await {
-            Ok(Ok(commands)) => commands,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "the last entries cannot be read for a new machine");
-                Vec::new()
-            }
-            Err(_) => Vec::new(),
+/// The commands to replay on an upload view. Empty if the log cannot be read.
+pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
+    let (log, mark) = (log.clone(), upload_view.mark().clone());
+    let read = move || last_commands(|first, last| log.portion(first, last), &mark);
+    match tokio::task::spawn_blocking(read).await {
+        Ok(Ok(commands)) => commands,
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "cannot read the last entries for a dry run");
+            Vec::new()
         }
+        Err(_) => Vec::new(),
     }
 }
 
-/// The commands of the last entries that a state has, as if they came again behind it. None if the log lacks any of these
-/// entries. `log` gives those from an index on, up to another: one at least, if it has that one.
+/// The commands of the last entries up to `mark`, renumbered to follow it. Empty if the log lacks
+/// any of them. `log` reads a range of entries, and may return only a non-empty prefix of it.
 pub fn last_commands(
     log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
     mark: &AppliedState,
@@ -60,7 +63,7 @@ pub fn last_commands(
         }
         next += portion.len() as u64;
         for command in portion.iter().filter_map(command_of).filter(|command| !command.for_host) {
-            // Portions are no criterion: members divide the log differently.
+            // The limit must not depend on chunk boundaries, which differ between members.
             if bytes >= limits::REPLAYED_BYTES {
                 return Ok(commands);
             }
@@ -73,24 +76,24 @@ pub fn last_commands(
     Ok(commands)
 }
 
-/// What a machine makes of them, on a state that nobody keeps; none if there are none, or it takes longer than `patience`, which
-/// each of the checks behind has as well.
+/// Replays `commands` and returns the digest of the results. Returns `None` if there are no
+/// commands or the replay exceeds `timeout`. Each of the later checks gets the same timeout.
 ///
 /// # Errors
-/// [`StepError::Unfit`] if members that run it would come to disagree.
+/// The machine is nondeterministic, so members that ran it would diverge.
 pub fn replay(
     machine: &Machine,
     view: Arc<View>,
     commands: &[runtime::Entry],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Option<pb::Rehearsal>, StepError> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut revision = view.mark().revision;
-    let mut overlay = over(machine, &view);
-    let (mut entries, mut made, mut digests) = (0, Xxh3::new(), Vec::new());
+    let mut overlay = scratch_overlay(machine, &view);
+    let (mut entries, mut hasher, mut digests) = (0, Xxh3::new(), Vec::new());
     let mut is_whole = true;
     for command in commands {
-        is_whole = began.elapsed() < patience;
+        is_whole = started.elapsed() < timeout;
         if !is_whole {
             break;
         }
@@ -98,7 +101,7 @@ pub fn replay(
         let applied = applied.map_err(|error| error.failure)?;
         let Some(outcome) = applied.outcomes.first() else { return Ok(None) };
         entries += 1;
-        made.update(&outcome.digest.to_le_bytes());
+        hasher.update(&outcome.digest.to_le_bytes());
         revision = outcome.revision;
         overlay = applied.overlay;
         if outcome.fault.is_some() {
@@ -109,31 +112,36 @@ pub fn replay(
             break;
         }
     }
-    let took_us = began.elapsed().as_micros() as u64;
-    check_memory(machine, &view, &commands[..digests.len()], &digests, patience)?;
-    machine.rehearse_rebuild(&overlay, patience)?;
+    let took_us = started.elapsed().as_micros() as u64;
+    check_stateless(machine, &view, &commands[..digests.len()], &digests, timeout)?;
+    machine.rehearse_rebuild(&overlay, timeout)?;
     Ok((is_whole && entries > 0).then(|| pb::Rehearsal {
         took_us,
         is_whole,
         index: view.mark().applied_index(),
-        written: made.digest(),
+        written: hasher.digest(),
         entries,
         ..pb::Rehearsal::default()
     }))
 }
 
-/// Whether a machine makes the same of commands where one instance is given all of them, as far as that comes in this time.
-/// `alone` are the digests of what came of each in an instance of its own.
-fn check_memory(
+/// Checks, as far as the timeout allows, that running all commands in one instance gives the same
+/// digests as `alone`, which come from a fresh instance per command.
+fn check_stateless(
     machine: &Machine,
     view: &Arc<View>,
     commands: &[runtime::Entry],
     alone: &[u128],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), StepError> {
-    let began = Instant::now();
-    let go_on = move || began.elapsed() < patience;
-    let applied = machine.apply_while(over(machine, view), view.mark().revision, commands, go_on);
+    let started = Instant::now();
+    let keep_going = move || started.elapsed() < timeout;
+    let applied = machine.apply_while(
+        scratch_overlay(machine, view),
+        view.mark().revision,
+        commands,
+        keep_going,
+    );
     let together = applied.map_err(|error| error.failure)?.outcomes;
     match together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
         true => Ok(()),
@@ -144,8 +152,8 @@ fn check_memory(
     }
 }
 
-/// A state that nobody keeps, with the tables that it lacks of a machine's.
-fn over(machine: &Machine, view: &Arc<View>) -> Overlay {
+/// A scratch overlay that also has the machine's new tables.
+fn scratch_overlay(machine: &Machine, view: &Arc<View>) -> Overlay {
     let mut overlay = Overlay::new(view.clone());
     overlay.declare(&machine.description().tables);
     overlay

@@ -1,4 +1,4 @@
-//! Who may take over from whom, and what becomes of the slots.
+//! Tests of the compatibility checks and of the slots during an upgrade.
 
 use instar_storage::TableSpec;
 
@@ -46,7 +46,7 @@ fn new() -> Description {
     machine(2, &[KEYS, INDEX, COUNTS])
 }
 
-/// What `finalise` makes of the slots.
+/// The slots after `finalise`.
 fn finalised(slots: &pb::Slots, active: &Description) -> pb::Slots {
     let directory = tempfile::tempdir().expect("a directory");
     let tables = instar_storage::host_table::with_host_tables(&active.tables);
@@ -54,14 +54,14 @@ fn finalised(slots: &pb::Slots, active: &Description) -> pb::Slots {
     let mut overlay = state.expect("a state").overlay();
     write_slots(&mut overlay, slots).expect("a row");
     let active_digest = slots.active.as_ref().try_into().expect("a digest");
-    let circumstances = CommandContext {
+    let context = CommandContext {
         active: active_digest,
         description: active,
         voters: vec![],
         environments: vec![],
     };
     let request = pb::Finalise { expected_active: slots.active.clone() };
-    let done = finalise(&request, &mut overlay, &circumstances);
+    let done = finalise(&request, &mut overlay, &context);
     assert!(done.is_ok());
     crate::apply::slots(&overlay).expect("slots")
 }
@@ -71,7 +71,7 @@ fn new_tables_are_locked_until_the_schema_is_raised() {
     let slots = activated(&pb::Slots::default(), &old(), &new());
     assert_eq!((slots.schema_version, locked(&slots, &new())), (1, vec![13]));
     assert_eq!(locked(&slots, &old()), Vec::<TableId>::new());
-    // Back, and once more: the table is known, and still nobody's.
+    // After a rollback and another activation, the table is known and still locked.
     assert_eq!(check_successor(&slots, &new(), &ready(&old())), Ok(()));
     let again = activated(&slots, &old(), &new());
     assert_eq!((again.tables.len(), locked(&again, &new())), (2, vec![13]));
@@ -80,13 +80,13 @@ fn new_tables_are_locked_until_the_schema_is_raised() {
     assert_eq!((raised.schema_version, locked(&raised, &new())), (2, vec![]));
     assert!(raised.previous.is_empty() && !raised.on_probation);
     assert_eq!(raised.migration.as_ref().map(|it| (it.from_schema, it.steps)), Some((1, 0)));
-    assert_eq!(finalised(&raised, &new()), raised, "done again, it changes nothing");
+    assert_eq!(finalised(&raised, &new()), raised, "finalise is idempotent");
 }
 
 #[test]
-fn who_cannot_go_on_with_the_rows_is_refused() {
+fn incompatible_successor_is_rejected() {
     let refused = |slots: &pb::Slots, active: &Description, other: &Description, part: &str| {
-        let reason = check_successor(slots, active, &ready(other)).expect_err(part);
+        let reason = check_successor(slots, active, &ready(other)).expect_err(part).to_string();
         assert!(reason.contains(part), "{reason}");
     };
     let none = pb::Slots::default();
@@ -112,7 +112,7 @@ fn who_cannot_go_on_with_the_rows_is_refused() {
 }
 
 #[test]
-fn a_migration_goes_on_from_its_cursor_and_stops_at_a_failure() {
+fn migration_resumes_from_its_cursor_and_stops_on_failure() {
     let raised = finalised(&activated(&pb::Slots::default(), &old(), &new()), &new());
     let step = |slots: &pb::Slots| next_step(slots).map(|step| (step.schema_version, step.number));
     assert_eq!(step(&raised), Some((2, 0)));
@@ -127,7 +127,7 @@ fn a_migration_goes_on_from_its_cursor_and_stops_at_a_failure() {
 }
 
 #[test]
-fn a_rehearsal_holds_for_rows_of_its_schema() {
+fn dry_run_is_valid_only_for_its_source_schema() {
     let slots = |schema_version| pb::Slots { schema_version, ..Default::default() };
     let ready = |schema_version, from_schema: Option<u32>| pb::Ready {
         schema_version,
@@ -137,17 +137,17 @@ fn a_rehearsal_holds_for_rows_of_its_schema() {
     let holds = |rows, ready: &pb::Ready| check_rehearsed(&slots(rows), ready).is_ok();
     let migrated = ready(3, Some(2));
     assert_eq!([0, 1, 2, 3].map(|rows| holds(rows, &migrated)), [true, false, true, false]);
-    // Nothing was rehearsed, which is right where the schema stays.
+    // No dry run was made, which is valid if the schema stays the same.
     assert_eq!([0, 1, 2, 3].map(|rows| holds(rows, &ready(3, None))), [true, false, false, true]);
     let refused = pb::Ready { refusal: "for another reason".to_owned(), ..migrated };
     assert!(holds(1, &refused));
-    // A mended machine goes on with a migration that has stopped.
+    // A fixed machine resumes a failed migration.
     let stopped = pb::Slots { migration: Some(pb::Migration::default()), ..slots(3) };
     assert_eq!(check_rehearsed(&stopped, &ready(3, Some(2))), Ok(()));
 }
 
 #[test]
-fn members_must_have_written_the_same() {
+fn dry_runs_on_the_same_state_must_match() {
     let ready = |member_id, index, written| pb::Ready {
         member_id,
         rehearsal: Some(pb::Rehearsal { is_whole: true, index, written, ..Default::default() }),
@@ -157,6 +157,6 @@ fn members_must_have_written_the_same() {
     assert_eq!(compared(&[ready(1, 7, 5), ready(2, 7, 5), pb::Ready::default()]), Ok(()));
     assert_eq!(compared(&[ready(1, 7, 5), ready(2, 8, 6)]), Ok(()), "from other states");
     let reason = compared(&[ready(1, 7, 5), ready(2, 8, 6), ready(3, 7, 6)]);
-    let reason = reason.expect_err("the first and the third differ");
+    let reason = reason.expect_err("the first and the third differ").to_string();
     assert!(reason.starts_with("members 1 and 3 came to different answers or rows"), "{reason}");
 }

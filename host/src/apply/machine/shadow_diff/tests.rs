@@ -1,4 +1,4 @@
-//! Two machines that do not do the same, more often than a report has room for.
+//! Tests with two machines that differ more often than a report has room for.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ const KEYS: TableId = 1;
 const BATCHES: u64 = limits::SHADOW_DIFFERENCES as u64 + 2;
 const ENTRIES: u64 = 2;
 
-/// What a machine makes of every entry.
+/// One machine's result for every entry.
 #[derive(Clone, Copy)]
 struct Side {
     response: &'static str,
@@ -53,7 +53,7 @@ fn machine() -> Description {
     Description { name, version, schema_version: 1, tables: vec![keys] }
 }
 
-fn compared(view: &Arc<View>, shadow: Side) -> Found {
+fn compared(view: &Arc<View>, shadow: Side) -> Differences {
     let entry = |index| Entry { index, time_ms: 0, command: Bytes::from_static(b"put") };
     let batch = ShadowBatch {
         view: view.clone(),
@@ -68,16 +68,16 @@ fn compared(view: &Arc<View>, shadow: Side) -> Found {
 }
 
 #[test]
-fn the_first_differences_are_told_in_full_and_all_are_counted() {
+fn report_details_the_first_differences_and_counts_all() {
     let directory = scratch();
     let state = State::open(directory.path(), &files(), &machine().tables).expect("a state");
     let rows = |value: &str| format!("key \"row/0\" = \"{value}\"; key \"row/1\" = \"{value}\"");
     let rows = ["old", "new"].map(rows);
     let response = Side { response: "new", ..SHADOW };
-    // Behind other events the rest of a batch says nothing.
+    // After different events, the rest of a batch is not compared.
     let events = Side { event: "b", ..SHADOW };
     let writes = Side { value: "new", ..SHADOW };
-    for (part, shadow, told, entries, batches) in [
+    for (part, shadow, expected, entries, batches) in [
         ("response", response, ["answered \"old\"", "answered \"new\""], BATCHES * ENTRIES, 0),
         ("events", events, ["key \"a\"", "key \"b\""], BATCHES, 0),
         ("writes", writes, rows.each_ref().map(String::as_str), 0, BATCHES),
@@ -90,7 +90,7 @@ fn the_first_differences_are_told_in_full_and_all_are_counted() {
         assert_eq!(report.differences.len(), limits::SHADOW_DIFFERENCES, "{part}");
         for difference in &report.differences {
             assert_eq!(difference.part, part);
-            assert_eq!([difference.active.as_str(), difference.shadow.as_str()], told);
+            assert_eq!([difference.active.as_str(), difference.shadow.as_str()], expected);
         }
     }
 }

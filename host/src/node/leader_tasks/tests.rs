@@ -1,4 +1,4 @@
-//! What a leader proposes for the machine's own upkeep.
+//! Tests of the maintenance steps that the leader proposes.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,22 +10,23 @@ use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use proto::instar::kv;
 use tokio::sync::mpsc;
 
-use super::fake_log::Log;
-use super::{Replica, machines};
+use super::LeaderTasks;
+use crate::apply::command::{FAILED_PRECONDITION, refuse};
 use crate::apply::handles::Handles;
-use crate::apply::machine::commands::{FAILED_PRECONDITION, refuse};
-use crate::node::leader_tasks::Upkeep;
+use crate::apply::tests::fake_log::Log;
+use crate::apply::tests::{Replica, machines};
+
 use crate::raft::handle::RaftChannels;
 use crate::raft::types::Proposal;
 use crate::runtime::Outcome;
 
-/// Shorter than a leader rests behind a step that came to nothing.
-const WHILE: Duration = Duration::from_millis(300);
+/// Shorter than the leader's backoff after a rejected step.
+const OBSERVATION_TIME: Duration = Duration::from_millis(300);
 
-/// Such a step was proposed again at once, and so on without end: the logs of all members filled with it as fast as their disks
-/// could write.
+/// Regression test: a rejected step was retried at once, forever, and filled all members' logs as
+/// fast as their disks could write.
 #[tokio::test]
-async fn a_step_that_the_machine_refuses_is_not_proposed_again_at_once() {
+async fn rejected_step_is_retried_only_after_a_backoff() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
@@ -37,13 +38,14 @@ async fn a_step_that_the_machine_refuses_is_not_proposed_again_at_once() {
     let begun = log.command(kv::Request { kind }.encode_to_vec());
     replica.apply_to(&log, begun);
 
-    let (views, progress) = (replica.applier().state.views(), replica.applier().progress.clone());
+    let (views, progress) =
+        (replica.applier().state().views(), replica.applier().progress().clone());
     progress.set_leader(1, Some(1), true);
     let (proposals, mut proposed) = mpsc::channel(1);
     let links = RaftChannels { proposals, ..replica.links(progress.clone()) };
     let shards = Handles::new(1, &links);
     let (reader, shard) = (replica.machines.reader(), shards.own());
-    let upkeep = Upkeep { reader, views, progress, shard: shard.clone() };
+    let tasks = LeaderTasks::new(reader, views, progress, shard.clone());
     let steps = Cell::new(0);
     let refusing = async {
         while let Some(batch) = proposed.recv().await {
@@ -53,7 +55,7 @@ async fn a_step_that_the_machine_refuses_is_not_proposed_again_at_once() {
                 let refusal = refuse(FAILED_PRECONDITION, "a test refuses it");
                 Ok(Outcome::of_host(
                     Err(refusal),
-                    &mut replica.applier().state.overlay(),
+                    &mut replica.applier().state().overlay(),
                     3,
                     Environment::NEWEST,
                 ))
@@ -66,10 +68,10 @@ async fn a_step_that_the_machine_refuses_is_not_proposed_again_at_once() {
         while steps.get() == 0 {
             tokio::task::yield_now().await;
         }
-        tokio::time::sleep(WHILE).await;
+        tokio::time::sleep(OBSERVATION_TIME).await;
     };
     tokio::select! {
-        _ = async { tokio::join!(shard.run(), upkeep.run(), refusing) } => panic!("they have ended"),
+        _ = async { tokio::join!(shard.run(), tasks.run(), refusing) } => panic!("the tasks exited early"),
         () = long_enough => {}
     }
     assert_eq!(steps.get(), 1);

@@ -1,4 +1,5 @@
-//! What members make of the last entries with a machine that has just arrived: the same, or it is not activated.
+//! Tests of the dry run. A machine is activated only if all members get the same result from
+//! replaying the last entries.
 
 use std::time::Duration;
 
@@ -6,16 +7,19 @@ use instar_config::limits;
 use instar_storage::{AppliedId, AppliedState};
 use proto::instar::log as pb;
 
-use super::fake_log::{Log, digest_of};
-use super::{Replica, machines, twin};
-use crate::apply::machine::migration::{rehearse, standing};
-use crate::apply::machine::{commands as machine_commands, schema};
-use crate::node::prepare::replay::{last_commands, replay};
+use super::migration::{dry_run, slots_and_machine};
+use super::replay::{last_commands, replay};
+use crate::apply::host_table;
+use crate::apply::machine::schema;
+use crate::apply::tests::fake_log::{Log, digest_of};
+use crate::apply::tests::{Replica, machines, twin};
+
 use crate::runtime::{BUILT_IN, Description, Machine};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a member finds out, which reads its log in portions of so many entries, from `first` on.
+/// The replay result of a member whose log starts at `first` and is read in chunks of `portion`
+/// entries.
 fn rehearsed(
     replica: &Replica,
     machine: &Machine,
@@ -25,10 +29,10 @@ fn rehearsed(
     let view = replica.view();
     let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + portion - 1)));
     let commands = last_commands(read, view.mark()).expect("a log");
-    replay(machine, view, &commands, PATIENCE).expect("a rehearsal")
+    replay(machine, view, &commands, TIMEOUT).expect("a rehearsal")
 }
 
-/// All that a log may have, and a component at its end.
+/// A log with every kind of entry, which ends with the upload of `component`.
 fn log_with(component: &[u8]) -> Log {
     let mut log = Log::new();
     log.put_component(BUILT_IN);
@@ -44,7 +48,7 @@ fn log_with(component: &[u8]) -> Log {
 }
 
 #[test]
-fn members_make_the_same_of_the_last_entries_or_have_no_digest() {
+fn replay_digest_is_equal_or_absent() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let machine = shared.compile(&twin()).expect("a machine");
@@ -61,20 +65,20 @@ fn members_make_the_same_of_the_last_entries_or_have_no_digest() {
         assert_eq!(rehearsed(&replica, &machine, &log, (4, portion)), None, "its log is shortened");
         pb::Rehearsal { took_us: 0, ..rehearsal }
     });
-    // Neither the membership nor the two components are any of the machine's.
+    // The membership entry and the two uploads are not replayed.
     assert_eq!((rehearsals[0].index, rehearsals[0].entries), (log.last_index(), 24));
     assert!(rehearsals.iter().all(|it| *it == rehearsals[0]), "{rehearsals:?}");
 }
 
 #[test]
-fn a_machine_that_is_another_one_on_one_member_is_not_activated() {
+fn differing_replay_blocks_activation() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let digest = digest_of(&twin());
     let mut log = log_with(&twin());
     let mut replica = Replica::new(1, shared.clone());
     replica.apply_to(&log, log.last_index());
-    // As if the third member had compiled it wrongly.
+    // Simulate a miscompilation on the third member.
     let odd = ::hostile::kv("answer");
     let arrived = [(1, twin()), (2, twin()), (3, odd)].map(|(id, component)| {
         let machine = shared.compile(&component).expect("a machine");
@@ -89,17 +93,17 @@ fn a_machine_that_is_another_one_on_one_member_is_not_activated() {
     assert!(reason.contains("members 1 and 3 came to different answers or rows"), "{reason}");
     assert_eq!(replica.active(), digest_of(BUILT_IN));
 
-    // A member that was restarted has nothing to compare, and holds nobody up.
+    // A restarted member reports no digest, and does not block the activation.
     log.ready(digest, 3);
     log.activate(digest, digest_of(BUILT_IN));
     replica.apply_to(&log, log.last_index());
     assert_eq!(replica.active(), digest);
 }
 
-/// A member that compiled more slowly than the next machine was activated took the rows for those of that one: it rehearsed
-/// something else than the others.
+/// Regression test: if another machine was activated while a member was still compiling, the member
+/// used that machine's schema, and its dry run differed from the others'.
 #[test]
-fn a_state_is_of_the_machine_that_ran_then() {
+fn dry_run_uses_the_machine_of_the_upload_view() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());
@@ -113,17 +117,17 @@ fn a_state_is_of_the_machine_that_ran_then() {
     log.activate(next.digest(), digest_of(BUILT_IN));
     replica.apply_to(&log, log.last_index());
     assert_eq!(shared.active().digest(), next.digest());
-    let (slots, machine) = standing(&shared, &arrival).expect("it is here");
+    let (slots, machine) = slots_and_machine(&shared, &arrival).expect("it is here");
     assert_eq!(machine.digest(), digest_of(BUILT_IN));
     let from_schema = schema::of_rows(&slots, machine.description());
     assert!(from_schema < next.description().schema_version, "{from_schema}");
 }
 
-/// Such machines passed every check. Each entry was rehearsed in an instance of its own: one that remembers entries did the same
-/// on all members until it was finalised, and was given as many at once as each had. And nobody tried `rebuild`: with a machine
-/// that fails there, each member that restarted was out of service for good.
+/// Regression test: both kinds of machine passed every check. Each entry was replayed in a fresh
+/// instance, so hidden state showed only after `finalise`. And `rebuild` was never run, so a
+/// machine that fails there stalled every restarted member for good.
 #[test]
-fn a_machine_that_members_would_disagree_with_is_refused() {
+fn nondeterministic_machine_is_refused() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let log = log_with(&twin());
@@ -132,10 +136,10 @@ fn a_machine_that_members_would_disagree_with_is_refused() {
     let view = replica.view();
     let read = |first, last| Ok(log.entries(first, last));
     let commands = last_commands(read, view.mark()).expect("a log");
-    let (slots, active) = standing(&shared, &view).expect("it is here");
+    let (slots, active) = slots_and_machine(&shared, &view).expect("it is here");
     let rehearsed = |component: &[u8]| {
         let machine = shared.compile(component).expect("a machine");
-        rehearse(&machine, (&slots, active.description()), view.clone(), &commands)
+        dry_run(&machine, (&slots, active.description()), view.clone(), &commands)
     };
     for honest in [&twin()[..], ::machines::KV_1_1] {
         rehearsed(honest).expect("it is fit");
@@ -150,10 +154,10 @@ fn a_machine_that_members_would_disagree_with_is_refused() {
     }
 }
 
-/// A machine that was prepared before the rows had another schema was taken to be ready: nobody had rehearsed the migration that
-/// `finalise` began.
+/// Regression test: a machine that was prepared before the schema changed still counted as ready,
+/// so `finalise` started an untested migration.
 #[test]
-fn a_machine_that_was_rehearsed_on_rows_of_another_schema_is_not_activated() {
+fn stale_dry_run_blocks_activation() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let next = shared.compile(::machines::KV_1_1).expect("a machine");
@@ -168,7 +172,7 @@ fn a_machine_that_was_rehearsed_on_rows_of_another_schema_is_not_activated() {
     log.finalise(next.digest());
     let mut replica = Replica::new(1, shared);
     replica.apply_to(&log, log.last_index());
-    let slots = |replica: &Replica| machine_commands::slots(&*replica.view()).expect("slots");
+    let slots = |replica: &Replica| host_table::slots(&*replica.view()).expect("slots");
     while let Some(step) = schema::next_step(&slots(&replica)) {
         log.migrate(step);
         replica.apply_to(&log, log.last_index());
@@ -180,9 +184,9 @@ fn a_machine_that_was_rehearsed_on_rows_of_another_schema_is_not_activated() {
     assert!(reason.contains("has not rehearsed this machine since"), "{reason}");
 }
 
-/// Large commands are replayed in part, and on all members in the same.
+/// Only some large commands are replayed, and every member picks the same ones.
 #[test]
-fn how_a_log_is_read_does_not_show() {
+fn replayed_commands_do_not_depend_on_read_size() {
     let mut log = Log::new();
     let value = "x".repeat(limits::REPLAYED_BYTES / 4);
     for _ in 0..8 {
@@ -195,6 +199,6 @@ fn how_a_log_is_read_does_not_show() {
         let commands = last_commands(read, &mark).expect("a log");
         commands.iter().map(|command| command.index).collect()
     };
-    assert_eq!(indices(1), [10, 11, 12, 13], "they come again, behind the state");
+    assert_eq!(indices(1), [10, 11, 12, 13], "they are renumbered to follow the state");
     assert_eq!(indices(100), indices(1));
 }

@@ -1,0 +1,654 @@
+//! The `Applier`: the only writer of the replicated state.
+//!
+//! It applies committed entries in batches, with one run of the machine, one storage transaction
+//! and one delivery of outcomes per batch. It writes no snapshots, compiles only components that
+//! were not prepared in advance, and waits for the disk only for checkpoints.
+//!
+//! Invariants:
+//! - A batch's rows, applied id, membership, machine and digest are one transaction.
+//! - Entries are applied in index order without gaps, and the revision never decreases. Only a
+//!   snapshot install can skip indices or move back.
+//! - An applied index or an outcome is published only after it is in the latest view.
+//! - A local failure is never an outcome; it stops applying. A storage failure stops the process. A
+//!   member that cannot run a component stalls until it can (`stall`). A member with a damaged
+//!   state waits until a peer's state is installed.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use instar_storage::host_table::digest_name;
+use instar_storage::{AppliedId, Defragmentation, State, StorageError, View, snapshot};
+use proto::instar::log::Slots;
+
+use super::active::{ActiveComponents, RecoveredState, rebuild};
+use super::digests::{Digest, DigestHistory};
+use super::entries::{advance, assert_continues, command_of, out_of_term};
+use super::events::feed::{self, EventFeed};
+use super::execution::Execution;
+use super::failure::{ApplyFailure, SequenceError};
+use super::handles::Handles;
+use super::machine::auto_rollback;
+use super::machine::context::MachineContext;
+use super::machine::shadow::{ShadowBatch, ShadowSlot};
+use super::machine::upload_views::UploadViews;
+use super::module::hooks::ActiveModules;
+use super::observer::Observer;
+use super::stall::{LogReplay, Stall};
+use super::{dispatch, operation_metrics};
+use crate::metrics::metrics;
+use crate::raft::clock::ReplicatedClock;
+use crate::raft::error::ProposeError;
+use crate::raft::log::sync_scheduler::SyncScheduler;
+use crate::raft::membership::AppliedMembership;
+use crate::raft::status::{CATCHING_UP, EvictionReason, MemberStatus, OutOfService};
+use crate::raft::types::{self, Entry, StoredMembership};
+use crate::runtime::{Applied, ComponentRegistry, Machine};
+
+/// The longest time that applied entries stay unpersisted. Until then the log covers them.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of applied entries that triggers a checkpoint.
+const CHECKPOINT_ENTRIES: u64 = 5_000;
+/// The number of removed rows that triggers one. Compaction removes scattered rows, and each can
+/// dirty a page.
+const CHECKPOINT_REMOVALS: u64 = 1_000;
+/// How often a due checkpoint is retried while the disk is busy.
+const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The parts of Raft that the `Applier` reads from and reports to.
+pub struct RaftLinks {
+    pub member_id: u64,
+    pub handles: Arc<Handles>,
+    pub progress: Arc<MemberStatus>,
+    pub clock: Arc<ReplicatedClock>,
+    /// The state on disk covers the log up to this index. The log is never purged beyond it.
+    pub durable_applied_index: Arc<AtomicU64>,
+    pub sync_scheduler: Arc<SyncScheduler>,
+    pub read_log: LogReplay,
+}
+
+/// The structures through which the `Applier` publishes to the rest of the node.
+#[derive(Clone)]
+pub struct ApplyOutputs {
+    pub digests: Arc<DigestHistory>,
+    pub feed: Arc<EventFeed>,
+    pub shadows: Arc<ShadowSlot>,
+    pub upload_views: Arc<UploadViews>,
+}
+
+/// The state and the active components. The apply thread owns it.
+pub struct Applier {
+    state: State,
+    active: ActiveComponents,
+    registry: Arc<ComponentRegistry>,
+    raft: RaftLinks,
+    outputs: ApplyOutputs,
+    observers: Vec<Arc<dyn Observer>>,
+    /// Batches that take longer are logged and counted.
+    slow_apply: Duration,
+    unpersisted: Unpersisted,
+    /// The last entry that was skipped while this member was out of service.
+    skipped_index: u64,
+    /// Set while this member cannot run the active components, or is replaying skipped entries.
+    stall: Option<Stall>,
+}
+
+/// The entries that were applied since the last checkpoint.
+#[derive(Default)]
+struct Unpersisted {
+    entries: u64,
+    since: Option<Instant>,
+}
+
+impl Unpersisted {
+    fn add(&mut self, entries: u64) {
+        self.entries += entries;
+        self.since.get_or_insert_with(Instant::now);
+    }
+}
+
+impl Applier {
+    /// Takes over a recovered state. If it is stalled, marks the member as out of service.
+    pub fn new(
+        recovered: RecoveredState,
+        raft: RaftLinks,
+        observers: Vec<Arc<dyn Observer>>,
+        slow_apply: Duration,
+    ) -> Self {
+        let RecoveredState { state, machines: registry, running: active, stall } = recovered;
+        let (stall, reason) = stall.unzip();
+        raft.progress.set_stalled(reason);
+        let view = state.view();
+        let mark = view.mark();
+        let outputs = ApplyOutputs {
+            digests: Arc::default(),
+            feed: Arc::new(EventFeed::new(mark.revision, raft.handles.of_clients())),
+            shadows: Arc::default(),
+            upload_views: Arc::default(),
+        };
+        outputs.digests.restart_from(Digest { index: mark.applied_index(), digest: mark.digest });
+        Self {
+            state,
+            active,
+            registry,
+            raft,
+            outputs,
+            observers,
+            slow_apply,
+            unpersisted: Unpersisted::default(),
+            skipped_index: 0,
+            stall,
+        }
+    }
+
+    pub fn outputs(&self) -> &ApplyOutputs {
+        &self.outputs
+    }
+
+    /// Takes this member out of service as soon as any reader finds the state damaged.
+    pub(super) fn report_damage(&mut self) {
+        let progress = self.raft.progress.clone();
+        self.state.on_damage(move |damage| progress.set_damaged(damage));
+    }
+
+    /// How long the thread may wait for a task before it must call `tick`.
+    pub(super) fn idle_timeout(&mut self) -> Duration {
+        if self.damage().is_some() {
+            // A damaged file is not written again. The log still has these entries.
+            self.unpersisted = Unpersisted::default();
+        }
+        let checkpoint = self
+            .unpersisted
+            .since
+            .map_or(Duration::MAX, |since| CHECKPOINT_INTERVAL.saturating_sub(since.elapsed()))
+            // Do not spin while a checkpoint is due and the disk is busy.
+            .max(BUSY_DISK_INTERVAL);
+        let resumption = self.until_resumption().unwrap_or(Duration::MAX);
+        checkpoint.min(resumption).min(Duration::from_secs(3600))
+    }
+
+    /// Does the work that is due between two tasks: stall recovery and checkpoints.
+    pub(super) fn tick(&mut self) {
+        // The caller of a failed task may only retry it, so report the failure here too.
+        if let Some(failure) = self.state.failure() {
+            self.raft.progress.storage_failed(failure);
+        }
+        if self.until_resumption() == Some(Duration::ZERO) {
+            let before = self.applied_index();
+            self.resume();
+            self.unpersisted.add(self.applied_index() - before);
+        }
+        let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
+            || self.state.removed_rows() >= CHECKPOINT_REMOVALS
+            || self.unpersisted.since.is_some_and(|since| since.elapsed() >= CHECKPOINT_INTERVAL);
+        if is_due
+            && !self.state.is_busy()
+            && let Err(error) = self.start_checkpoint()
+        {
+            if self.damage().is_none() {
+                self.raft.progress.fail(error.to_string());
+            }
+            // Do not retry: every later task fails with the same error.
+            self.unpersisted = Unpersisted::default();
+        }
+    }
+
+    /// Persists all applied entries and waits for the disk.
+    pub(super) fn shut_down(mut self) {
+        if self.damage().is_some() {
+            return;
+        }
+        let persisted = self
+            .start_checkpoint()
+            .and_then(|()| self.state.wait_for_disk().map_err(io::Error::other));
+        if let Err(error) = persisted {
+            tracing::error!(%error, "cannot persist the state at shutdown; the next start replays the log");
+        }
+    }
+
+    /// Starts a checkpoint, and calls `done` with its view once that is on disk, or with `None` if
+    /// the state is damaged.
+    pub(super) fn checkpoint(
+        &mut self,
+        done: impl FnOnce(io::Result<Option<Arc<View>>>) + Send + 'static,
+    ) {
+        match self.start_checkpoint() {
+            _ if self.damage().is_some() => done(Ok(None)),
+            Ok(()) => {
+                let view = Some(self.state.view());
+                self.state.when_on_disk(move |on_disk| {
+                    done(on_disk.map(|()| view).map_err(io::Error::other));
+                });
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+
+    /// Applies committed entries, or skips them while this member is out of service. An error
+    /// stops the member.
+    pub(super) fn apply(&mut self, entries: Vec<Entry>) -> io::Result<()> {
+        self.unpersisted.add(entries.len() as u64);
+        // openraft would notice the error only with the next batch.
+        self.apply_or_skip(entries).inspect_err(|error| self.raft.progress.fail(error.to_string()))
+    }
+
+    fn apply_or_skip(&mut self, mut entries: Vec<Entry>) -> io::Result<()> {
+        if let Some(why) = self.raft.progress.out_of_service() {
+            self.skip(&entries, why);
+            return Ok(());
+        }
+        // A reinstalled snapshot may be ahead of the entries that Raft has delivered.
+        let covered = self.state.view().mark().applied.map(|applied| applied.index);
+        if entries.first().is_some_and(|first| Some(first.log_id.index) <= covered) {
+            let (before, rest) =
+                entries.into_iter().partition(|entry| Some(entry.log_id.index) <= covered);
+            entries = rest;
+            self.fail_waiters(&before, &ProposeError::LeaderLost);
+            if entries.is_empty() {
+                return Ok(());
+            }
+        }
+        let Err(failure) = self.apply_all(&mut entries) else { return Ok(()) };
+        let why = match (self.damage(), failure) {
+            (Some(damaged), _) => damaged,
+            (None, ApplyFailure::Fatal(error)) => return Err(error),
+            (None, ApplyFailure::CannotRun(reason)) => {
+                self.stall(&reason, false);
+                OutOfService::Stalled(reason.into())
+            }
+        };
+        self.skip(&entries, why);
+        Ok(())
+    }
+
+    /// If the state is damaged, takes this member out of service and returns the reason.
+    fn damage(&self) -> Option<OutOfService> {
+        self.raft.progress.set_damaged(self.state.damage()?);
+        self.raft.progress.out_of_service()
+    }
+
+    /// Applies `entries`. On failure, the vector holds those that were not applied.
+    fn apply_all(&mut self, entries: &mut Vec<Entry>) -> Result<(), ApplyFailure> {
+        if let (Some(applied), Some(first)) = (self.state.view().mark().applied, entries.first())
+            && first.log_id.index != applied.index + 1
+        {
+            let gap = SequenceError::Gap { applied: applied.index, next: first.log_id.index };
+            return Err(ApplyFailure::Fatal(gap.into()));
+        }
+        metrics().apply_batch_entries.observe(entries.len() as f64);
+        while !entries.is_empty() {
+            let started = Instant::now();
+            let timer = metrics().guest.apply_seconds.start_timer();
+            let (execution, modules) = dispatch::execute(
+                self.context(),
+                &self.active.modules,
+                &self.raft.progress,
+                entries,
+            )?;
+            timer.observe_duration();
+            let rest = entries.split_off(execution.entries);
+            let done = std::mem::replace(entries, rest);
+            if let Err(error) = self.commit(&done, execution, modules) {
+                entries.splice(..0, done);
+                return Err(error.into());
+            }
+            let took = started.elapsed();
+            if took > self.slow_apply {
+                let last = done.last().map_or(0, |entry| entry.log_id.index);
+                let entries = done.len();
+                // etcd's wording, which log alerts match on.
+                let message = "apply request took too long";
+                tracing::warn!(last, entries, ?took, "expected-duration" = ?self.slow_apply, "{message}");
+                metrics().operations.slow_applies.inc_by(entries as u64);
+            }
+        }
+        Ok(())
+    }
+
+    fn context(&self) -> MachineContext<'_> {
+        let ActiveComponents { machine, slots, .. } = &self.active;
+        MachineContext { state: &self.state, machine, slots, registry: &self.registry }
+    }
+
+    /// Commits the execution of exactly these entries, then publishes the results.
+    fn commit(
+        &mut self,
+        entries: &[Entry],
+        execution: Execution,
+        modules: Option<ActiveModules>,
+    ) -> io::Result<()> {
+        let Execution { commands, applied, switch, .. } = execution;
+        let Applied { overlay, outcomes, spent, cost } = applied;
+        let view = self.state.view();
+        let mut mark = view.mark().clone();
+        let keys = view.table_named(feed::KEYS);
+        drop(view);
+        assert_continues(&mark, entries, &commands, &outcomes);
+        let digests = advance(&mut mark, entries, &commands, &outcomes);
+        let membership = self.membership_after(entries);
+        if let Some(membership) = &membership {
+            mark.membership = membership.encode();
+        }
+        let machine = switch.as_ref().map_or(&self.active.machine, |(machine, _)| machine);
+        mark.machine = machine.digest();
+        // Declare the tables first: the new machine's queries read the view that this commit
+        // publishes.
+        let tables = &machine.description().tables;
+        self.state.declare(tables).map_err(io::Error::other)?;
+        let task_pending = outcomes.last().map(|outcome| outcome.task_pending);
+        let applied_index = mark.applied_index();
+        let (time_ms, revision) = (mark.time_ms, mark.revision);
+        let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
+        let writes = overlay.into_writes();
+        let batch = || ShadowBatch {
+            view: self.state.view(),
+            commands: commands.clone(),
+            outcomes: outcomes.clone(),
+            writes: writes.clone(),
+            cost,
+        };
+        self.outputs.shadows.observe(
+            entries,
+            |entry| self.active.modules.are_involved_in(entry),
+            batch,
+        );
+        let timer = metrics().state_commit_seconds.start_timer();
+        self.state.commit(writes, mark).map_err(io::Error::other)?;
+        timer.observe_duration();
+        if let Some((machine, slots)) = switch {
+            self.switch_machine(machine, slots);
+            self.outputs.upload_views.notify();
+        }
+        if let Some(modules) = modules {
+            self.active.modules = modules;
+        }
+
+        operation_metrics::applied(&commands, &outcomes, keys);
+        self.outputs.feed.publish(revision, events);
+        self.raft.clock.observe(time_ms);
+        if let Some(membership) = membership {
+            self.publish_membership(membership);
+        }
+        for observer in &self.observers {
+            observer.applied(&self.state.view(), &outcomes);
+        }
+        self.outputs.digests.record(digests);
+        if let [entry] = entries {
+            // A host command is always committed alone.
+            self.outputs.upload_views.record(entry, || self.state.view());
+        }
+        self.raft.progress.set_applied(applied_index, task_pending);
+        let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
+        self.raft.handles.complete(origins.zip(outcomes.into_iter().map(Ok)));
+        self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
+        self.active.machine.stand_by(spent, &self.state.view());
+        self.state.make_room().map_err(io::Error::other)
+    }
+
+    /// Skips entries while this member is out of service. They stay in the log for a later replay.
+    fn skip(&mut self, entries: &[Entry], why: OutOfService) {
+        if let Some(last) = entries.last() {
+            self.skipped_index = last.log_id.index;
+        }
+        self.fail_waiters(entries, &why.into());
+    }
+
+    fn fail_waiters(&self, entries: &[Entry], error: &ProposeError) {
+        let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
+        self.raft.handles.fail(origins, error.clone());
+        self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
+    }
+
+    /// The membership after these entries, or `None` if they do not change it.
+    fn membership_after(&self, entries: &[Entry]) -> Option<AppliedMembership> {
+        let mut changed = None;
+        for entry in entries {
+            if let Some(membership) = types::membership(entry) {
+                let next = StoredMembership::new(Some(entry.log_id), membership.clone());
+                let before = || (*self.raft.progress.applied_membership()).clone();
+                changed.get_or_insert_with(before).advance(next);
+            }
+        }
+        changed
+    }
+
+    fn publish_membership(&self, membership: AppliedMembership) {
+        let is_removed = membership.removed.contains(&self.raft.member_id);
+        self.raft.progress.set_applied_membership(membership);
+        if is_removed {
+            self.raft.progress.set_expelled(EvictionReason::Removed);
+        }
+    }
+
+    fn start_checkpoint(&mut self) -> io::Result<()> {
+        if self.unpersisted.since.is_some() {
+            // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
+            // lagging members then need a snapshot.
+            self.raft.sync_scheduler.hurry();
+            let (started, persisting) = (Instant::now(), self.raft.progress.persisting());
+            let (durable_index, progress) =
+                (self.raft.durable_applied_index.clone(), self.raft.progress.clone());
+            let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {
+                drop(persisting);
+                metrics().backend_commit_seconds.observe(started.elapsed().as_secs_f64());
+                match applied {
+                    // A snapshot that was installed meanwhile may be ahead.
+                    Ok(applied) => {
+                        let index = applied.map_or(0, |applied| applied.index);
+                        durable_index.fetch_max(index, Ordering::AcqRel);
+                    }
+                    // Fail now instead of at the next entry, so that clients stop using this
+                    // member.
+                    Err(error) => progress.fail(error.to_string()),
+                }
+            };
+            self.state.persist_behind(on_disk).map_err(io::Error::other)?;
+            self.unpersisted = Unpersisted::default();
+        }
+        Ok(())
+    }
+
+    /// Like `install`, but rejects a snapshot that is older than the applied state.
+    pub(super) fn reinstall(&mut self, path: &Path) -> io::Result<()> {
+        let index =
+            snapshot::SnapshotReader::open(path).map_err(io::Error::other)?.mark().applied_index();
+        let applied_index = self.raft.progress.applied_index();
+        // The log may no longer have the entries in between.
+        if index < applied_index {
+            return Err(
+                SequenceError::StaleSnapshot { snapshot: index, applied: applied_index }.into()
+            );
+        }
+        self.install(path)
+    }
+
+    pub(super) fn begin_defragment(&mut self) -> io::Result<Defragmentation> {
+        self.state.begin_defragment().map_err(io::Error::other)
+    }
+
+    pub(super) fn finish_defragment(&mut self, work: Defragmentation) -> io::Result<()> {
+        let view = self.state.finish_defragment(work).map_err(io::Error::other)?;
+        let applied_index = view.mark().applied_index();
+        self.raft.durable_applied_index.store(applied_index, Ordering::Release);
+        self.unpersisted = Unpersisted::default();
+        Ok(())
+    }
+
+    /// Replaces the state with a snapshot file.
+    pub(super) fn install(&mut self, path: &Path) -> io::Result<()> {
+        metrics().maintenance.installing.set(1);
+        let installed = self.install_file(path);
+        metrics().maintenance.installing.set(0);
+        installed.inspect(|()| self.unpersisted = Unpersisted::default())
+    }
+
+    fn install_file(&mut self, path: &Path) -> io::Result<()> {
+        self.state.install_snapshot(path).map_err(io::Error::other)?;
+        match self.load_active(true) {
+            Ok(()) if self.applied_index() < self.skipped_index => self.catch_up(),
+            Ok(()) => self.end_stall(),
+            Err(ApplyFailure::Fatal(error)) => return Err(error),
+            Err(ApplyFailure::CannotRun(reason)) => {
+                self.stall(&reason, true);
+                // Publish the snapshot's durable rows to readers. The derived tables stay empty.
+                let published: Result<(), StorageError> = self.state.rebuild(Ok);
+                published.map_err(io::Error::other)?;
+            }
+        }
+        let view = self.state.view();
+        let applied_index = view.mark().applied_index();
+        self.raft.durable_applied_index.store(applied_index, Ordering::Release);
+        self.outputs.feed.publish(view.mark().revision, None);
+        self.raft.clock.observe(view.mark().time_ms);
+        self.outputs
+            .digests
+            .restart_from(Digest { index: applied_index, digest: view.mark().digest });
+        let membership =
+            AppliedMembership::decode(&view.mark().membership).map_err(io::Error::other)?;
+        tracing::info!(
+            index = applied_index,
+            revision = view.mark().revision,
+            "applied a snapshot from the leader"
+        );
+        self.publish_membership(membership);
+        self.outputs.upload_views.reset();
+        self.raft.progress.set_applied(applied_index, None);
+        if self.raft.progress.out_of_service() == Some(OutOfService::Corrupt) {
+            tracing::info!(index = applied_index, "replaced the diverged state with a peer's");
+            self.raft.progress.set_corrupt(false);
+        }
+        if self.raft.progress.set_repaired() {
+            tracing::info!(index = applied_index, "repaired the damaged state from a peer");
+        }
+        Ok(())
+    }
+
+    /// Loads the active components from the state, after a snapshot install or a stall.
+    fn load_active(&mut self, must_rebuild: bool) -> Result<(), ApplyFailure> {
+        let ActiveComponents { machine, slots, modules } =
+            ActiveComponents::of(&mut self.state, &self.registry)?;
+        self.switch_machine(machine, slots);
+        self.active.modules = modules;
+        if must_rebuild {
+            rebuild(&self.active.machine, &mut self.state)?;
+        }
+        Ok(())
+    }
+
+    fn switch_machine(&mut self, machine: Machine, slots: Slots) {
+        if machine.digest() != self.active.machine.digest() {
+            self.outputs.shadows.abort("another machine became active: start the shadow run again");
+            tracing::info!(
+                machine = digest_name(&machine.digest()),
+                version = machine.description().version,
+                "switched to another state machine"
+            );
+        }
+        if slots.environment != self.active.slots.environment {
+            tracing::info!(
+                environment = slots.environment,
+                "the cluster's execution environment is set"
+            );
+        }
+        self.registry.set_active(machine.clone(), auto_rollback::previous_of(&slots));
+        self.active.machine = machine;
+        self.active.slots = slots;
+    }
+
+    /// Takes this member out of service until it can run the active components.
+    fn stall(&mut self, reason: &str, must_rebuild: bool) {
+        let stall = Stall::new(must_rebuild, self.stall.take());
+        tracing::error!(
+            again_in_s = stall.delay().as_secs(),
+            "member stalled: still replicating the log, but not applying entries or serving \
+             requests: {reason}"
+        );
+        self.stall = Some(stall);
+        self.raft.progress.set_stalled(Some(reason.into()));
+    }
+
+    /// Starts replaying the skipped entries. The member serves no requests until that is done.
+    fn catch_up(&mut self) {
+        self.stall = Some(Stall::replaying());
+        self.raft.progress.set_stalled(Some(CATCHING_UP.into()));
+    }
+
+    fn end_stall(&mut self) {
+        if self.stall.take().is_some() {
+            tracing::info!("member recovered from the stall and serves requests again");
+        }
+        self.raft.progress.set_stalled(None);
+    }
+
+    /// The time until the next recovery step. `None` if the member is not stalled, or if its state
+    /// is waiting to be replaced by a peer's.
+    fn until_resumption(&self) -> Option<Duration> {
+        let stall = self.stall.as_ref()?;
+        match self.raft.progress.out_of_service() {
+            Some(OutOfService::Corrupt | OutOfService::Damaged(_)) => None,
+            _ => Some(stall.remaining()),
+        }
+    }
+
+    /// Tries to recover, and replays one chunk of the skipped entries. Replaying all at once would
+    /// block Raft, which keeps delivering entries.
+    pub(super) fn resume(&mut self) {
+        match self.try_to_resume() {
+            Ok(()) => {}
+            Err(_) if self.damage().is_some() => {}
+            Err(ApplyFailure::CannotRun(reason)) => self.stall(&reason, false),
+            Err(ApplyFailure::Fatal(error)) => self.raft.progress.fail(error.to_string()),
+        }
+    }
+
+    fn try_to_resume(&mut self) -> Result<(), ApplyFailure> {
+        let Some(stall) = &self.stall else { return Ok(()) };
+        if !stall.is_replaying() {
+            self.load_active(stall.must_rebuild())?;
+            if let Some(stall) = &mut self.stall {
+                stall.start_replay();
+            }
+        }
+        let applied_index = self.applied_index();
+        if applied_index < self.skipped_index {
+            let mut entries = (self.raft.read_log)(applied_index + 1, self.skipped_index)?;
+            if entries.is_empty() {
+                return Err(ApplyFailure::Fatal(SequenceError::Purged(applied_index + 1).into()));
+            }
+            self.apply_all(&mut entries)?;
+        }
+        if self.applied_index() >= self.skipped_index {
+            self.end_stall();
+        }
+        Ok(())
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.state.view().mark().applied_index()
+    }
+}
+
+#[cfg(test)]
+impl Applier {
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(crate) fn state_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+
+    pub(crate) fn machine(&self) -> &Machine {
+        &self.active.machine
+    }
+
+    pub(crate) fn progress(&self) -> &Arc<MemberStatus> {
+        &self.raft.progress
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stall.is_some()
+    }
+}

@@ -1,0 +1,118 @@
+//! Extracts commands from log entries, and advances the applied state past them.
+
+use instar_storage::{AppliedId, AppliedState};
+use prost::Message;
+use proto::instar::log as pb;
+use proto::instar::log::host_command::Kind;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::digests::Digest;
+use crate::raft::types::{self, Command, Entry, ProposalId};
+use crate::runtime::{self, Outcome};
+
+/// The command of an entry. Returns `None` for a command that is bound to another term than the
+/// entry's. All members see the same two terms, so all of them skip it.
+pub(crate) fn command_of(entry: &Entry) -> Option<&Command> {
+    types::command(entry).filter(|command| is_in_term(command, entry))
+}
+
+/// The command of an entry, if it is a host command.
+pub(crate) fn host_command_of(entry: &Entry) -> Option<&Command> {
+    command_of(entry).filter(|command| command.for_host)
+}
+
+/// Decodes a host command. Returns `None` if this version does not know it.
+pub fn kind_of(command: &Command) -> Option<Kind> {
+    pb::HostCommand::decode(command.request.clone()).ok()?.kind
+}
+
+/// The proposal of a command that is skipped because of its term.
+pub(crate) fn out_of_term(entry: &Entry) -> Option<ProposalId> {
+    let command = types::command(entry).filter(|command| !is_in_term(command, entry));
+    command.map(|command| command.origin)
+}
+
+fn is_in_term(command: &Command, entry: &Entry) -> bool {
+    command.only_in_term == 0 || command.only_in_term == entry.log_id.leader_id.term
+}
+
+/// The machine's input for these entries. Timestamps never decrease, whatever the leaders stamped.
+pub(crate) fn commands_of(entries: &[Entry], mut time_ms: u64) -> Vec<runtime::Entry> {
+    let command = |entry: &Entry| {
+        let command = command_of(entry)?;
+        time_ms = time_ms.max(command.time_ms);
+        let index = entry.log_id.index;
+        Some(runtime::Entry { index, time_ms, command: command.request.clone() })
+    };
+    entries.iter().filter_map(command).collect()
+}
+
+/// Advances the applied state past the entries, and returns the state digest after each one.
+pub(crate) fn advance(
+    mark: &mut AppliedState,
+    entries: &[Entry],
+    commands: &[runtime::Entry],
+    outcomes: &[Outcome],
+) -> Vec<Digest> {
+    let mut digests = Vec::with_capacity(entries.len());
+    let mut before = mark.digest;
+    for (command, outcome) in commands.iter().zip(outcomes) {
+        let mut digest = Xxh3::new();
+        digest.update(&mark.digest.to_le_bytes());
+        digest.update(&command.index.to_le_bytes());
+        digest.update(&outcome.digest.to_le_bytes());
+        mark.digest = digest.digest128();
+        mark.time_ms = command.time_ms;
+        mark.revision = outcome.revision;
+        digests.push(Digest { index: command.index, digest: mark.digest });
+    }
+    // An entry without a command leaves the digest unchanged.
+    let mut of_commands = std::mem::take(&mut digests).into_iter().peekable();
+    for entry in entries {
+        let index = entry.log_id.index;
+        if let Some(digest) = of_commands.next_if(|digest| digest.index == index) {
+            before = digest.digest;
+        }
+        digests.push(Digest { index, digest: before });
+    }
+    if let Some(last) = entries.last() {
+        mark.applied = Some(AppliedId {
+            term: last.log_id.leader_id.term,
+            leader_id: last.log_id.leader_id.node_id,
+            index: last.log_id.index,
+        });
+    }
+    digests
+}
+
+/// Asserts that a batch continues the applied state: consecutive indices, one outcome per command,
+/// and revisions that never decrease.
+///
+/// The first entry's index was checked when it arrived, and the runtime turns a guest that lowers
+/// the revision into a fault. A violation is therefore a bug in the host.
+pub(crate) fn assert_continues(
+    mark: &AppliedState,
+    entries: &[Entry],
+    commands: &[runtime::Entry],
+    outcomes: &[Outcome],
+) {
+    let mut applied = mark.applied.map(|applied| applied.index);
+    for entry in entries {
+        let index = entry.log_id.index;
+        assert!(
+            applied.is_none_or(|applied| index == applied + 1),
+            "entry {index} does not follow the applied index {applied:?}"
+        );
+        applied = Some(index);
+    }
+    assert_eq!(commands.len(), outcomes.len(), "every command must have one outcome");
+    let mut revision = mark.revision;
+    for outcome in outcomes {
+        assert!(
+            outcome.revision >= revision,
+            "the revision went back from {revision} to {}",
+            outcome.revision
+        );
+        revision = outcome.revision;
+    }
+}

@@ -1,0 +1,35 @@
+//! The result of executing entries, before it is committed.
+
+use std::slice;
+
+use instar_storage::Overlay;
+use proto::instar::log::Slots;
+
+use super::entries::commands_of;
+use crate::raft::types::Entry;
+use crate::runtime::{self, Applied, Cost, Fault, Machine, Outcome, ReusableInstance};
+
+/// The uncommitted effects of a run of entries.
+pub struct Execution {
+    /// How many entries were executed, counted from the first.
+    pub entries: usize,
+    pub commands: Vec<runtime::Entry>,
+    pub applied: Applied,
+    /// The machine that is active after these entries, with the new slots, if either changed.
+    pub switch: Option<(Machine, Slots)>,
+}
+
+impl Execution {
+    /// The execution of an entry that did not run the machine.
+    pub fn of_host(entry: &Entry, overlay: Overlay, outcome: Outcome) -> Self {
+        let commands = commands_of(slice::from_ref(entry), overlay.base().mark().time_ms);
+        let (spent, cost) = (ReusableInstance::default(), Cost::default());
+        let applied = Applied { overlay, outcomes: vec![outcome], spent, cost };
+        Self { entries: 1, commands, applied, switch: None }
+    }
+
+    /// The first fault among the outcomes.
+    pub fn fault(&self) -> Option<&Fault> {
+        self.applied.outcomes.iter().find_map(|outcome| outcome.fault.as_ref())
+    }
+}

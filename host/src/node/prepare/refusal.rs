@@ -1,0 +1,49 @@
+//! The reasons that a member reports for not being able to run a component.
+//!
+//! The texts are replicated in readiness reports and quoted in rejections, so they must not change.
+
+use crate::runtime::RuntimeError;
+
+pub(crate) const COMPILER_PANICKED: &str = "the compiler gave up";
+pub(crate) const DIGEST_MISMATCH: &str =
+    "the component is not the one that its digest names; put it again";
+
+/// Why this member cannot run a component. The reason is replicated in its readiness report.
+pub(crate) struct Refusal {
+    pub reason: String,
+    /// Whether the failure is local to this member, which then retries.
+    pub is_of_this_member: bool,
+}
+
+impl From<RuntimeError> for Refusal {
+    fn from(error: RuntimeError) -> Self {
+        let is_of_this_member = error.is_of_this_member();
+        let reason = match is_of_this_member {
+            true => format!("{error}; it tries again by itself"),
+            false => error.to_string(),
+        };
+        Self { reason, is_of_this_member }
+    }
+}
+
+impl From<&str> for Refusal {
+    fn from(reason: &str) -> Self {
+        Self { reason: reason.to_owned(), is_of_this_member: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: only the member that accepted an upload had a compile time limit. A slower
+    /// member reports the timeout as its own failure, not the component's.
+    #[test]
+    fn compile_timeout_is_local_and_retried() {
+        let Refusal { reason, is_of_this_member } =
+            RuntimeError::CompileTime { seconds: 30 }.into();
+        assert!(is_of_this_member);
+        assert!(reason.contains("more than the 30 s that are allowed"), "{reason}");
+        assert!(reason.ends_with("it tries again by itself"), "{reason}");
+    }
+}
