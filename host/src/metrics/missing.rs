@@ -25,7 +25,10 @@ pub const MISSING: [(&str, &str); 25] = [
     ),
     ("etcd_server_feature_enabled", "there are no feature gates"),
     ("etcd_server_go_version", "specific to Go"),
-    ("etcd_server_heartbeat_send_failures_total", "heartbeats that are sent late are not detected"),
+    (
+        "etcd_server_heartbeat_send_failures_total",
+        "late heartbeats are not counted; failed ones are in `etcd_network_peer_sent_failures_total`",
+    ),
     ("etcd_server_learner_promote_failures", "see `grpc_server_handled_total`"),
     (
         "etcd_server_range_duration_seconds",

@@ -10,6 +10,7 @@
 use std::fmt;
 
 use instar_config::Environment;
+use instar_config::limits::REJECTION_MESSAGE_BYTES;
 use instar_storage::StorageError;
 
 /// The guest trapped, exceeded a limit, or violated its WIT interface. The kind is the same on
@@ -118,6 +119,32 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
+/// The gRPC codes other than `OK`.
+const CODES: std::ops::RangeInclusive<u32> = 1..=16;
+
+/// An error response. It is the same on every replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejection {
+    /// A gRPC status code, 1 to 16.
+    pub code: u32,
+    pub message: String,
+}
+
+impl Rejection {
+    /// Validates the code and length of a guest's rejection.
+    pub(super) fn check(&self) -> Result<(), Fault> {
+        if !CODES.contains(&self.code) {
+            return Err(Fault::new(format!("it rejected with {}, no gRPC code", self.code)));
+        }
+        if self.message.len() > REJECTION_MESSAGE_BYTES {
+            return Err(Fault::new(format!(
+                "its rejection's message is longer than {REJECTION_MESSAGE_BYTES} bytes"
+            )));
+        }
+        Ok(())
+    }
+}
+
 /// This member cannot continue: its storage failed, or it ran out of memory or instance slots.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalFailure {
@@ -161,7 +188,7 @@ pub struct ApplyError {
 pub enum QueryError {
     /// The state machine rejected the request.
     #[error("{}", .0.message)]
-    Rejected(super::Rejection),
+    Rejected(Rejection),
     /// The call failed. If the failure is local, the request can be retried on another member.
     #[error(transparent)]
     Failed(#[from] CallError),
@@ -233,5 +260,35 @@ impl RuntimeError {
     /// later, may be able to run it.
     pub fn is_of_this_member(&self) -> bool {
         matches!(self, Self::Engine(_) | Self::CompileTime { .. } | Self::Call(CallError::Local(_)))
+    }
+}
+
+impl From<LocalFailure> for QueryError {
+    fn from(failure: LocalFailure) -> Self {
+        QueryError::Failed(failure.into())
+    }
+}
+
+impl From<Fault> for StepError {
+    fn from(fault: Fault) -> Self {
+        StepError::Failed(fault.into())
+    }
+}
+
+impl From<StorageError> for StepError {
+    fn from(error: StorageError) -> Self {
+        LocalFailure::Storage(error).into()
+    }
+}
+
+impl From<LocalFailure> for StepError {
+    fn from(failure: LocalFailure) -> Self {
+        StepError::Failed(failure.into())
+    }
+}
+
+impl From<LocalFailure> for RuntimeError {
+    fn from(failure: LocalFailure) -> Self {
+        RuntimeError::Call(failure.into())
     }
 }

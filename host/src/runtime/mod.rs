@@ -10,38 +10,48 @@
 //! - An entry's outcome depends neither on its batch nor on the age of the instance.
 //!
 //! The runtime never commits or proposes, and treats requests and rows as opaque bytes.
+//!
+//! ```text
+//! registry > loader, native > machine | module > sandbox > engine > types > error
+//! ```
 
 #![cfg_attr(feature = "native-guest", allow(dead_code, reason = "the component is not run"))]
 
 mod engine;
 mod error;
+mod loader;
 mod machine;
 mod module;
+#[cfg(any(feature = "native-guest", test))]
+#[cfg_attr(not(feature = "native-guest"), allow(dead_code, reason = "tests use only part of it"))]
+mod native;
 mod registry;
+mod sandbox;
 #[cfg(test)]
 mod tests;
 mod types;
 
 pub use engine::fuel::{Budget, Budgets};
 pub use error::{
-    ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, RuntimeError, StepError,
+    ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, Rejection, RuntimeError,
+    StepError,
 };
-pub use machine::apply::ReusableInstance;
-#[cfg(feature = "native-guest")]
-pub use machine::native::{Machine, Querier, Runtime};
+#[cfg(not(feature = "native-guest"))]
+pub use loader::Runtime;
+#[cfg(not(feature = "native-guest"))]
+pub use machine::Machine;
+pub use machine::apply::{Applied, ReusableInstance};
 #[cfg(not(feature = "native-guest"))]
 pub use machine::query::Querier;
 pub use machine::steps::{Commit, DryRun, Migrated};
-#[cfg(not(feature = "native-guest"))]
-pub use machine::{Machine, Runtime};
 pub use module::{
     Access, Export, Hooks, KeyValue, Keys, Line, Module, ModuleDescription, Moment, Operation,
     Page, Telemetry, TouchedKey, Usage, Written,
 };
+#[cfg(feature = "native-guest")]
+pub use native::{Machine, Querier, Runtime};
 pub use registry::{ActiveQuerier, ComponentRegistry};
-pub use types::{
-    Admission, Applied, Cost, Description, Entry, Outcome, QueryResponse, Rejection, Route, RowRef,
-};
+pub use types::{Admission, Cost, Description, Entry, Outcome, QueryResponse, Route, RowRef};
 
 /// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));

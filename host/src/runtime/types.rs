@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_storage::{Overlay, TableId, TableSpec};
+use instar_storage::{TableId, TableKind, TableSpec};
 
-use super::{Fault, ReusableInstance};
+use super::{Fault, Rejection};
 
 /// A state machine's self-description, validated by [`super::Runtime::load`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +17,17 @@ pub struct Description {
     pub tables: Vec<TableSpec>,
 }
 
+impl Description {
+    /// Returns the kind of a declared table.
+    pub(crate) fn kind(&self, table: TableId) -> Result<TableKind, Fault> {
+        self.tables
+            .iter()
+            .find(|spec| spec.id == table)
+            .map(|spec| spec.kind)
+            .ok_or_else(|| Fault::new(format!("it named table {table}, which it does not declare")))
+    }
+}
+
 /// One committed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
@@ -25,14 +36,6 @@ pub struct Entry {
     /// Replicated time in milliseconds. Never lower than that of the previous entry.
     pub time_ms: u64,
     pub command: Bytes,
-}
-
-/// An error response. It is the same on every replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
-    /// A gRPC status code, 1 to 16.
-    pub code: u32,
-    pub message: String,
 }
 
 /// Identifies a row.
@@ -57,17 +60,6 @@ pub struct Outcome {
     pub digest: u128,
     /// Set if the state machine faulted on the entry and the host generated the rejection.
     pub fault: Option<Fault>,
-}
-
-/// The result of applying a batch.
-pub struct Applied {
-    /// The overlay, with the writes of all entries.
-    pub overlay: Overlay,
-    /// One per entry, in order.
-    pub outcomes: Vec<Outcome>,
-    /// The instance that applied the batch. Drop it only after the responses are sent.
-    pub spent: ReusableInstance,
-    pub cost: Cost,
 }
 
 /// Resources used to apply a batch. No response depends on them.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use instar_storage::{DataDir, State, files};
 
-use super::ServerError;
+use super::error::ServerError;
 use crate::apply::RecoveredState;
 use crate::runtime::{BUILT_IN, ComponentRegistry, Runtime};
 

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use instar_config::{Config, limits};
 use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
+use super::error::ServerError;
+use super::open_state;
+use super::options::local_identity;
 use super::signals::StopSignals;
-use super::{ServerError, local_identity, open_state};
 use crate::apply::RecoveredState;
 use crate::metrics::metrics;
 use crate::node::Node;

@@ -15,7 +15,7 @@ use proto::instar::kv;
 use tokio::sync::Notify;
 
 use super::delivery::Delivery;
-use super::history_cache::Page;
+use super::history_cache::{Page, PageError};
 use super::hub::{HashMap, History, Hub, State};
 use super::outbox::WatchMessage;
 use super::throttle::Throttle;
@@ -120,7 +120,7 @@ impl Hub {
     }
 
     /// Reads one page, bypassing the cache, and delivers it at once.
-    async fn deliver_page(&self, from: i64, history: &impl History) -> Result<(), String> {
+    async fn deliver_page(&self, from: i64, history: &impl History) -> Result<(), PageError> {
         let newest_watcher = self.lock().last_watcher;
         let page = Arc::new(self.read_page(from, limits::WATCH_PAGE_BYTES, history).await?);
         let segment = Segment { newest_watcher, ..Segment::new(page.clone()) };
@@ -137,7 +137,7 @@ impl Hub {
         from: i64,
         throttle: &mut Throttle<'_>,
         history: &impl History,
-    ) -> Result<(), String> {
+    ) -> Result<(), PageError> {
         let mut segment = self.read_segment(from, throttle, history).await?;
         // Check for compaction last, so that watchers created meanwhile are served too. Otherwise
         // the segment would be read again for them.
@@ -178,7 +178,7 @@ impl Hub {
         from: i64,
         throttle: &mut Throttle<'_>,
         history: &impl History,
-    ) -> Result<Segment, String> {
+    ) -> Result<Segment, PageError> {
         let read = |from| {
             self.history_cache
                 .page(from, move || self.read_page(from, limits::WATCH_PAGE_BYTES, history))
@@ -213,16 +213,15 @@ impl Hub {
         from: i64,
         target_bytes: usize,
         history: &impl History,
-    ) -> Result<Page, String> {
+    ) -> Result<Page, PageError> {
         // Read before the view is taken, so the page may contain later revisions.
         let revision = self.feed.revision();
         let step = kv::WatchStep { revision: from, target_bytes: target_bytes as u64 };
         let request = kv::Request { kind: Some(kv::request::Kind::WatchStep(step)) };
-        let answer = history.page(request.encode_to_vec().into()).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        let page = kv::WatchPage::decode(answer).map_err(|error| error.to_string())?;
+        let answer = history.page(request.encode_to_vec().into()).await?;
+        let page = kv::WatchPage::decode(answer)?;
         let events = page.keys.iter().zip(&page.rows).map(|(key, row)| {
-            WatchEvent::from_row(key, row).map(Arc::new).ok_or("a row is no event")
+            WatchEvent::from_row(key, row).map(Arc::new).ok_or(PageError::InvalidRow)
         });
         Ok(Page {
             from,
@@ -243,8 +242,8 @@ fn max_bytes_per_watcher(index: &WatcherIndex, events: &[Arc<WatchEvent>]) -> us
     wanted.into_values().max().unwrap_or_default()
 }
 
-async fn wait_to_retry(reason: &str) {
-    tracing::warn!(reason, "cannot catch up watchers; retrying");
+async fn wait_to_retry(reason: &PageError) {
+    tracing::warn!(%reason, "cannot catch up watchers; retrying");
     tokio::time::sleep(limits::WATCH_RETRY).await;
 }
 

@@ -103,8 +103,12 @@ impl Delivery {
             state.set_sync_state(key, SyncState::Stalled);
             return false;
         }
+        assert!(
+            pending.events.iter().all(|event| event.revision >= watcher.next),
+            "a watcher must not receive a revision twice"
+        );
         state.lagging.remove(&(watcher.next, key));
-        watcher.next = watcher.next.max(next);
+        watcher.advance_to(watcher.next.max(next));
         state.lagging.insert((watcher.next, key));
         stream.reached = stream.reached.max(next - 1);
         let revision = self.revision.max(state.revision);

@@ -11,6 +11,22 @@ use tokio::sync::OnceCell;
 
 use crate::apply::WatchEvent;
 
+/// The failure of a history query.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot read the history: {0}")]
+pub struct HistoryError(pub String);
+
+/// Why a page cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum PageError {
+    #[error(transparent)]
+    Query(#[from] HistoryError),
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error("a history row is not a valid event")]
+    InvalidRow,
+}
+
 /// The events of a range of revisions, read from storage.
 #[derive(Debug)]
 pub struct Page {
@@ -39,11 +55,11 @@ pub struct HistoryCache {
 impl HistoryCache {
     /// Returns the page that starts at `from`. Uses the cached page or another hub's in-flight read
     /// if there is one, and calls `read` otherwise.
-    pub async fn page<F: Future<Output = Result<Page, String>>>(
+    pub async fn page<F: Future<Output = Result<Page, PageError>>>(
         &self,
         from: i64,
         read: impl FnOnce() -> F,
-    ) -> Result<Arc<Page>, String> {
+    ) -> Result<Arc<Page>, PageError> {
         let slot = self.slot(from);
         let read = async || read().await.map(Arc::new);
         slot.page.get_or_try_init(read).await.cloned()
@@ -90,11 +106,11 @@ mod tests {
         assert!(Arc::ptr_eq(&one.unwrap(), &other.unwrap()));
         // A page that merely contains the revision is not reused: it would repeat earlier events.
         assert_eq!(cache.page(14, || async { Ok(page(14)) }).await.unwrap().from, 14);
-        let failed = cache.page(15, || async { Err("no disk".to_owned()) }).await;
-        assert_eq!(failed.unwrap_err(), "no disk");
+        let failed = cache.page(15, || async { Err(PageError::InvalidRow) }).await;
+        assert!(matches!(failed, Err(PageError::InvalidRow)));
         assert_eq!(cache.page(15, || async { Ok(page(15)) }).await.unwrap().from, 15);
         assert_eq!(cache.page(15, not_needed).await.unwrap().from, 15);
         cache.clear();
-        assert!(cache.page(15, || async { Err("no disk".to_owned()) }).await.is_err());
+        assert!(cache.page(15, || async { Err(PageError::InvalidRow) }).await.is_err());
     }
 }

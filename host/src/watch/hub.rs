@@ -10,7 +10,7 @@ use bytes::Bytes;
 use instar_config::limits;
 use tokio::sync::Notify;
 
-use super::history_cache::HistoryCache;
+use super::history_cache::{HistoryCache, HistoryError};
 use super::outbox::{Outbox, Shortcut, WatchMessage};
 use super::stream::Stream;
 use super::watcher::{SyncState, WatchRequest, Watcher, WatcherKey};
@@ -32,10 +32,6 @@ pub trait History: Send + Sync {
     /// Runs a potentially slow query on a state at least as new as the feed's revision.
     fn page(&self, request: Bytes) -> impl Future<Output = Result<Bytes, HistoryError>> + Send;
 }
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read the history: {0}")]
-pub struct HistoryError(pub String);
 
 /// The watchers of one worker thread. Only that thread uses the hub, so its lock is never
 /// contended.
@@ -465,11 +461,12 @@ impl State {
         }
         let Some(stream) = self.streams.get_mut(&watcher.stream) else { return };
         if !stream.outbox.has_room() {
-            watcher.next = watcher.next.max(self.revision + 1);
+            watcher.advance_to(watcher.next.max(self.revision + 1));
             self.set_sync_state(key, SyncState::Stalled);
             return;
         }
-        watcher.next = revision + 1;
+        // The revision is from a row that the guest wrote, so it may be `i64::MAX`.
+        watcher.advance_to(revision.saturating_add(1));
         if let Some(message) = events_message(watcher, revision, events) {
             deliver(&mut stream.outbox, message);
         }
@@ -483,7 +480,7 @@ impl State {
         let from = self.revision + 1;
         let mut behind = Vec::new();
         for (key, watcher) in self.watchers.iter_mut().filter(synced) {
-            watcher.next = watcher.next.max(from);
+            watcher.advance_to(watcher.next.max(from));
             if watcher.next <= revision {
                 behind.push(*key);
             }

@@ -37,7 +37,7 @@ mod throttle;
 mod watcher;
 mod watcher_index;
 
-pub use history_cache::HistoryCache;
-pub use hub::{History, HistoryError, Hub, WatchStream};
+pub use history_cache::{HistoryCache, HistoryError};
+pub use hub::{History, Hub, WatchStream};
 pub use outbox::{Shortcut, WatchMessage};
 pub use watcher::WatchRequest;

@@ -102,6 +102,12 @@ impl Watcher {
         })
     }
 
+    /// Records that the outbox now covers all revisions before `next`.
+    pub fn advance_to(&mut self, next: i64) {
+        assert!(next >= self.next, "a watcher's position must not move back");
+        self.next = next;
+    }
+
     /// The size of the client-supplied key and range end.
     pub fn key_bytes(&self) -> usize {
         let end = match &self.end {

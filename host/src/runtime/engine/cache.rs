@@ -18,6 +18,19 @@ use super::ENGINE_VERSION;
 
 const DIGEST_BYTES: usize = 16;
 
+/// Why a cache file is unusable.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the file is truncated")]
+    Truncated,
+    #[error("checksum mismatch")]
+    Checksum,
+    #[error("{0:#}")]
+    Incompatible(wasmtime::Error),
+}
+
 /// Returns the compiled component, from the cache if possible. `digest` is the component's hash.
 pub(crate) fn compiled(
     engine: &Engine,
@@ -69,19 +82,19 @@ fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
     folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}.cwasm"))
 }
 
-fn read(engine: &Engine, path: &Path) -> Result<Option<Component>, String> {
+fn read(engine: &Engine, path: &Path) -> Result<Option<Component>, ReadError> {
     let file = match fs::read(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
     let Some((digest, artefact)) = file.split_first_chunk::<DIGEST_BYTES>() else {
-        return Err("it is too short".to_owned());
+        return Err(ReadError::Truncated);
     };
     if xxh3_128(artefact).to_le_bytes() != *digest {
-        return Err("it is damaged".to_owned());
+        return Err(ReadError::Checksum);
     }
-    deserialize(engine, artefact).map(Some).map_err(|error| format!("{error:#}"))
+    deserialize(engine, artefact).map(Some).map_err(ReadError::Incompatible)
 }
 
 #[expect(

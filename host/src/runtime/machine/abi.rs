@@ -4,6 +4,8 @@
 
 use wasmtime::component::{ComponentType, Lift, Lower};
 
+pub(crate) use crate::runtime::sandbox::abi::{LogLevel, Rejection};
+
 #[derive(Clone, Copy, PartialEq, Eq, ComponentType, Lift)]
 #[component(enum)]
 #[repr(u8)]
@@ -39,13 +41,6 @@ pub(crate) struct Entry {
     #[component(name = "time-ms")]
     pub time_ms: u64,
     pub command: Vec<u8>,
-}
-
-#[derive(ComponentType, Lift)]
-#[component(record)]
-pub(crate) struct Rejection {
-    pub code: u32,
-    pub message: String,
 }
 
 #[derive(ComponentType, Lift)]
@@ -119,18 +114,4 @@ pub(crate) enum Progress {
 pub(crate) struct Page {
     pub rows: Vec<u8>,
     pub more: bool,
-}
-
-#[derive(Clone, Copy, ComponentType, Lift)]
-#[component(enum)]
-#[repr(u8)]
-pub(crate) enum LogLevel {
-    #[component(name = "debug")]
-    Debug,
-    #[component(name = "info")]
-    Info,
-    #[component(name = "warn")]
-    Warn,
-    #[component(name = "error")]
-    Error,
 }

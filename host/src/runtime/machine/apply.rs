@@ -3,16 +3,27 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use instar_storage::{Overlay, Rebuild, View};
+use instar_storage::{Overlay, View};
 
 use super::apply_instance::ApplyInstance;
-use super::host_state::{HostState, Source, Writable};
+use super::batch::ApplyBatch;
+use super::host_state::{Source, Writable};
 use super::outcome::{self, UncheckedOutcome};
-use super::runner::ApplyBatch;
 use super::{Machine, abi};
 use crate::runtime::{
-    Applied, ApplyError, Budget, Budgets, CallError, Cost, Entry, Fault, LocalFailure, Rejection,
+    ApplyError, Budget, Budgets, CallError, Cost, Entry, Fault, LocalFailure, Outcome, Rejection,
 };
+
+/// The result of applying a batch.
+pub struct Applied {
+    /// The overlay, with the writes of all entries.
+    pub overlay: Overlay,
+    /// One per entry, in order.
+    pub outcomes: Vec<Outcome>,
+    /// The instance that applied the batch. Drop it only after the responses are sent.
+    pub spent: ReusableInstance,
+    pub cost: Cost,
+}
 
 impl Machine {
     /// Applies committed entries in order.
@@ -158,7 +169,7 @@ pub struct ReusableInstance {
 struct BatchRunner<'a> {
     machine: &'a Machine,
     started: Instant,
-    /// `None` while an instance runs: the instance then owns the overlay and `runner`.
+    /// `None` while an instance runs: the instance then owns the overlay and `batch`.
     overlay: Option<Box<Overlay>>,
     batch: ApplyBatch,
     /// Fuel used by all instances so far.
@@ -202,7 +213,7 @@ impl<'a> BatchRunner<'a> {
         state.batch = std::mem::take(&mut self.batch);
         let (state, result) = instance.apply(state);
         let mut state = state.ok_or(LocalFailure::Broken)?;
-        self.fuel += state.fuel_used;
+        self.fuel += state.call.fuel_used();
         self.overlay = state.take_overlay();
         self.batch = std::mem::take(&mut state.batch);
         match result {
@@ -267,33 +278,6 @@ impl From<abi::Outcome> for UncheckedOutcome {
             revision: outcome.revision,
             events: events.map(|row| (row.table, row.key)).collect(),
             task_pending: outcome.task_pending,
-        }
-    }
-}
-
-impl From<abi::Rejection> for Rejection {
-    fn from(rejection: abi::Rejection) -> Self {
-        Rejection { code: rejection.code, message: rejection.message }
-    }
-}
-
-impl HostState {
-    /// Takes the overlay out, leaving the instance without tables.
-    fn take_overlay(&mut self) -> Option<Box<Overlay>> {
-        match std::mem::replace(&mut self.source, Source::Nothing) {
-            Source::Writable(Writable::All(overlay) | Writable::DryRun(overlay)) => Some(overlay),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn into_overlay(mut self) -> Option<Box<Overlay>> {
-        self.take_overlay()
-    }
-
-    pub(crate) fn into_rebuild(self) -> Option<Box<Rebuild>> {
-        match self.source {
-            Source::Writable(Writable::Derived(rebuild)) => Some(rebuild),
-            _ => None,
         }
     }
 }

@@ -19,8 +19,7 @@ use instar_config::limits::APPLIED_BATCHES;
 use wasmtime::component::{ComponentExportIndex, InstancePre, TypedFunc};
 
 use super::abi;
-use super::host_state::{HostState, Source};
-use super::instance::Instance;
+use super::host_state::{HostState, Instance, Source};
 use crate::runtime::{CallError, Fault, LocalFailure};
 
 /// The result of the long-running call, which ends only by failing. The state is `None` if
@@ -76,7 +75,7 @@ impl ApplyInstance {
             Poll::Ready((state, error)) => (state, Err(error)),
             Poll::Pending => match self.slot.take() {
                 SlotContent::Finished(state) => {
-                    self.has_grown |= state.has_grown;
+                    self.has_grown |= state.call.has_grown();
                     (Some(*state), Ok(self))
                 }
                 // No import can suspend for any other reason.
@@ -141,7 +140,7 @@ async fn next_entry(instance: &mut Instance) -> abi::Entry {
 /// Returns the finished batch to the host, and waits for the next.
 pub(crate) async fn next_batch(state: &mut HostState) {
     let Some(slot) = state.slot.take() else { return };
-    let waiting = HostState::new(None, Source::Nothing, state.budget);
+    let waiting = HostState::new(None, Source::Nothing, state.call.budget());
     slot.put(SlotContent::Finished(Box::new(mem::replace(state, waiting))));
     *state = poll_fn(|_| slot.poll_batch()).await;
 }

@@ -5,10 +5,8 @@ use std::sync::Arc;
 
 use instar_config::limits::ENTRIES_AT_ONCE_BYTES;
 
-use super::host_state::{HostState, Source, Writable};
-use super::outcome::{self, UncheckedOutcome};
 use super::{abi, codec};
-use crate::runtime::{Entry, Fault, Outcome};
+use crate::runtime::{Entry, Outcome};
 
 /// Decides whether to begin another entry.
 pub(crate) type ContinueFn = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -44,7 +42,7 @@ impl ApplyBatch {
     }
 
     /// Begins as many entries as the guest gets at once, and returns them encoded.
-    fn begin_many(&mut self) -> Option<Vec<u8>> {
+    pub fn begin_many(&mut self) -> Option<Vec<u8>> {
         if !self.can_begin() {
             return None;
         }
@@ -69,6 +67,8 @@ impl ApplyBatch {
 
     /// Ends the oldest in-flight entry.
     pub fn end(&mut self, outcome: Outcome) {
+        // `outcome::accept` turns a lower revision into a fault, and a fault keeps the revision.
+        assert!(outcome.revision >= self.revision, "an outcome must not lower the revision");
         self.revision = outcome.revision;
         self.outcomes.push(outcome);
         self.in_flight.pop_front();
@@ -76,33 +76,5 @@ impl ApplyBatch {
 
     fn has_time(&self) -> bool {
         self.should_continue.as_ref().is_none_or(|should_continue| should_continue())
-    }
-}
-
-impl HostState {
-    /// Validates the guest's outcome for the oldest in-flight entry, and ends that entry.
-    pub fn end_entry(&mut self, unchecked: UncheckedOutcome) -> Result<(), Fault> {
-        let (Source::Writable(Writable::All(overlay)), false, Some(description)) =
-            (&mut self.source, self.batch.in_flight.is_empty(), &self.description)
-        else {
-            return Err(Fault::new("it ended an entry where there is none"));
-        };
-        let kind = |table| description.kind(table);
-        let outcome =
-            outcome::accept(unchecked, overlay, self.batch.revision, self.environment, kind)?;
-        self.batch.end(outcome);
-        self.begin_call();
-        Ok(())
-    }
-
-    /// Begins the next entries and returns them encoded, or `None` if there are no more.
-    pub fn begin_entries(&mut self) -> Result<Option<Vec<u8>>, Fault> {
-        let Source::Writable(Writable::All(overlay)) = &self.source else {
-            return Err(Fault::new("it asked for entries in a call that applies none"));
-        };
-        if !self.batch.in_flight.is_empty() || !overlay.entry_is_empty() {
-            return Err(Fault::new("it asked for entries before it had ended those that it had"));
-        }
-        Ok(self.batch.begin_many())
     }
 }

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use instar_config::Environment;
 use instar_config::limits::{ENTRY_WRITE_BYTES, ENTRY_WRITES, ROW_KEY_BYTES, ROW_VALUE_BYTES};
 use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables, View};
-use wasmtime::ResourceLimiter;
 
 use super::apply_instance::BatchSlot;
 use super::batch::ApplyBatch;
-use crate::runtime::error::FaultKind;
-use crate::runtime::{Budget, Description, Fault, LocalFailure};
+use super::outcome::{self, UncheckedOutcome};
+use crate::runtime::sandbox::{self, CallState, StoreData};
+use crate::runtime::{Budget, Description, Fault};
+
+/// An instance of a state machine.
+pub(crate) type Instance = sandbox::Instance<HostState>;
 
 /// The tables that a call sees.
 pub(crate) enum Source {
@@ -61,36 +64,15 @@ impl Writable {
     }
 }
 
-/// Why the host aborted a call.
-pub(crate) enum Abort {
-    Fault(Fault),
-    Local(LocalFailure),
-}
-
-impl From<Fault> for Abort {
-    fn from(fault: Fault) -> Self {
-        Abort::Fault(fault)
-    }
-}
-
 pub(crate) struct HostState {
     pub source: Source,
-    /// The call's budget. It is renewed whenever entries begin; entries that begin together share
-    /// it.
-    pub budget: Budget,
+    pub call: CallState,
     /// The body of a query response. `None` if the call may not build one.
     pub answer: Option<Vec<u8>>,
     /// The entries to apply. Empty unless the call is `apply`.
     pub batch: ApplyBatch,
-    /// Fuel used up to the last renewal of the budget or the end of the last call.
-    pub fuel_used: u64,
-    /// Whether the instance has grown its memory.
-    pub has_grown: bool,
     /// Where an apply instance waits for its next batch. `None` for other instances.
     pub slot: Option<Arc<BatchSlot>>,
-    /// Set when an import or the resource limiter aborts the call.
-    pub ended: Option<Abort>,
-    pub log_lines: u32,
     /// Tables that must not be written yet: see [`super::Machine::with_locked`].
     pub locked: Arc<[TableId]>,
     /// Decides how outcomes are digested.
@@ -105,26 +87,15 @@ impl HostState {
     pub fn new(description: Option<Arc<Description>>, source: Source, budget: Budget) -> Self {
         HostState {
             source,
-            budget,
+            call: CallState::new(budget),
             answer: None,
             batch: ApplyBatch::default(),
-            fuel_used: 0,
-            has_grown: false,
             slot: None,
-            ended: None,
-            log_lines: 0,
             locked: Arc::default(),
             environment: Environment::OLDEST,
             written: Written::default(),
             description,
         }
-    }
-
-    /// Resets the counters that are kept per call and per entry.
-    pub fn begin_call(&mut self) {
-        self.ended = None;
-        self.log_lines = 0;
-        self.written = Written::default();
     }
 
     /// The tables, for reading.
@@ -166,6 +137,62 @@ impl HostState {
             }
         }
     }
+
+    /// Validates the guest's outcome for the oldest in-flight entry, and ends that entry.
+    pub fn end_entry(&mut self, unchecked: UncheckedOutcome) -> Result<(), Fault> {
+        let (Source::Writable(Writable::All(overlay)), false, Some(description)) =
+            (&mut self.source, self.batch.in_flight.is_empty(), &self.description)
+        else {
+            return Err(Fault::new("it ended an entry where there is none"));
+        };
+        let kind = |table| description.kind(table);
+        let outcome =
+            outcome::accept(unchecked, overlay, self.batch.revision, self.environment, kind)?;
+        self.batch.end(outcome);
+        self.begin_call();
+        Ok(())
+    }
+
+    /// Begins the next entries and returns them encoded, or `None` if there are no more.
+    pub fn begin_entries(&mut self) -> Result<Option<Vec<u8>>, Fault> {
+        let Source::Writable(Writable::All(overlay)) = &self.source else {
+            return Err(Fault::new("it asked for entries in a call that applies none"));
+        };
+        if !self.batch.in_flight.is_empty() || !overlay.entry_is_empty() {
+            return Err(Fault::new("it asked for entries before it had ended those that it had"));
+        }
+        Ok(self.batch.begin_many())
+    }
+
+    /// Takes the overlay out, leaving the instance without tables.
+    pub fn take_overlay(&mut self) -> Option<Box<Overlay>> {
+        match std::mem::replace(&mut self.source, Source::Nothing) {
+            Source::Writable(Writable::All(overlay) | Writable::DryRun(overlay)) => Some(overlay),
+            _ => None,
+        }
+    }
+
+    pub fn into_overlay(mut self) -> Option<Box<Overlay>> {
+        self.take_overlay()
+    }
+
+    pub fn into_rebuild(self) -> Option<Box<Rebuild>> {
+        match self.source {
+            Source::Writable(Writable::Derived(rebuild)) => Some(rebuild),
+            _ => None,
+        }
+    }
+}
+
+impl StoreData for HostState {
+    fn call_state(&mut self) -> &mut CallState {
+        &mut self.call
+    }
+
+    fn begin_call(&mut self) {
+        self.call.reset();
+        self.written = Written::default();
+    }
 }
 
 /// Counts the writes of an entry or other call against the per-entry limits.
@@ -206,47 +233,4 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), Fault> {
         return Err(Fault::new(format!("it wrote a value of more than {ROW_VALUE_BYTES} bytes")));
     }
     Ok(())
-}
-
-/// A guest could observe a failed `memory.grow` and react to it. To prevent that, exceeding the
-/// limit aborts the call, so a result never depends on how much the instance had grown before.
-impl ResourceLimiter for HostState {
-    fn memory_growing(
-        &mut self,
-        current: usize,
-        desired: usize,
-        maximum: Option<usize>,
-    ) -> wasmtime::Result<bool> {
-        self.has_grown |= current > 0;
-        let limit = self.budget.memory_bytes.min(maximum.unwrap_or(usize::MAX));
-        if desired <= limit {
-            return Ok(true);
-        }
-        self.ended = Some(Fault::from(FaultKind::MemoryLimit).into());
-        Err(wasmtime::Error::msg("the memory limit is reached"))
-    }
-
-    fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        // The request was within all limits, so the operating system is out of memory.
-        self.ended = Some(Abort::Local(LocalFailure::Resources(format!("{error:#}"))));
-        Err(error)
-    }
-
-    fn table_growing(
-        &mut self,
-        _current: usize,
-        desired: usize,
-        maximum: Option<usize>,
-    ) -> wasmtime::Result<bool> {
-        if maximum.is_none_or(|maximum| desired <= maximum) {
-            return Ok(true);
-        }
-        self.ended = Some(Fault::new("it asked for a larger function table than allowed").into());
-        Err(wasmtime::Error::msg("the limit on function tables is reached"))
-    }
-
-    fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.ended = Some(Abort::Local(LocalFailure::Resources(format!("{error:#}"))));
-        Err(error)
-    }
 }

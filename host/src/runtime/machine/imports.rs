@@ -5,30 +5,23 @@
 
 use std::ops::ControlFlow;
 
-use instar_config::limits::{ANSWER_BYTES, LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
+use instar_config::limits::{ANSWER_BYTES, MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use instar_config::logging;
-use instar_storage::StorageError;
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, StoreContextMut};
 
 use super::abi;
 use super::apply_instance::next_batch;
 use super::codec::{Change, Decoder};
-use super::host_state::{Abort, HostState, Source, Writable, Written, check_key, check_value};
-use super::instance::StoreData;
+use super::host_state::{HostState, Source, Writable, Written, check_key, check_value};
 use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
-use crate::runtime::engine::fuel::{PER_IMPORT, PER_ROW_READ, PER_ROW_WRITTEN};
-use crate::runtime::{Fault, LocalFailure};
+use crate::runtime::Fault;
+use crate::runtime::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::runtime::sandbox::{Abort, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;
 type List = WasmList<u8>;
-
-impl From<StorageError> for Abort {
-    fn from(error: StorageError) -> Self {
-        Abort::Local(LocalFailure::Storage(error))
-    }
-}
 
 /// Whether an instance is used to apply entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -230,10 +223,10 @@ fn end(mut cx: Cx, (outcomes,): (List,)) -> wasmtime::Result<()> {
 
 /// Resets the fuel to a full budget for the entries that begin.
 fn renew_budget(cx: &mut Cx) -> wasmtime::Result<()> {
-    let used = cx.data().budget.fuel.saturating_sub(cx.get_fuel()?);
-    let host = cx.data_mut();
-    host.fuel_used += used;
-    let fuel = host.budget.fuel;
+    let left = cx.get_fuel()?;
+    let call = &mut cx.data_mut().call;
+    call.record_fuel(left);
+    let fuel = call.budget().fuel;
     cx.set_fuel(fuel)
 }
 
@@ -369,8 +362,7 @@ fn length(mut cx: Cx, (): ()) -> wasmtime::Result<(u64,)> {
 
 fn write_log(mut cx: Cx, (level, message): (abi::LogLevel, WasmStr)) -> wasmtime::Result<()> {
     charge(&mut cx, 0)?;
-    cx.data_mut().log_lines += 1;
-    if cx.data().log_lines > LOG_LINES_PER_CALL {
+    if !cx.data_mut().call.count_log_line() {
         return Ok(());
     }
     let message = message.to_str(&cx)?;
@@ -409,28 +401,4 @@ pub(crate) fn put_varint(buffer: &mut Vec<u8>, mut number: u64) {
         number >>= 7;
     }
     buffer.push(number as u8);
-}
-
-/// On an error, records the reason and aborts the call.
-pub(crate) fn or_abort<R, S: StoreData>(
-    cx: &mut StoreContextMut<'_, S>,
-    result: Result<R, Abort>,
-) -> wasmtime::Result<R> {
-    result.map_err(|ended| {
-        cx.data_mut().host().ended = Some(ended);
-        wasmtime::Error::msg("the host ends the call")
-    })
-}
-
-/// Charges the per-call cost of an import plus `units` of fuel.
-pub(crate) fn charge<S>(cx: &mut StoreContextMut<'_, S>, units: u64) -> wasmtime::Result<()> {
-    spend(cx, PER_IMPORT.saturating_add(units))
-}
-
-/// Charges exactly `units` of fuel.
-pub(crate) fn spend<S>(cx: &mut StoreContextMut<'_, S>, units: u64) -> wasmtime::Result<()> {
-    match cx.get_fuel()?.checked_sub(units) {
-        Some(left) => cx.set_fuel(left),
-        None => Err(wasmtime::Trap::OutOfFuel.into()),
-    }
 }

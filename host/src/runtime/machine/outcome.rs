@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::{ENTRY_EVENTS, REJECTION_MESSAGE_BYTES, RESPONSE_BYTES};
+use instar_config::limits::{ENTRY_EVENTS, RESPONSE_BYTES};
 use instar_storage::{Overlay, TableId, TableKind};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -14,8 +14,6 @@ use crate::runtime::{Fault, Outcome, Rejection, RowRef};
 
 /// gRPC's `INTERNAL`.
 const INTERNAL: u32 = 13;
-/// The gRPC codes other than `OK`.
-const CODES: std::ops::RangeInclusive<u32> = 1..=16;
 
 /// An outcome as the guest returned it, before validation.
 pub(crate) struct UncheckedOutcome {
@@ -45,7 +43,7 @@ pub(crate) fn accept(
         }
         Ok(_) => {}
         Err(rejection) => {
-            check_rejection(rejection)?;
+            rejection.check()?;
             if !overlay.entry_is_empty() || !unchecked.events.is_empty() {
                 return Err(Fault::new("it rejected an entry and wrote all the same"));
             }
@@ -109,19 +107,6 @@ impl Outcome {
         };
         finish(outcome, overlay, environment)
     }
-}
-
-/// Validates a rejection's code and length.
-pub(crate) fn check_rejection(rejection: &Rejection) -> Result<(), Fault> {
-    if !CODES.contains(&rejection.code) {
-        return Err(Fault::new(format!("it rejected with {}, no gRPC code", rejection.code)));
-    }
-    if rejection.message.len() > REJECTION_MESSAGE_BYTES {
-        return Err(Fault::new(format!(
-            "its rejection's message is longer than {REJECTION_MESSAGE_BYTES} bytes"
-        )));
-    }
-    Ok(())
 }
 
 fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment) -> Outcome {

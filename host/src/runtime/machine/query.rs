@@ -14,13 +14,11 @@ use instar_config::limits::{
 use instar_storage::View;
 use wasmtime::component::TypedFunc;
 
-use super::host_state::Source;
-use super::instance::Instance;
-use super::outcome::check_rejection;
+use super::host_state::{Instance, Source};
 use super::{Machine, abi};
 use crate::metrics::MachineFigure;
 use crate::runtime::{
-    Admission, Budget, CallError, Fault, LocalFailure, QueryError, QueryResponse, Rejection, Route,
+    Admission, Budget, CallError, Fault, QueryError, QueryResponse, Rejection, Route,
 };
 
 type Replied<T> = Result<T, abi::Rejection>;
@@ -146,7 +144,7 @@ impl Querier {
         };
         let state = warm.instance.state();
         state.source = source;
-        state.budget = budget;
+        state.call.set_budget(budget);
         // On an error, the instance and its host state are dropped.
         let result = call(&mut warm)?;
         warm.instance.state().source = Source::Nothing;
@@ -175,7 +173,7 @@ impl Querier {
 fn accepted<T>(reply: Replied<T>) -> Result<T, QueryError> {
     reply.map_err(|rejection| {
         let rejection = Rejection::from(rejection);
-        match check_rejection(&rejection) {
+        match rejection.check() {
             Ok(()) => QueryError::Rejected(rejection),
             Err(fault) => CallError::Fault(fault).into(),
         }
@@ -202,10 +200,4 @@ pub(crate) fn continuation(bytes: Vec<u8>) -> Result<Bytes, Fault> {
         return Err(Fault::new(format!("it returned more than {limit} bytes to go on with")));
     }
     Ok(bytes.into())
-}
-
-impl From<LocalFailure> for QueryError {
-    fn from(failure: LocalFailure) -> Self {
-        QueryError::Failed(failure.into())
-    }
 }

@@ -325,21 +325,3 @@ fn next_cursor(before: &[u8], next: Vec<u8>) -> Result<Vec<u8>, CallError> {
     }
     Ok(continuation(next)?.into())
 }
-
-impl From<Fault> for StepError {
-    fn from(fault: Fault) -> Self {
-        StepError::Failed(fault.into())
-    }
-}
-
-impl From<StorageError> for StepError {
-    fn from(error: StorageError) -> Self {
-        LocalFailure::Storage(error).into()
-    }
-}
-
-impl From<LocalFailure> for StepError {
-    fn from(failure: LocalFailure) -> Self {
-        StepError::Failed(failure.into())
-    }
-}

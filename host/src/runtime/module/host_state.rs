@@ -14,12 +14,11 @@ use instar_storage::Tables;
 use super::abi::{KeyRefusal, RowRefusal};
 use super::types::{Access, KeyValue, Written};
 use crate::runtime::engine::fuel::PER_ROW_READ;
-use crate::runtime::machine::host_state::{Abort, HostState, Source};
-use crate::runtime::machine::instance::StoreData;
-use crate::runtime::{Budget, CallError, Fault};
+use crate::runtime::sandbox::{Abort, CallState, StoreData};
+use crate::runtime::{Budget, Fault};
 
 pub(in crate::runtime) struct ModuleState {
-    host: HostState,
+    call: CallState,
     /// The module's name, for log lines.
     pub name: String,
     /// Logged lines, as level and text.
@@ -32,8 +31,8 @@ pub(in crate::runtime) struct ModuleState {
 }
 
 impl StoreData for ModuleState {
-    fn host(&mut self) -> &mut HostState {
-        &mut self.host
+    fn call_state(&mut self) -> &mut CallState {
+        &mut self.call
     }
 }
 
@@ -46,7 +45,7 @@ impl ModuleState {
     pub fn new(name: &str, access: Option<Access>, may_write: bool, fuel: u64) -> Self {
         let budget = Budget { fuel, memory_bytes: MODULE_MEMORY_BYTES };
         ModuleState {
-            host: HostState::new(None, Source::Nothing, budget),
+            call: CallState::new(budget),
             name: name.to_owned(),
             lines: Vec::new(),
             access,
@@ -100,7 +99,7 @@ impl ModuleState {
             let used = PER_ROW_READ + own.as_ref().map_or(0, |kv| kv.value.len() as u64);
             return Ok((Ok(own), used));
         }
-        let (mut found, used) = self.access()?.keys.range(key, None, 1, fuel).map_err(ended)?;
+        let (mut found, used) = self.access()?.keys.range(key, None, 1, fuel)?;
         let found = found.pop();
         Ok((Ok(found.clone()), used + found.as_ref().map_or(0, units_of)))
     }
@@ -124,8 +123,7 @@ impl ModuleState {
         let own_units = rows.len() as u64 * PER_ROW_READ;
         // Each buffered write may hide a stored key.
         let asked = limit.saturating_add(rows.len() as u32);
-        let (found, used) =
-            self.access()?.keys.range(start, Some(end), asked, fuel).map_err(ended)?;
+        let (found, used) = self.access()?.keys.range(start, Some(end), asked, fuel)?;
         let mut merged: Vec<KeyValue> = Vec::with_capacity(found.len());
         let complete = found.len() < asked as usize;
         let last = found.last().map(|kv| kv.key.clone());
@@ -282,11 +280,4 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
         }
     }
     end
-}
-
-fn ended(error: CallError) -> Abort {
-    match error {
-        CallError::Fault(fault) => Abort::Fault(fault),
-        CallError::Local(failure) => Abort::Local(failure),
-    }
 }

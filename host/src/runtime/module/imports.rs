@@ -1,7 +1,7 @@
 //! Host functions that a module imports, implemented on [`ModuleState`]. Every call is charged fuel
 //! for the host's work.
 
-use instar_config::limits::{LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES};
+use instar_config::limits::MACHINE_LOG_LINE_BYTES;
 use instar_config::logging;
 use wasmtime::StoreContextMut;
 use wasmtime::component::Linker;
@@ -10,9 +10,8 @@ use super::abi::{KeyRecord, KeyRefusal, RowRecord, RowRefusal};
 use super::host_state::ModuleState;
 use super::interface;
 use crate::runtime::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
-use crate::runtime::machine::abi::LogLevel;
-use crate::runtime::machine::imports::{charge, or_abort, spend};
-use crate::runtime::machine::instance::StoreData;
+use crate::runtime::sandbox::abi::LogLevel;
+use crate::runtime::sandbox::{StoreData, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, ModuleState>;
 
@@ -103,8 +102,7 @@ fn write_row(
 fn write_log(mut cx: Cx, (level, message): (LogLevel, String)) -> wasmtime::Result<()> {
     charge(&mut cx, message.len() as u64)?;
     let state = cx.data_mut();
-    state.host().log_lines += 1;
-    if state.host().log_lines > LOG_LINES_PER_CALL {
+    if !state.call_state().count_log_line() {
         return Ok(());
     }
     let module = &state.name;

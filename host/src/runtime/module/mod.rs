@@ -31,10 +31,9 @@ pub use types::{
 use instar_config::limits::{MACHINE_NAME_BYTES, MODULE_FUEL, MODULE_RESULT_BYTES};
 
 use super::engine::validate::is_name;
-use super::machine::abi::Rejection as RawRejection;
-use super::machine::instance::Instance;
-use super::machine::outcome::check_rejection;
-use super::{CallError, Fault, LocalFailure, Rejection, RuntimeError};
+use super::sandbox::Instance;
+use super::sandbox::abi::Rejection as RawRejection;
+use super::{CallError, Fault, Rejection, RuntimeError};
 use crate::metrics::metrics;
 
 const PACKAGE: &str = "instar:module";
@@ -206,7 +205,7 @@ impl Module {
 fn checked<T>(reply: Result<T, RawRejection>) -> Result<Result<T, Rejection>, CallError> {
     let reply = reply.map_err(Rejection::from);
     if let Err(rejection) = &reply {
-        check_rejection(rejection)?;
+        rejection.check()?;
     }
     Ok(reply)
 }
@@ -262,11 +261,5 @@ fn describe(
 impl From<Moment> for abi::Moment {
     fn from(moment: Moment) -> Self {
         abi::Moment { index: moment.index, time_ms: moment.time_ms, revision: moment.revision }
-    }
-}
-
-impl From<LocalFailure> for RuntimeError {
-    fn from(failure: LocalFailure) -> Self {
-        RuntimeError::Call(failure.into())
     }
 }

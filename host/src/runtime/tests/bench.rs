@@ -13,8 +13,8 @@ use proto::instar::kv::Request;
 use proto::instar::kv::request::Kind;
 
 use super::{Replica, kv, runtime};
-use crate::runtime::machine::{Runtime, native};
-use crate::runtime::{BUILT_IN, Entry};
+use crate::runtime::loader::Runtime;
+use crate::runtime::{BUILT_IN, Entry, native};
 
 const KEYS: u64 = 1_000;
 

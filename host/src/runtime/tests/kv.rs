@@ -12,8 +12,8 @@ use rand::{Rng, SeedableRng};
 
 use super::bench::put_of;
 use super::{Replica, kv, runtime};
-use crate::runtime::machine::native;
 use crate::runtime::machine::query::Querier;
+use crate::runtime::native;
 use crate::runtime::{self, Machine, Migrated, QueryError};
 
 /// `INSTAR_SEED`, or a random seed. It is printed so that a run can be reproduced.

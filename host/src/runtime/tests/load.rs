@@ -7,8 +7,9 @@ use instar_config::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
 use super::bench::put;
 use super::{Budgets, Replica, runtime};
 use crate::runtime::engine::validate::check_functions;
+use crate::runtime::loader::Runtime;
+use crate::runtime::machine::Machine;
 use crate::runtime::machine::imports::put_varint;
-use crate::runtime::machine::{Machine, Runtime};
 use crate::runtime::{BUILT_IN, RuntimeError};
 
 /// The faulty test component, with one string replaced by another of the same length.

@@ -4,7 +4,7 @@ use instar_config::limits::MACHINE_INSTANCES;
 use instar_storage::State;
 
 use super::{Budgets, Replica, hostile};
-use crate::runtime::machine::Runtime;
+use crate::runtime::loader::Runtime;
 use crate::runtime::{CallError, LocalFailure, QueryError};
 
 #[test]

@@ -14,7 +14,8 @@ use std::sync::{Arc, OnceLock};
 use instar_storage::{AppliedState, State, StorageError, Tables, View};
 use tempfile::TempDir;
 
-use super::machine::{Machine, Runtime};
+use super::loader::Runtime;
+use super::machine::Machine;
 use super::{Budgets, Entry, Outcome, StepError};
 
 fn runtime() -> &'static Runtime {

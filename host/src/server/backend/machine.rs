@@ -1,45 +1,25 @@
 //! Admin requests for state machines: upload, prepare, activate, roll back and finalise.
 
-pub(crate) mod standby;
-pub(crate) mod upgrade;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use instar_config::limits;
 use instar_storage::{View, component_digest};
 use proto::AlarmKind;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
-use super::Shared;
+use super::admin::{
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
+    PREPARE_TIMEOUT, digest_of, propose, refuse, unavailable, upload,
+};
+use super::shared::Shared;
+use super::upgrade;
 use crate::api::{MachineRequest, RequestError};
 use crate::apply::{self, Handle, MachineDigest};
 use crate::node::kv_requests;
-use crate::runtime::{ComponentRegistry, Fault, Rejection};
-
-/// The polling interval while waiting for voters to become ready.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// How long to wait for them: enough for a slow host to compile the component.
-pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// gRPC status codes.
-pub(crate) const INVALID_ARGUMENT: u32 = 3;
-pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
-pub(crate) const NOT_FOUND: u32 = 5;
-pub(crate) const FAILED_PRECONDITION: u32 = 9;
-pub(crate) const INTERNAL: u32 = 13;
-
-pub(crate) fn refuse(code: u32, message: impl std::fmt::Display) -> RequestError {
-    RequestError::Rejected(Rejection { code, message: format!("instar: {message}") })
-}
-
-pub(crate) fn broken(error: impl std::fmt::Display) -> RequestError {
-    RequestError::Unavailable(error.to_string())
-}
+use crate::runtime::{ComponentRegistry, Fault};
 
 /// Serves one request. Every response lists the resulting state.
 pub async fn serve(
@@ -101,17 +81,6 @@ async fn or_active(
     Ok(expected)
 }
 
-pub(crate) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
-    bytes
-        .try_into()
-        .map_err(|_| refuse(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
-}
-
-pub(crate) async fn propose(shard: &Handle, kind: Kind) -> Result<(), RequestError> {
-    let outcome = shard.propose_for_host(kind).await?;
-    outcome.response.map(drop).map_err(RequestError::Rejected)
-}
-
 /// Validates and compiles the component locally before uploading it through the log. The active
 /// state machine's component is uploaded first if it is missing, so that rollback is possible.
 async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), RequestError> {
@@ -120,9 +89,9 @@ async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), Re
     shard.read_index().await?;
     let active = shared.machines.active().digest();
     if let Some(component) = shared.machines.component(&active) {
-        send(shared, shard, active, &component, false).await?;
+        upload(shared, shard, active, &component, false).await?;
     }
-    send(shared, shard, component_digest(&component), &component, false).await
+    upload(shared, shard, component_digest(&component), &component, false).await
 }
 
 async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(), RequestError> {
@@ -132,38 +101,6 @@ async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(),
         Ok(Err(error)) => Err(refuse(INVALID_ARGUMENT, error)),
         Err(_) => Err(RequestError::Stopped),
     }
-}
-
-/// Proposes the chunks of a component that are not in the state yet.
-pub(crate) async fn send(
-    shared: &Shared,
-    shard: &Handle,
-    digest: MachineDigest,
-    component: &Bytes,
-    for_module: bool,
-) -> Result<(), RequestError> {
-    let view = shared.views.latest();
-    let known = apply::blobs(&*view).map_err(broken)?;
-    let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
-    drop(view);
-    if for_module && offset == component.len() {
-        // Resend the last chunk to make this the module's newest component, which is the one that
-        // gets activated.
-        offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
-    }
-    while offset < component.len() {
-        let end = component.len().min(offset + limits::MACHINE_CHUNK_BYTES);
-        let chunk = log_pb::PutChunk {
-            digest: Bytes::copy_from_slice(&digest),
-            size_bytes: component.len() as u64,
-            offset: offset as u64,
-            data: component.slice(offset..end),
-            for_module,
-        };
-        propose(shard, Kind::PutChunk(chunk)).await?;
-        offset = end;
-    }
-    Ok(())
 }
 
 /// Waits until every voter has reported that it is ready.
@@ -194,15 +131,15 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
             );
             return Err(refuse(DEADLINE_EXCEEDED, message));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Rejects early a state machine that activation would reject.
-fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), RequestError> {
+pub(super) fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), RequestError> {
     let view = shared.views.latest();
-    let slots = apply::slots(&*view).map_err(broken)?;
-    let readiness = apply::readiness(&*view, digest).map_err(broken)?;
+    let slots = apply::slots(&*view).map_err(unavailable)?;
+    let readiness = apply::readiness(&*view, digest).map_err(unavailable)?;
     let active = shared.machines.active();
     let mut ready = readiness.values().filter(|ready| ready.refusal.is_empty());
     if digest == &active.digest() {
@@ -217,11 +154,11 @@ fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), Reques
 
 fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let view = shared.views.latest();
-    let slots = apply::slots(&*view).map_err(broken)?;
+    let slots = apply::slots(&*view).map_err(unavailable)?;
     // Before the first activation no slot is set, and the active component may not be in the state.
     let active = MachineDigest::try_from(&slots.active[..]);
     let active = active.unwrap_or_else(|_| shared.machines.active().digest());
-    let mut blobs = apply::blobs(&*view).map_err(broken)?;
+    let mut blobs = apply::blobs(&*view).map_err(unavailable)?;
     blobs.entry(active).or_insert_with(|| {
         let size_bytes = shared.machines.component(&active).map_or(0, |it| it.len() as u64);
         log_pb::Blob { size_bytes, received_bytes: size_bytes, ..Default::default() }
@@ -232,7 +169,7 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     for (digest, blob) in blobs.into_iter().filter(|(_, blob)| !blob.for_module) {
         let readiness = match digest == active {
             true => active_readiness(shared, &view, &voters),
-            false => apply::readiness(&*view, &digest).map_err(broken)?,
+            false => apply::readiness(&*view, &digest).map_err(unavailable)?,
         };
         let is_current = |ready: &log_pb::Ready| {
             digest == active || apply::check_rehearsed(&slots, ready).is_ok()

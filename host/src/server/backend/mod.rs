@@ -1,17 +1,20 @@
 //! Implements the API's [`Backend`] on top of the node, the state machine and storage.
 
+mod admin;
 pub mod backup;
-pub(crate) mod machine;
-pub(crate) mod module;
-pub(crate) mod query_pool;
-pub(crate) mod shadow;
+mod machine;
+mod module;
+mod query_pool;
+mod shadow;
+mod shared;
+mod standby;
+mod upgrade;
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
-use instar_storage::{StorageError, Views, free_bytes};
+use instar_config::limits;
+use instar_storage::{StorageError, free_bytes};
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
 use proto::instar::log::host_command::Kind;
@@ -23,10 +26,6 @@ use proto::instar::{kv, log as log_pb};
 use proto::{Alarm, AlarmKind};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::backend::{
-    backup as database_snapshot, machine as machine_service, module as module_service,
-    shadow as shadow_service,
-};
 use crate::api::{
     Backend, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus, ReadResponse,
     RequestError, SnapshotFile, WriteResponse,
@@ -34,48 +33,60 @@ use crate::api::{
 use crate::apply::{self, Handle, MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::lease::LeaseClient;
 use crate::metrics::{MachineFigure, metrics};
-use crate::node::{Node, kv_requests};
+use crate::node::kv_requests;
 use crate::panics;
 use crate::raft::error::MoveLeaderError;
 use crate::raft::{self, ChangeError, MembershipChange, OutOfService};
 use crate::runtime::{
-    self, ActiveQuerier, Admission, CallError, LocalFailure, QueryError, QueryResponse, Telemetry,
+    ActiveQuerier, Admission, CallError, LocalFailure, QueryError, QueryResponse, Telemetry,
 };
-use crate::watch::{History, HistoryError, Hub};
-use machine::{standby, upgrade};
+use crate::watch::{History, HistoryCache, HistoryError, Hub};
 use query_pool::QueryPool;
+pub use shared::Shared;
 
 /// The revision of a store that has never been written to, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// State shared by the backends of all worker threads.
-#[derive(Clone)]
-pub struct Shared {
-    pub node: Arc<Node>,
-    pub views: Views,
-    pub machines: Arc<runtime::ComponentRegistry>,
-    /// The directory with the member's data files.
-    pub files: PathBuf,
-    /// Holds a client's snapshot while it is sent.
-    pub snapshot_directory: PathBuf,
-    pub max_txn_ops: u32,
-    pub request_timeout: Duration,
-}
-
 /// The backend of one client worker thread.
 pub struct NodeBackend {
-    pub shared: Shared,
-    pub shard: Arc<Handle>,
+    shared: Shared,
+    shard: Arc<Handle>,
     /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
-    pub reader: Mutex<ActiveQuerier>,
-    pub query_pool: QueryPool,
-    pub leases: LeaseClient,
+    reader: Mutex<ActiveQuerier>,
+    query_pool: QueryPool,
+    leases: LeaseClient,
     /// Limits the number of snapshots written concurrently.
-    pub snapshots: Arc<Semaphore>,
-    pub watches: Hub,
+    snapshots: Arc<Semaphore>,
+    watches: Hub,
 }
 
 impl NodeBackend {
+    /// Creates one backend per worker thread. They share a query pool and a history cache.
+    pub fn for_all_workers(
+        shared: &Shared,
+        leases: impl Fn() -> LeaseClient,
+    ) -> std::io::Result<Vec<Arc<Self>>> {
+        let shards = shared.node.shard_count();
+        let query_pool = QueryPool::start(&shared.machines, shards)?;
+        let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
+        let history = Arc::<HistoryCache>::default();
+        let backend = |(number, shard)| {
+            Arc::new(NodeBackend {
+                watches: Hub::new(shared.node.feed.clone(), number, history.clone()),
+                shared: shared.clone(),
+                shard,
+                reader: Mutex::new(shared.machines.reader()),
+                query_pool: query_pool.clone(),
+                leases: leases(),
+                snapshots: snapshots.clone(),
+            })
+        };
+        Ok((0..shards)
+            .filter_map(|number| Some((number, shared.node.shard(number)?)))
+            .map(backend)
+            .collect())
+    }
+
     fn with_reader<T>(&self, work: impl FnOnce(&mut ActiveQuerier) -> T) -> T {
         work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -275,7 +286,7 @@ impl Backend for NodeBackend {
         let written = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let _timer = metrics().maintenance.snapshot_seconds.start_timer();
-            database_snapshot::write_backup(&view, first_machine.as_deref(), &directory)
+            backup::write_backup(&view, first_machine.as_deref(), &directory)
         });
         let written = written.await.map_err(|_| RequestError::Stopped)?;
         written.map_err(|error| RequestError::Unavailable(error.to_string()))
@@ -382,7 +393,7 @@ impl Backend for NodeBackend {
     async fn make_token_key(&self) -> Result<(), RequestError> {
         let key = Bytes::copy_from_slice(&rand::random::<TokenKey>());
         let command = log_pb::PutTokenKey { key };
-        machine_service::propose(&self.shard, Kind::PutTokenKey(command)).await
+        admin::propose(&self.shard, Kind::PutTokenKey(command)).await
     }
 
     fn time_ms(&self) -> u64 {
@@ -400,7 +411,7 @@ impl Backend for NodeBackend {
         let message = "cannot enable authentication while the cluster can roll back to a machine that does not \
          support it and would serve every client: finalise the active machine first (`instarctl \
          machine finalise`)";
-        Err(machine_service::refuse(machine_service::FAILED_PRECONDITION, message))
+        Err(admin::refuse(admin::FAILED_PRECONDITION, message))
     }
 
     fn pending_proposals(&self) -> u64 {
@@ -425,7 +436,7 @@ impl Backend for NodeBackend {
 
     async fn machine(&self, request: MachineRequest) -> Result<Machines, RequestError> {
         self.check_service()?;
-        machine_service::serve(&self.shared, &self.shard, request).await
+        machine::serve(&self.shared, &self.shard, request).await
     }
 
     async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
@@ -451,12 +462,12 @@ impl Backend for NodeBackend {
         request: ShadowRequest,
     ) -> Result<mpsc::Receiver<ShadowReport>, RequestError> {
         self.check_service()?;
-        shadow_service::begin(&self.shared, &self.shard, request).await
+        shadow::begin(&self.shared, &self.shard, request).await
     }
 
     async fn module(&self, request: ModuleRequest) -> Result<Modules, RequestError> {
         self.check_service()?;
-        module_service::serve(&self.shared, &self.shard, request).await
+        module::serve(&self.shared, &self.shard, request).await
     }
 
     async fn call_module(
@@ -464,7 +475,7 @@ impl Backend for NodeBackend {
         call: CallModuleRequest,
     ) -> Result<CallModuleResponse, RequestError> {
         self.check_service()?;
-        module_service::call(&self.shared, &self.shard, call).await
+        module::call(&self.shared, &self.shard, call).await
     }
 
     fn module_journal(&self) -> Option<Arc<Telemetry>> {

@@ -5,11 +5,12 @@ use instar_storage::component_digest;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
-use super::Shared;
-use super::machine::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, LOOK_INTERVAL, NOT_FOUND,
-    PREPARE_TIMEOUT, broken, digest_of, propose, refuse, send, upgrade,
+use super::admin::{
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
+    PREPARE_TIMEOUT, digest_of, propose, refuse, unavailable, upload,
 };
+use super::shared::Shared;
+use super::upgrade;
 use crate::api::{ModuleRequest, RequestError};
 use crate::apply::{self, Handle};
 use crate::raft::MemberRecord;
@@ -121,7 +122,7 @@ fn with_advice(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestEr
 async fn wait_removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
     let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
     loop {
-        let slots = apply::module_slots(&*shared.views.latest()).map_err(broken)?;
+        let slots = apply::module_slots(&*shared.views.latest()).map_err(unavailable)?;
         if !slots.iter().any(|slot| slot.removing && slot.name == name) {
             return Ok(());
         }
@@ -132,7 +133,7 @@ async fn wait_removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
             );
             return Err(refuse(DEADLINE_EXCEEDED, message));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -140,12 +141,12 @@ async fn wait_removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
 /// current ones.
 fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Bytes>, RequestError> {
     let view = shared.views.latest();
-    let mut blobs = apply::blobs(&*view).map_err(broken)?;
+    let mut blobs = apply::blobs(&*view).map_err(unavailable)?;
     let put_with = blobs.remove(&digest_of(digest)?).map(|blob| blob.prefixes);
     if let Some(prefixes) = put_with.filter(|prefixes| !prefixes.is_empty()) {
         return Ok(prefixes);
     }
-    let slots = apply::module_slots(&*view).map_err(broken)?;
+    let slots = apply::module_slots(&*view).map_err(unavailable)?;
     let slot = slots.into_iter().find(|slot| slot.name == name);
     Ok(slot.map(|slot| slot.prefixes).unwrap_or_default())
 }
@@ -165,7 +166,7 @@ async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<Bytes,
     // A removal in progress would delete the new component too.
     wait_removed(shared, &module.description().name).await?;
     let digest = component_digest(&component);
-    send(shared, shard, digest, &component, true).await?;
+    upload(shared, shard, digest, &component, true).await?;
     Ok(Bytes::copy_from_slice(&digest))
 }
 
@@ -188,7 +189,7 @@ async fn wait_named(shared: &Shared) -> Result<Vec<pb::ModuleComponent>, Request
         if !components.iter().any(is_unknown) || tokio::time::Instant::now() >= deadline {
             return Ok(components);
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -219,14 +220,14 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
             };
             return Err(refuse(DEADLINE_EXCEEDED, format!("{message}, and activate it again")));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A voter that has not yet reported whether it can run the module.
 fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestError> {
     let readiness =
-        apply::readiness(&*shared.views.latest(), &digest_of(digest)?).map_err(broken)?;
+        apply::readiness(&*shared.views.latest(), &digest_of(digest)?).map_err(unavailable)?;
     let members = shared.node.raft.members();
     let is_late = |it: &&MemberRecord| !it.is_learner && !readiness.contains_key(&it.id);
     Ok(members.iter().find(is_late).map(|member| member.id))
@@ -245,12 +246,12 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
         last_failure: Fault::explain(&slot.last_failure).to_owned(),
         removing: slot.removing,
     };
-    let slots = apply::module_slots(&*view).map_err(broken)?;
+    let slots = apply::module_slots(&*view).map_err(unavailable)?;
     let mut components = Vec::new();
-    let mut blobs: Vec<_> = apply::blobs(&*view).map_err(broken)?.into_iter().collect();
+    let mut blobs: Vec<_> = apply::blobs(&*view).map_err(unavailable)?.into_iter().collect();
     blobs.sort_by_key(|(_, blob)| blob.number);
     for (digest, blob) in blobs.into_iter().filter(|(_, blob)| blob.for_module) {
-        let readiness = apply::readiness(&*view, &digest).map_err(broken)?;
+        let readiness = apply::readiness(&*view, &digest).map_err(unavailable)?;
         let members = shared.node.raft.members();
         let voters: Vec<u64> =
             members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();

@@ -8,10 +8,10 @@ use proto::instar::v1 as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::Shared;
-use super::machine::{
-    FAILED_PRECONDITION, INVALID_ARGUMENT, LOOK_INTERVAL, broken, digest_of, refuse,
+use super::admin::{
+    FAILED_PRECONDITION, INVALID_ARGUMENT, POLL_INTERVAL, digest_of, refuse, unavailable,
 };
+use super::shared::Shared;
 use crate::api::RequestError;
 use crate::apply::{self, Handle, ShadowRun};
 
@@ -38,12 +38,12 @@ pub async fn begin(
         return Err(refuse(FAILED_PRECONDITION, message));
     }
     let view = shared.views.latest();
-    let is_there = apply::blobs(&*view).map_err(broken)?.contains_key(&digest);
+    let is_there = apply::blobs(&*view).map_err(unavailable)?.contains_key(&digest);
     let machine = shared.machines.compiled(&digest).filter(|_| is_there).ok_or_else(|| {
         let message = format!("{name} is not ready on this member: put and prepare it first");
         refuse(FAILED_PRECONDITION, message)
     })?;
-    let slots = apply::slots(&*view).map_err(broken)?;
+    let slots = apply::slots(&*view).map_err(unavailable)?;
     let machine = apply::as_activated(&slots, shared.machines.active().description(), &machine);
     let run = shared.node.shadows.begin(machine, &view);
     let run = run.map_err(|error| refuse(FAILED_PRECONDITION, error))?;
@@ -75,7 +75,7 @@ async fn report_until_done(
     while !run.is_done() && Instant::now() < drained {
         tokio::select! {
             () = reports.closed() => return,
-            () = sleep(LOOK_INTERVAL) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
     let mut report = run.report();

@@ -1,13 +1,15 @@
 //! Finds the inactive state machines that are consulted for permission checks ([`Standby`]).
 
-use super::{FAILED_PRECONDITION, Shared, broken, check_successor, digest_of, refuse};
+use super::admin::{FAILED_PRECONDITION, digest_of, refuse, unavailable};
+use super::machine::check_successor;
+use super::shared::Shared;
 use crate::api::RequestError;
 use crate::apply::{self, MachineDigest, Standby};
 use crate::runtime::Machine;
 
 /// The state machine that a rollback would activate, according to this member's state.
 pub async fn previous(shared: &Shared) -> Result<Option<Standby>, RequestError> {
-    let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
+    let slots = apply::slots(&*shared.views.latest()).map_err(unavailable)?;
     let Ok(digest) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(None) };
     let machine = compiled(shared, digest).await?;
     Ok(machine.map(|machine| Standby { machine, views: shared.views.clone() }))
@@ -19,7 +21,7 @@ pub async fn candidate(shared: &Shared, digest: &[u8]) -> Result<Option<Standby>
     let digest = digest_of(digest)?;
     check_successor(shared, &digest)?;
     let Some(machine) = compiled(shared, digest).await? else { return Ok(None) };
-    let knows_users = apply::knows_authentication(&machine).map_err(broken)?;
+    let knows_users = apply::knows_authentication(&machine).map_err(unavailable)?;
     Ok(knows_users.then(|| Standby { machine, views: shared.views.clone() }))
 }
 
@@ -29,12 +31,12 @@ async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machi
     if let Some(machine) = shared.machines.compiled(&digest) {
         return Ok(Some(machine));
     }
-    let component = apply::component(&*shared.views.latest(), &digest).map_err(broken)?;
+    let component = apply::component(&*shared.views.latest(), &digest).map_err(unavailable)?;
     let Some(component) = component else { return Ok(None) };
     let machines = shared.machines.clone();
     match tokio::task::spawn_blocking(move || machines.try_out(component.into())).await {
         Ok(Ok(machine)) => Ok(Some(machine)),
-        Ok(Err(error)) if error.is_of_this_member() => Err(broken(error)),
+        Ok(Err(error)) if error.is_of_this_member() => Err(unavailable(error)),
         Ok(Err(error)) => Err(refuse(FAILED_PRECONDITION, error)),
         Err(_) => Err(RequestError::Stopped),
     }

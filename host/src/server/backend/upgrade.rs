@@ -5,21 +5,19 @@ use instar_config::Environment;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1 as pb;
 
-use super::{FAILED_PRECONDITION, Shared, broken, propose, refuse};
+use super::admin::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, refuse, unavailable};
+use super::shared::Shared;
 use crate::api::RequestError;
 use crate::apply::{self, Handle};
 
-/// gRPC status code.
-const PERMISSION_DENIED: u32 = 7;
-
 /// The cluster's environment, according to this member's state.
 pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
-    Ok(apply::environment_of(&apply::slots(&*shared.views.latest()).map_err(broken)?))
+    Ok(apply::environment_of(&apply::slots(&*shared.views.latest()).map_err(unavailable)?))
 }
 
 pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> {
     let members = shared.node.upgrade.survey().await;
-    let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
+    let slots = apply::slots(&*shared.views.latest()).map_err(unavailable)?;
     let environment = apply::environment_of(&slots);
     Ok(pb::UpgradeStatus {
         environment: environment.to_string(),
@@ -44,7 +42,7 @@ pub async fn finalise(shared: &Shared, shard: &Handle) -> Result<pb::UpgradeStat
         let message = format!("the upgrade cannot be finalised: {}", obstacles.join("; "));
         return Err(refuse(FAILED_PRECONDITION, message));
     }
-    let slots = apply::slots(&*shared.views.latest()).map_err(broken)?;
+    let slots = apply::slots(&*shared.views.latest()).map_err(unavailable)?;
     let settle = apply::settle_command(&slots, Environment::NEWEST);
     let proposed = propose(shard, Kind::Settle(settle)).await;
     // A failed proposal is fine if another operator finalised first.

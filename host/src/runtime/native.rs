@@ -18,8 +18,8 @@ use instar_storage::{
     Overlay, Rebuild, StorageError, TableId, TableKind, TableSpec, Tables, View, component_digest,
 };
 
-use super::imports::put_varint;
-use super::outcome;
+use super::machine::imports::put_varint;
+use super::machine::outcome;
 use crate::metrics::MachineFigure;
 use crate::runtime::engine::fuel::Budgets;
 use crate::runtime::{
@@ -81,7 +81,7 @@ impl Runtime {
     }
 }
 
-/// Native stand-in for [`super::Machine`].
+/// Native stand-in for [`super::machine::Machine`].
 #[derive(Clone)]
 pub struct Machine {
     description: Arc<Description>,
@@ -270,7 +270,7 @@ impl Machine {
     }
 }
 
-/// Native stand-in for [`super::query::Querier`].
+/// Native stand-in for [`super::machine::query::Querier`].
 pub struct Querier(());
 
 impl Querier {

@@ -6,22 +6,11 @@ use wasmtime::component::{
 };
 use wasmtime::{Store, Trap};
 
-use super::host_state::{Abort, HostState};
+use super::call_state::{Abort, StoreData};
 use crate::runtime::error::FaultKind;
 use crate::runtime::{CallError, Fault, LocalFailure};
 
-/// The data of a store: the common state, plus whatever else the guest's imports need.
-pub(crate) trait StoreData: Send + 'static {
-    fn host(&mut self) -> &mut HostState;
-}
-
-impl StoreData for HostState {
-    fn host(&mut self) -> &mut HostState {
-        self
-    }
-}
-
-pub(crate) struct Instance<S: StoreData = HostState> {
+pub(crate) struct Instance<S: StoreData> {
     store: Store<S>,
     instance: wasmtime::component::Instance,
 }
@@ -47,10 +36,10 @@ impl<S: StoreData> Instance<S> {
         match instance {
             Ok(instance) => Ok(Instance { store, instance }),
             Err(error) => {
-                let ended = store.data_mut().host().ended.take();
+                let abort = store.data_mut().call_state().take_abort();
                 // An unclassified instantiation error is the host's failure, not the guest's.
                 let resources = || LocalFailure::Resources(format!("{error:#}")).into();
-                Err(classify(ended, &error).unwrap_or_else(resources))
+                Err(classify(abort, &error).unwrap_or_else(resources))
             }
         }
     }
@@ -103,19 +92,18 @@ impl<S: StoreData> Instance<S> {
     }
 
     fn begin_call(&mut self) {
-        let state = self.store.data_mut().host();
+        let state = self.store.data_mut();
         state.begin_call();
-        let fuel = state.budget.fuel;
+        let fuel = state.call_state().budget().fuel;
         set_fuel(&mut self.store, fuel);
     }
 
     fn end_call<R>(&mut self, result: wasmtime::Result<R>) -> Result<R, CallError> {
         let left = self.store.get_fuel().unwrap_or(u64::MAX);
-        let state = self.store.data_mut().host();
-        state.fuel_used += state.budget.fuel.saturating_sub(left);
+        self.store.data_mut().call_state().record_fuel(left);
         result.map_err(|error| {
-            let ended = self.store.data_mut().host().ended.take();
-            classify(ended, &error).unwrap_or_else(|| malformed().into())
+            let abort = self.store.data_mut().call_state().take_abort();
+            classify(abort, &error).unwrap_or_else(|| malformed().into())
         })
     }
 
@@ -125,7 +113,7 @@ impl<S: StoreData> Instance<S> {
 
     /// Fuel used by calls since the current state was installed.
     pub fn fuel_used(&mut self) -> u64 {
-        self.state().host().fuel_used
+        self.state().call_state().fuel_used()
     }
 
     /// Drops the instance and returns its store data.
@@ -135,9 +123,9 @@ impl<S: StoreData> Instance<S> {
 }
 
 fn store<S: StoreData>(pre: &InstancePre<S>, mut state: S) -> Store<S> {
-    let fuel = state.host().budget.fuel;
+    let fuel = state.call_state().budget().fuel;
     let mut store = Store::new(pre.engine(), state);
-    store.limiter(|state| state.host());
+    store.limiter(|state| state.call_state());
     store.set_hostcall_fuel(MACHINE_CALL_BYTES);
     set_fuel(&mut store, fuel);
     store
@@ -154,8 +142,8 @@ fn malformed() -> Fault {
 }
 
 /// Classifies an error as a guest fault or a local failure. `None` if the error does not say which.
-fn classify(ended: Option<Abort>, error: &wasmtime::Error) -> Option<CallError> {
-    match ended {
+fn classify(abort: Option<Abort>, error: &wasmtime::Error) -> Option<CallError> {
+    match abort {
         Some(Abort::Fault(fault)) => return Some(fault.into()),
         Some(Abort::Local(failure)) => return Some(failure.into()),
         None => {}

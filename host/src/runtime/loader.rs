@@ -1,0 +1,132 @@
+//! [`Runtime`] turns component bytes into state machines and modules.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use instar_config::limits::COMPONENT_BYTES;
+use instar_storage::component_digest;
+use wasmtime::Engine;
+use wasmtime::component::{Component, Linker};
+
+use super::engine::validate::check_preamble;
+use super::engine::{self, GuestKind, cache};
+use super::machine::{Linkers, Machine};
+use super::module::{self, Module, ModuleState, Telemetry};
+use super::{Budgets, LocalFailure, RuntimeError};
+
+/// The engines and linkers for state machines and modules. There is one per process.
+pub struct Runtime {
+    engine: Engine,
+    linkers: Linkers,
+    module_engine: Engine,
+    module_linker: Linker<ModuleState>,
+    cache_dir: Option<PathBuf>,
+    /// Whether other processes use the cache too.
+    is_cache_shared: bool,
+    budgets: Budgets,
+}
+
+impl Runtime {
+    /// Sets up the engines. Compiled components are cached in `cache_dir`. Without it, each is
+    /// compiled at every start, which takes about a second.
+    ///
+    /// # Errors
+    ///
+    /// [`RuntimeError::Engine`] if the engine cannot start on this host, usually for lack of
+    /// address space.
+    pub fn new(cache_dir: Option<PathBuf>) -> Result<Self, RuntimeError> {
+        Self::with_budgets(cache_dir, Budgets::PINNED)
+    }
+
+    /// Like [`Self::new`], with a cache shared with other processes. Nothing is deleted from it.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::new`].
+    pub fn with_shared_cache(cache_dir: PathBuf) -> Result<Self, RuntimeError> {
+        Ok(Runtime { is_cache_shared: true, ..Self::new(Some(cache_dir))? })
+    }
+
+    /// Like [`Self::new`], with custom budgets. For tests, where exhausting the pinned ones would
+    /// take too long.
+    pub fn with_budgets(
+        cache_dir: Option<PathBuf>,
+        budgets: Budgets,
+    ) -> Result<Self, RuntimeError> {
+        let broken = |error: wasmtime::Error| RuntimeError::Engine(format!("{error:#}"));
+        let engine = engine::engine(GuestKind::Machine).map_err(broken)?;
+        let linkers = Linkers::new(&engine).map_err(broken)?;
+        let module_engine = engine::engine(GuestKind::Module).map_err(broken)?;
+        let mut module_linker = Linker::new(&module_engine);
+        module::add_to_linker(&mut module_linker).map_err(broken)?;
+        Ok(Runtime {
+            engine,
+            linkers,
+            module_engine,
+            module_linker,
+            cache_dir,
+            is_cache_shared: false,
+            budgets,
+        })
+    }
+
+    /// Like [`Self::load`], for a module.
+    ///
+    /// # Errors
+    ///
+    /// The component does not conform to the WIT interface for modules.
+    pub fn load_module(
+        &self,
+        component: &[u8],
+        journal: &Arc<Telemetry>,
+    ) -> Result<Module, RuntimeError> {
+        let (digest, compiled) = self.compiled(&self.module_engine, component)?;
+        Module::new(&self.module_engine, &self.module_linker, digest, &compiled, journal)
+    }
+
+    /// Deletes the cache files of components for which `keep` returns false, unless the cache is
+    /// shared.
+    pub fn sweep(&self, keep: impl Fn(&[u8; 32]) -> bool) {
+        if let Some(folder) = self.cache_dir.as_ref().filter(|_| !self.is_cache_shared)
+            && let Err(error) = cache::sweep(folder, keep)
+        {
+            tracing::warn!(path = %folder.display(), "cannot delete unused compiled components: {error}");
+        }
+    }
+
+    fn compiled(
+        &self,
+        engine: &Engine,
+        component: &[u8],
+    ) -> Result<([u8; 32], Component), RuntimeError> {
+        if component.len() > COMPONENT_BYTES {
+            return Err(RuntimeError::TooLarge { bytes: component.len() });
+        }
+        check_preamble(component)?;
+        let digest = component_digest(component);
+        let compiled = cache::compiled(engine, self.cache_dir.as_deref(), &digest, component)
+            .map_err(compile_error)?;
+        Ok((digest, compiled))
+    }
+
+    /// Loads a state machine: compiles the component or reads it from the cache, checks its imports
+    /// and exports, and calls `describe`.
+    ///
+    /// # Errors
+    ///
+    /// The component does not conform to the WIT interface.
+    pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
+        let (digest, compiled) = self.compiled(&self.engine, component)?;
+        Machine::new(&self.engine, &self.linkers, digest, &compiled, self.budgets)
+    }
+}
+
+/// Classifies a compile error. An operating system error is a local failure, not the component's
+/// fault.
+fn compile_error(error: wasmtime::Error) -> RuntimeError {
+    let reason = format!("{error:#}");
+    match error.is::<wasmtime::OutOfMemory>() || error.is::<rustix::io::Errno>() {
+        true => RuntimeError::Call(LocalFailure::Resources(reason).into()),
+        false => RuntimeError::Invalid(reason),
+    }
+}

@@ -1,0 +1,77 @@
+//! Helpers shared by the admin requests for state machines, modules and upgrades.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use instar_config::limits;
+use proto::instar::log as log_pb;
+use proto::instar::log::host_command::Kind;
+
+use super::shared::Shared;
+use crate::api::RequestError;
+use crate::apply::{self, Handle, MachineDigest};
+use crate::runtime::Rejection;
+
+/// The polling interval while waiting for voters to become ready.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for them: enough for a slow host to compile the component.
+pub(super) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// gRPC status codes.
+pub(super) const INVALID_ARGUMENT: u32 = 3;
+pub(super) const DEADLINE_EXCEEDED: u32 = 4;
+pub(super) const NOT_FOUND: u32 = 5;
+pub(super) const PERMISSION_DENIED: u32 = 7;
+pub(super) const FAILED_PRECONDITION: u32 = 9;
+pub(super) const INTERNAL: u32 = 13;
+
+pub(super) fn refuse(code: u32, message: impl std::fmt::Display) -> RequestError {
+    RequestError::Rejected(Rejection { code, message: format!("instar: {message}") })
+}
+
+pub(super) fn unavailable(error: impl std::fmt::Display) -> RequestError {
+    RequestError::Unavailable(error.to_string())
+}
+
+pub(super) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
+    bytes
+        .try_into()
+        .map_err(|_| refuse(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
+}
+
+pub(super) async fn propose(shard: &Handle, kind: Kind) -> Result<(), RequestError> {
+    let outcome = shard.propose_for_host(kind).await?;
+    outcome.response.map(drop).map_err(RequestError::Rejected)
+}
+
+/// Proposes the chunks of a component that are not in the state yet.
+pub(super) async fn upload(
+    shared: &Shared,
+    shard: &Handle,
+    digest: MachineDigest,
+    component: &Bytes,
+    for_module: bool,
+) -> Result<(), RequestError> {
+    let view = shared.views.latest();
+    let known = apply::blobs(&*view).map_err(unavailable)?;
+    let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
+    drop(view);
+    if for_module && offset == component.len() {
+        // Resend the last chunk to make this the module's newest component, which is the one that
+        // gets activated.
+        offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
+    }
+    while offset < component.len() {
+        let end = component.len().min(offset + limits::MACHINE_CHUNK_BYTES);
+        let chunk = log_pb::PutChunk {
+            digest: Bytes::copy_from_slice(&digest),
+            size_bytes: component.len() as u64,
+            offset: offset as u64,
+            data: component.slice(offset..end),
+            for_module,
+        };
+        propose(shard, Kind::PutChunk(chunk)).await?;
+        offset = end;
+    }
+    Ok(())
+}

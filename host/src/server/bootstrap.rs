@@ -1,0 +1,166 @@
+//! Opens or creates the data directory and the log: discovery, joining a cluster, and checking the
+//! flags against existing data.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use instar_config::{ClusterState, Config, Discovery, InitialCluster};
+use instar_net::discovery;
+use instar_storage::{
+    DataDir, DataDirError, Identity, Log, LogState, State, files, unsynced_files,
+};
+
+use super::error::ServerError;
+use super::signals::StopSignals;
+use crate::metrics::metrics;
+use crate::raft::{self, PeerConnector};
+use crate::runtime::BUILT_IN;
+
+/// Opens the data directory and its log. `None` if a stop signal arrived during discovery.
+pub(super) fn open_files(
+    config: &mut Config,
+    connector: &Arc<PeerConnector>,
+    signals: &mut StopSignals,
+) -> Result<Option<(DataDir, (Log, LogState))>, ServerError> {
+    if discover(config, None, signals)?.is_break() {
+        return Ok(None);
+    }
+    let data = open_data(config, connector)?;
+    let log = open_log(config, &data)?;
+    check_cluster(config, &data, &log.1)?;
+    if !data.is_new() && discover(config, Some(&log.1), signals)?.is_break() {
+        return Ok(None);
+    }
+    Ok(Some((data, log)))
+}
+
+/// Runs discovery if it is configured and the member is new: it has no data directory, or its first
+/// start ended before Raft wrote to `log`. Returns `Break` on a stop signal.
+fn discover(
+    config: &mut Config,
+    log: Option<&LogState>,
+    signals: &mut StopSignals,
+) -> Result<ControlFlow<()>, ServerError> {
+    let is_new = match log {
+        None => !DataDir::exists(&config.data_dir),
+        Some(log) => log.is_untouched(),
+    };
+    match &config.discovery {
+        Some(discovery) if is_new => {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let found = runtime.block_on(find_members(discovery, config, signals));
+            // Do not wait for a pending DNS lookup.
+            runtime.shutdown_background();
+            let Some(cluster) = found? else { return Ok(ControlFlow::Break(())) };
+            let own = cluster.member(&config.name);
+            config.member_id = own.map_or(config.member_id, |own| own.id);
+            config.initial_cluster = cluster;
+        }
+        Some(_) if log.is_some() => {
+            tracing::warn!("ignoring discovery, because this member already has cluster data");
+        }
+        _ => {}
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+async fn find_members(
+    discovery: &Discovery,
+    config: &Config,
+    signals: &mut StopSignals,
+) -> Result<Option<InitialCluster>, ServerError> {
+    let stop_signal = signals.listen()?;
+    tokio::select! {
+        found = discovery::find(discovery, config) => Ok(Some(found?)),
+        () = stop_signal => Ok(None),
+    }
+}
+
+fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir, ServerError> {
+    let fresh = Identity {
+        cluster_id: config.initial_cluster.cluster_id,
+        member_id: config.member_id,
+        incarnation: rand::random(),
+    };
+    let joins = config.initial_cluster_state == ClusterState::Existing;
+    if DataDir::exists(&config.data_dir) {
+        return Ok(DataDir::open_for_repair(&config.data_dir, fresh)?);
+    }
+    let (cluster, name) = (&config.initial_cluster, &config.name);
+    if joins {
+        let joined = raft::join(cluster, name, config.max_learners, connector)?;
+        let (cluster_id, member_id) = (joined.cluster_id, joined.member_id);
+        let identity = Identity { cluster_id, member_id, ..fresh };
+        let machine = match joined.first_machine.is_empty() {
+            true => BUILT_IN,
+            false => &joined.first_machine,
+        };
+        return Ok(DataDir::begin(&config.data_dir, identity, machine)?);
+    }
+    raft::was_started_before(cluster, name, connector)?;
+    Ok(DataDir::begin(&config.data_dir, fresh, BUILT_IN)?)
+}
+
+/// Checks the cluster flags against the data directory. As in etcd, the data wins, because the
+/// flags may describe an earlier or later membership. The exception is a member that has never seen
+/// a leader: its flags may have been corrected after a failed first start.
+fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), ServerError> {
+    let joins = config.initial_cluster_state == ClusterState::Existing;
+    if joins || !config.initial_cluster_is_given {
+        return Ok(());
+    }
+    let described = Identity {
+        cluster_id: config.initial_cluster.cluster_id,
+        member_id: config.member_id,
+        ..*data.identity()
+    };
+    match data.compare(&described) {
+        Err(DataDirError::OtherCluster { found, expected, .. }) if !log.is_at_its_beginning() => {
+            tracing::warn!(
+                cluster = format!("{found:x}"),
+                described = format!("{expected:x}"),
+                "ignoring --initial-cluster and --initial-cluster-token, because this member \
+                 already has cluster data"
+            );
+            Ok(())
+        }
+        // Flags that describe another member of this cluster mean that the directory is the wrong
+        // one.
+        compared => Ok(compared?),
+    }
+}
+
+/// Opens the log, honouring `--wal-dir` and `--unsafe-no-fsync`.
+fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
+    if let Some(directory) = &config.wal_dir {
+        data.place_log(directory)?;
+    }
+    if config.unsafe_no_fsync {
+        tracing::warn!(
+            "fsync is disabled for the log (--unsafe-no-fsync): a power loss may lose \
+             acknowledged writes"
+        );
+    }
+    let opener = if config.unsafe_no_fsync { unsynced_files() } else { files() };
+    let (log, state) = Log::open(data.files(), &opener)?;
+    metrics().maintenance.damage.log_bits_corrected.inc_by(log.corrected_bits() as u64);
+    Ok((log, state))
+}
+
+/// As in etcd, a member may be renamed. Taking the name of another member is an error, because it
+/// suggests the wrong data directory.
+pub(super) fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerError> {
+    let members = raft::recorded_members(state.view().mark())?;
+    let own = members.iter().find(|member| member.id == own_id);
+    let Some(own) = own.filter(|own| !own.name.is_empty() && own.name != config.name) else {
+        return Ok(());
+    };
+    let (found, name) = (own.name.clone(), config.name.clone());
+    // Several members may share the default name.
+    if !config.has_default_name() && members.iter().any(|member| member.name == name) {
+        let directory = config.data_dir.display().to_string();
+        return Err(ServerError::OtherName { directory, found, name });
+    }
+    tracing::warn!(was = found, name, "renaming the member of this data directory");
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Maps the configuration to the options of the API, the node and the lessor.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use instar_config::{ClusterState, Config, Discovery, Url};
+use instar_storage::{DataDir, Identity};
+use proto::instar::v1::Uploads;
+
+use crate::api;
+use crate::lease::Lessor;
+use crate::node::NodeOptions;
+use crate::raft::{ChangePolicy, LocalIdentity, PeerConnector, RaftOptions};
+use crate::runtime::Machine;
+
+pub(super) fn api_settings(config: &Config, identity: &Identity) -> api::Settings {
+    api::Settings {
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
+        max_request_bytes: config.max_request_bytes,
+        quota_backend_bytes: config.quota_backend_bytes,
+        election_timeout: Duration::from_millis(u64::from(config.election_timeout_ms)),
+        http: config.http.clone(),
+        grpc: config.grpc.clone(),
+        auth: config.auth.clone(),
+        minimum_lease_ttl_s: minimum_lease_ttl_s(config),
+        machine_upgrades: config.machine_upgrades
+            || config.listen_client_urls.iter().all(Url::is_loopback),
+    }
+}
+
+/// This member's upload policy, as reported to peers.
+pub(super) fn uploads(config: &Config, settings: &api::Settings) -> Uploads {
+    match (config.machine_upgrades, settings.machine_upgrades) {
+        (true, _) => Uploads::Allowed,
+        (false, true) => Uploads::Loopback,
+        (false, false) => Uploads::Denied,
+    }
+}
+
+pub(super) fn node_options(
+    config: &Config,
+    data: &DataDir,
+    shards: usize,
+    connector: Arc<PeerConnector>,
+) -> NodeOptions {
+    let identity = data.identity();
+    let begins = bootstraps_cluster(config, identity);
+    let members = config.initial_cluster.members.iter().filter(|_| begins);
+    // With DNS discovery a member knows only its own name, but all members must write an identical
+    // first entry. That entry therefore has no names, and each member publishes its own later.
+    let has_names = !matches!(config.discovery, Some(Discovery::Dns(_)));
+    let initial_members: BTreeMap<u64, (String, Vec<String>)> = members
+        .map(|member| {
+            let name = if has_names { member.name.clone() } else { String::new() };
+            (member.id, (name, urls(&member.peer_urls)))
+        })
+        .collect();
+    let election_timeout_ms = u64::from(config.election_timeout_ms);
+    let raft = RaftOptions {
+        own: local_identity(data),
+        name: config.name.clone(),
+        client_urls: urls(&config.advertise_client_urls),
+        initial_members,
+        heartbeat_interval_ms: u64::from(config.heartbeat_interval_ms),
+        election_timeout_ms,
+        snapshot_entries: config.snapshot_count,
+        kept_entries: config.upkeep.kept_entries,
+        snapshot_directory: data.snapshots(),
+        shards,
+        // As in etcd: 5 s for a slow disk, plus time for an election.
+        request_timeout: Duration::from_millis(5_000 + 2 * election_timeout_ms),
+        process_incarnation: rand::random(),
+        change_policy: ChangePolicy {
+            strict: config.strict_reconfig_check,
+            max_learners: config.max_learners,
+        },
+        force_new_cluster: config.force_new_cluster && !data.is_new(),
+        connector,
+    };
+    NodeOptions { raft, slow_apply: config.upkeep.slow_apply }
+}
+
+/// Whether this member bootstraps the cluster with the other members named in its flags.
+fn bootstraps_cluster(config: &Config, identity: &Identity) -> bool {
+    config.initial_cluster_state == ClusterState::New
+        && config.initial_cluster.cluster_id == identity.cluster_id
+        && config.member_id == identity.member_id
+}
+
+pub(super) fn local_identity(data: &DataDir) -> LocalIdentity {
+    let Identity { cluster_id, member_id, incarnation } = *data.identity();
+    LocalIdentity { cluster_id, member_id, data_incarnation: incarnation }
+}
+
+pub(super) fn urls(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(ToString::to_string).collect()
+}
+
+pub(super) fn new_lessor(config: &Config, machine: &Machine) -> Lessor {
+    let extension = Duration::from_millis(u64::from(config.election_timeout_ms));
+    Lessor::new(&machine.description().tables, minimum_lease_ttl_s(config), extension)
+}
+
+/// As in etcd: 1.5 election timeouts, rounded up to whole seconds.
+fn minimum_lease_ttl_s(config: &Config) -> i64 {
+    let ticks = config.election_timeout_ms / config.heartbeat_interval_ms.max(1);
+    let minimum_ms = u64::from(3 * ticks / 2) * u64::from(config.heartbeat_interval_ms);
+    minimum_ms.div_ceil(1_000) as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::*;
+    use instar_config::Invocation;
+
+    #[test]
+    fn uploads_on_public_addresses_need_the_flag() {
+        let is_allowed = |arguments: &[&str]| {
+            let arguments = arguments.iter().map(OsString::from);
+            let identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
+            match Config::from_args_and_environment(arguments, []) {
+                Ok(Invocation::Serve(config)) => api_settings(&config, &identity).machine_upgrades,
+                other => panic!("{other:?}"),
+            }
+        };
+        let public = "--listen-client-urls=http://127.0.0.1:2379,http://10.0.0.1:2379";
+        let advertised = "--advertise-client-urls=http://10.0.0.1:2379";
+        assert!(is_allowed(&[]));
+        assert!(!is_allowed(&[public, advertised]));
+        assert!(is_allowed(&[public, advertised, "--machine-upgrades"]));
+    }
+}

@@ -1,0 +1,138 @@
+//! The thread that runs the node: Raft and its background tasks.
+
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use instar_config::{AutoCompaction, HashChecksConfig, limits};
+use instar_storage::{Log, LogState, Scrub, Views};
+use tokio::sync::oneshot;
+
+use super::error::ServerError;
+use super::repair;
+use crate::api::Listeners;
+use crate::apply::RecoveredState;
+use crate::lease::Lessor;
+use crate::node::integrity::hash_checks::HashChecks;
+use crate::node::{LocalQueries, Node, NodeOptions};
+use crate::panics;
+use crate::raft::error::StartError;
+use crate::runtime::ComponentRegistry;
+
+/// The inputs of the Raft thread.
+pub(super) struct RaftStart {
+    pub options: NodeOptions,
+    pub log: (Log, LogState),
+    pub replica: RecoveredState,
+    pub lessor: Arc<Lessor>,
+    pub peers: Listeners,
+    pub scrub: Scrub,
+    pub auto_compaction: Option<AutoCompaction>,
+    pub defragment_from_bytes: Option<u64>,
+}
+
+/// The thread that runs Raft's Tokio runtime.
+pub(super) struct RaftThread {
+    node: Arc<Node>,
+    stop: oneshot::Sender<()>,
+    thread: JoinHandle<()>,
+    runtime: tokio::runtime::Handle,
+}
+
+impl RaftThread {
+    pub(super) fn start(start: RaftStart) -> Result<Self, ServerError> {
+        let (stop, stopping) = oneshot::channel();
+        let (started, result) = mpsc::sync_channel(1);
+        // A panic in a blocking task is reported to the task that awaits it.
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .on_thread_start(panics::contain)
+            .build()?;
+        let handle = runtime.handle().clone();
+        let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
+            runtime.block_on(async {
+                let RaftStart { options, log, replica, lessor, peers, .. } = start;
+                let (views, reader) = (replica.views(), replica.machines.reader());
+                let peers = peers.into_peer_listeners();
+                let node = Node::start(options, log, replica, vec![lessor], peers).await;
+                let running = node.as_ref().ok().cloned();
+                // `start` waits for exactly this message.
+                drop(started.send(node));
+                if let Some(node) = running {
+                    tokio::spawn(crate::node::integrity::monitor::watch(
+                        node.clone(),
+                        views.clone(),
+                        reader,
+                    ));
+                    tokio::spawn(repair::run(node.clone()));
+                    tokio::spawn(crate::node::integrity::scrub::run(
+                        start.scrub,
+                        node.progress.clone(),
+                    ));
+                    if let Some(bytes) = start.defragment_from_bytes {
+                        tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
+                    }
+                    if let Some(compaction) = start.auto_compaction {
+                        tokio::spawn(crate::node::auto_compaction::run(
+                            compaction,
+                            node.clone(),
+                            views,
+                        ));
+                    }
+                    // A dropped sender also means stop: the process is exiting on an error.
+                    drop(stopping.await);
+                    node.raft.stop().await;
+                }
+            });
+            // A DNS lookup for a vanished peer can block for as long as the resolver allows.
+            runtime.shutdown_timeout(limits::STOP_WORK);
+        })?;
+        let stopped = || StartError::Raft("the Raft thread exited during startup".to_owned());
+        let node = result.recv().map_err(|_| stopped())??;
+        Ok(Self { node, stop, thread, runtime: handle })
+    }
+
+    pub(super) fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    /// Starts etcd's corruption checks. Stops Raft if the initial check fails.
+    pub(super) fn start_hash_checks(
+        self,
+        config: HashChecksConfig,
+        views: &Views,
+        machines: &Arc<ComponentRegistry>,
+    ) -> Result<Self, ServerError> {
+        let own = LocalQueries::new(views.clone(), machines.clone(), self.node.progress.clone());
+        match self.runtime.block_on(HashChecks { node: self.node.clone(), own }.start(config)) {
+            Ok(()) => Ok(self),
+            Err(error) => {
+                self.stop();
+                Err(error)
+            }
+        }
+    }
+
+    /// Transfers leadership, stops Raft, and waits until the files are closed.
+    pub(super) fn stop(self) {
+        // Sending fails only if the thread has already exited.
+        let _ = self.stop.send(());
+        if self.thread.join().is_err() {
+            tracing::error!("the Raft thread panicked");
+        }
+        self.node.join_threads();
+    }
+}
+
+/// Defragments if that would free at least `threshold_bytes`. Unlike in etcd, clients are served
+/// meanwhile.
+async fn defragment_at_start(threshold_bytes: u64, node: Arc<Node>, views: Views) {
+    let (size_bytes, in_use_bytes) = {
+        let view = views.latest();
+        (view.size_bytes(), view.size_in_use_bytes())
+    };
+    if size_bytes.saturating_sub(in_use_bytes) < threshold_bytes {
+        tracing::info!(size_bytes, in_use_bytes, threshold_bytes, "Skipping defragmentation");
+    } else if let Err(error) = node.defragment().await {
+        tracing::warn!(error, "defragmentation at startup failed");
+    }
+}
