@@ -99,6 +99,7 @@ const CASES: &[Case] = &tests::cases![
     gateway::curl_is_served,
     gateway::hosts_and_origins_are_checked,
     browsers::unlisted_origins_and_hosts_are_rejected,
+    slow_clients::go_client_sees_deadline_exceeded,
     slow_clients::deadline_mid_message_resets_the_stream,
     endpoints::config_file_sets_listeners,
     endpoints::etcd_sample_config_is_accepted,
