@@ -35,7 +35,7 @@ pub const CLIENT_SNAPSHOT_SPARED_BYTES: u64 = 64 << 20;
 pub const KEPT_CLASS_BYTES: usize = 8 << 10;
 
 /// Log lines queued for output. Further ones are dropped and counted.
-pub const WAITING_LOG_LINES: usize = 8_192;
+pub const QUEUED_LOG_LINES: usize = 8_192;
 /// The length of a log line. Fields that exceed it are dropped.
 pub const LOG_LINE_BYTES: usize = 16 << 10;
 /// How long the process waits at exit for queued log lines to be written.

@@ -5,17 +5,17 @@ use std::time::Duration;
 /// redb's page cache for the state. At most half of it holds dirty pages.
 pub const STATE_CACHE_BYTES: usize = 128 << 20;
 /// The state's write-behind queue. Above this size, commits block.
-pub const STATE_WAITING_BYTES: usize = 64 << 20;
+pub const STATE_WRITE_BEHIND_BYTES: usize = 64 << 20;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 4;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.
-pub const RECENT_ROWS: usize = 256;
-pub const RECENT_BYTES: usize = 1 << 20;
+pub const WRITE_BUFFER_ROWS: usize = 256;
+pub const WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// The size of an overlay's arena blocks. A larger row gets its own allocation.
-pub const OVERLAY_ROOM_BYTES: usize = 64 << 10;
+pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are
 /// cheap.
-pub const OVERLAY_FIRST_ROOM_BYTES: usize = 1 << 10;
+pub const OVERLAY_FIRST_ARENA_BYTES: usize = 1 << 10;
 /// The unit in which the log file grows and is reused.
 pub const LOG_SEGMENT_BYTES: u64 = 4 << 20;
 /// Free segments that are kept for reuse. Further ones are truncated from the end of the file.
@@ -23,9 +23,9 @@ pub const LOG_FREE_SEGMENTS: usize = 16;
 /// The largest frame buffer that is kept for the next write.
 pub const LOG_BUFFER_BYTES: usize = 1 << 20;
 /// The size of a chunk of rows when a snapshot is read or a new state file is written.
-pub const SNAPSHOT_PORTION_BYTES: usize = 4 << 20;
+pub const ROW_CHUNK_BYTES: usize = 4 << 20;
 /// Rows that are buffered for sorting while a derived table is rebuilt.
-pub const DERIVED_ROWS_WAITING: usize = 1 << 18;
+pub const REBUILD_BUFFER_ROWS: usize = 1 << 18;
 /// The read size for copying a file.
 pub const COPY_BYTES: usize = 256 << 10;
 /// The write size for large files. The kernel allocates page cache in units as large as a write,
@@ -33,14 +33,14 @@ pub const COPY_BYTES: usize = 256 << 10;
 /// five times as long.
 pub const FILE_WRITE_BYTES: usize = 64 << 10;
 /// The applied state in a snapshot, including the membership.
-pub const SNAPSHOT_MARK_BYTES: usize = 1 << 20;
+pub const SNAPSHOT_APPLIED_STATE_BYTES: usize = 1 << 20;
 /// redb's fixed overhead: its header, and copies of a few pages. Reported sizes exclude it.
 pub const STATE_OVERHEAD_BYTES: u64 = 128 << 10;
 /// redb's page cache for a new state file while it is built.
 pub const DEFRAGMENT_CACHE_BYTES: usize = 32 << 20;
 /// The size of the dirty keys that may accumulate while a defragmentation copies one chunk. Above
 /// it, the defragmentation fails.
-pub const DEFRAGMENT_WRITTEN_BYTES: usize = 128 << 20;
+pub const DEFRAGMENT_DIRTY_BYTES: usize = 128 << 20;
 /// Dirty rows that a defragmentation leaves for the apply thread, which blocks while it copies
 /// them.
 pub const DEFRAGMENT_LAST_ROWS: usize = 2_000;

@@ -35,7 +35,7 @@ impl Writer {
         let outputs = config.outputs.iter();
         let outputs = outputs.map(|output| open(output, config.rotation.as_ref()));
         let outputs = outputs.collect::<Result<Vec<_>, _>>()?;
-        let (queue, lines) = sync_channel(limits::WAITING_LOG_LINES);
+        let (queue, lines) = sync_channel(limits::QUEUED_LOG_LINES);
         let dropped = Arc::new(AtomicU64::new(0));
         let counter = dropped.clone();
         std::thread::Builder::new()

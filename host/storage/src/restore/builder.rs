@@ -67,7 +67,7 @@ impl RestoreBuilder {
         }
         self.chunk.push(table, key, value);
         self.rows += 1;
-        match self.chunk.bytes().len() < limits::SNAPSHOT_PORTION_BYTES {
+        match self.chunk.bytes().len() < limits::ROW_CHUNK_BYTES {
             true => Ok(()),
             false => self.flush_chunk(),
         }

@@ -254,7 +254,7 @@ fn fill_tables(
         .map_err(|error| StorageError::corrupt("the snapshot", error))?;
     let (mut rows_bytes, mut chunk) = (0, Chunk::default());
     loop {
-        let last = !reader.next_rows(&mut chunk, limits::SNAPSHOT_PORTION_BYTES)?;
+        let last = !reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)?;
         let mut transaction = database.begin_write().map_err(failed)?;
         let durability = if last { Durability::Immediate } else { Durability::None };
         transaction.set_durability(durability).map_err(failed)?;

@@ -47,7 +47,7 @@ impl DirtyKeys {
         for (table, rows) in writes.0.iter().filter(|(table, _)| is_durable(*table)) {
             for (key, _) in rows {
                 dirty.bytes += key.len() + KEY_OVERHEAD_BYTES;
-                if dirty.bytes > limits::DEFRAGMENT_WRITTEN_BYTES {
+                if dirty.bytes > limits::DEFRAGMENT_DIRTY_BYTES {
                     *dirty = Keys { too_many: true, ..Keys::default() };
                     return;
                 }
@@ -140,13 +140,13 @@ impl Defragmentation {
         view.scan(table, from, &[], false, &mut |key, value| {
             bytes += key.len() + value.len() + KEY_OVERHEAD_BYTES;
             rows.push((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))));
-            match bytes < limits::SNAPSHOT_PORTION_BYTES {
+            match bytes < limits::ROW_CHUNK_BYTES {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(()),
             }
         })?;
         drop(view);
-        let full = bytes >= limits::SNAPSHOT_PORTION_BYTES;
+        let full = bytes >= limits::ROW_CHUNK_BYTES;
         let next = rows.last().filter(|_| full).map(|(last, _)| [last, &[0][..]].concat());
         self.commit(Durability::None, |transaction| write_rows(transaction, table, &rows))?;
         Ok(next)

@@ -278,7 +278,7 @@ impl State {
 
     /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
     pub fn make_room(&mut self) -> Result<(), StorageError> {
-        match self.buffer.rows() < limits::RECENT_ROWS / 2 {
+        match self.buffer.rows() < limits::WRITE_BUFFER_ROWS / 2 {
             true => Ok(()),
             false => self.flush_buffer(Durability::None),
         }

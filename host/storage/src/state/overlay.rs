@@ -74,7 +74,7 @@ impl Overlay {
             undo: Vec::new(),
             digest: Xxh3::new(),
             arena: BytesMut::new(),
-            next_arena_bytes: limits::OVERLAY_FIRST_ROOM_BYTES,
+            next_arena_bytes: limits::OVERLAY_FIRST_ARENA_BYTES,
         }
     }
 
@@ -199,7 +199,7 @@ impl Overlay {
         let length = key.len() + value.len();
         if self.arena.capacity() < length {
             self.arena = BytesMut::with_capacity(length.max(self.next_arena_bytes));
-            self.next_arena_bytes = limits::OVERLAY_ROOM_BYTES.min(8 * self.next_arena_bytes);
+            self.next_arena_bytes = limits::OVERLAY_ARENA_BYTES.min(8 * self.next_arena_bytes);
         }
         self.arena.extend_from_slice(key);
         self.arena.extend_from_slice(value);

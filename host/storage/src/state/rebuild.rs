@@ -47,7 +47,7 @@ impl Rebuild {
         let at = inner.position(table).ok_or(StorageError::NoTable(table))?;
         let (_, rows) = &mut inner.buffered[at];
         rows.push(Row::new(key, value));
-        if rows.len() >= limits::DERIVED_ROWS_WAITING {
+        if rows.len() >= limits::REBUILD_BUFFER_ROWS {
             inner.flush(at);
         }
         Ok(())

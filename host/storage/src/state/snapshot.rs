@@ -125,7 +125,7 @@ impl<T: Write> Write for HashingWriter<T> {
 pub fn verify(path: &Path) -> Result<AppliedState, StorageError> {
     let mut reader = SnapshotReader::open(path)?;
     let mut chunk = Chunk::default();
-    while reader.next_rows(&mut chunk, limits::SNAPSHOT_PORTION_BYTES)? {}
+    while reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)? {}
     Ok(reader.applied_state)
 }
 
@@ -179,7 +179,7 @@ impl SnapshotReader {
             return Err(self.bad(&format!("its version is {version}, expected {VERSION}")));
         }
         let length = self.number()?;
-        let applied_state = self.bytes(length, limits::SNAPSHOT_MARK_BYTES)?;
+        let applied_state = self.bytes(length, limits::SNAPSHOT_APPLIED_STATE_BYTES)?;
         self.applied_state = AppliedState::decode(&applied_state)
             .ok_or_else(|| self.bad("its applied state has an unsupported version"))?;
         let count = self.number()?;

@@ -158,7 +158,7 @@ impl WriteBehindFile {
     /// Blocks while the queue exceeds its limit. Fails if an earlier operation failed.
     pub fn wait_for_room(&self) -> io::Result<()> {
         let is_full = |queue_state: &mut Queue| {
-            queue_state.mode == Mode::Behind && queue_state.bytes > limits::STATE_WAITING_BYTES
+            queue_state.mode == Mode::Behind && queue_state.bytes > limits::STATE_WRITE_BEHIND_BYTES
         };
         let queue_state = self.0.changed.wait_while(self.0.lock(), is_full);
         queue_state.unwrap_or_else(PoisonError::into_inner).check()
@@ -457,9 +457,9 @@ mod tests {
     #[test]
     fn only_wait_for_room_blocks_on_a_full_queue() {
         let (file, _, releaser) = slow();
-        file.set_len(1 + limits::STATE_WAITING_BYTES as u64).unwrap();
+        file.set_len(1 + limits::STATE_WRITE_BEHIND_BYTES as u64).unwrap();
         file.sync_data().unwrap();
-        file.write(0, &vec![1; 1 + limits::STATE_WAITING_BYTES]).unwrap();
+        file.write(0, &vec![1; 1 + limits::STATE_WRITE_BEHIND_BYTES]).unwrap();
         file.write(0, b"new").unwrap();
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| file.wait_for_room());

@@ -82,8 +82,8 @@ impl WriteBuffer {
     /// transaction never does.
     pub(super) fn has_room(&self, rows: usize, bytes: usize) -> bool {
         rows <= limits::SMALL_BATCH_ROWS
-            && self.rows + rows <= limits::RECENT_ROWS
-            && self.bytes + bytes <= limits::RECENT_BYTES
+            && self.rows + rows <= limits::WRITE_BUFFER_ROWS
+            && self.bytes + bytes <= limits::WRITE_BUFFER_BYTES
     }
 
     /// Adds a batch's writes to durable tables.

@@ -158,7 +158,7 @@ fn too_many_dirty_keys_abort_the_defragmentation() {
     let work = state.begin_defragment().unwrap();
     let mut overlay = state.overlay();
     let long = vec![7; limits::ROW_KEY_BYTES];
-    for number in 0..limits::DEFRAGMENT_WRITTEN_BYTES / limits::ROW_KEY_BYTES + 1 {
+    for number in 0..limits::DEFRAGMENT_DIRTY_BYTES / limits::ROW_KEY_BYTES + 1 {
         overlay.delete(ROWS, &[&[number as u8], &long[1..]].concat()).unwrap();
     }
     state.commit(overlay.into_writes(), applied_state(1)).unwrap();
