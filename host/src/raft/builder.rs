@@ -10,14 +10,15 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use instar_config::{Environment, limits};
 use instar_storage::{Log, LogState, Views};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 
 use super::clock::ReplicatedClock;
 use super::config::{RaftOptions, openraft_config};
 use super::consensus::Consensus;
-use super::disk_health;
+use super::disk_watchdog;
 use super::election::driver::Elections;
 use super::error::StartError;
+use super::eviction::detect_eviction;
 use super::handle::{RaftChannels, RaftHandles, ReadIndexBatch};
 use super::log::flush_callbacks::FlushCallbacks;
 use super::log::force_new_cluster::force_new_cluster;
@@ -26,15 +27,16 @@ use super::log::store::{LogStore, Recovered};
 use super::log::sync_scheduler::SyncScheduler;
 use super::log::writer::LogWriter;
 use super::membership::AppliedMembership;
-use super::peer_service::heartbeats::Heartbeats;
-use super::peer_service::{self, PeerHandler, PeerListener, PeerService};
+use super::peer_service::{self, PeerHandler, PeerListener, PeerService, ServiceInputs};
 use super::proposal::proposer::Proposer;
-use super::read::leadership_check::LeadershipCheck;
+use super::publish::publish;
+use super::read::leader_client::LeaderClient;
 use super::read::read_index;
 use super::reconfigure::changer::MembershipChanger;
 use super::retention::Retention;
 use super::state_machine::{Apply, Raft, StateMachine, applied_state};
 use super::status::MemberStatus;
+use super::status_updater::follow_metrics;
 use super::transport::client::{Network, Peers};
 use super::types::{Member, MemberAttributes, Proposal};
 
@@ -70,8 +72,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
     ) -> Result<(Self, JoinHandle<()>), StartError> {
         let view = views.latest();
         let applied_index = view.mark().applied_index();
-        let membership = AppliedMembership::decode(&view.mark().membership)
-            .map_err(|error| StartError::Raft(format!("the stored membership {error}")))?;
+        let membership =
+            AppliedMembership::decode(&view.mark().membership).map_err(StartError::Membership)?;
         if membership.removed.contains(&options.own.member_id) {
             return Err(StartError::Removed);
         }
@@ -138,85 +140,62 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         handler: Arc<dyn PeerHandler>,
         listeners: Vec<PeerListener>,
     ) -> Result<Arc<Consensus>, StartError> {
-        // A member stops only once, so one slot is enough.
-        let (drain_sender, drains) = mpsc::channel(1);
-        let consensus = Arc::new(self.start_openraft(apply, drain_sender).await?);
+        let raft = self.start_openraft(apply).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
         let Shared { progress, shards, peers, clock, log, log_pace, .. } = shared;
-        let raft = &consensus.raft;
-
-        // Only tasks hold the log, so that its writer thread exits when the runtime stops.
-        let elections =
-            Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
-        tokio::spawn(elections.clone().run(consensus.membership.clone()));
-        tokio::spawn(Retention::new(raft.clone(), log, peers.clone(), options.kept_entries).run());
-        disk_health::watch(&shards, progress.clone())?;
-
-        let service = PeerService {
-            raft: raft.clone(),
-            leadership_check: consensus.leadership_check.clone(),
-            elections: elections.clone(),
-            heartbeats: Heartbeats::start(raft.clone(), progress.clone()),
-            progress: progress.clone(),
-            log_pace,
-            membership: consensus.membership.clone(),
-            proposals: proposal_sender,
-            request_timeout: options.request_timeout,
-            views,
-            peers: peers.clone(),
-            handler,
-        };
-        peer_service::serve(service, listeners)?;
-
-        let own_handle = shards.own();
-        let leader_timeout = options.election_timeout() * 2;
-        let proposer =
-            Proposer { raft: raft.clone(), peers, progress, clock, shards, leader_timeout };
-        tokio::spawn(proposer.run(proposals, drains));
-        let leader = consensus.leader_client();
-        tokio::spawn(read_index::serve_reads(leader, options.request_timeout, reads));
-        tokio::spawn(async move { own_handle.run().await });
-        tokio::spawn(consensus.membership.clone().run());
-        tokio::spawn(consensus.clone().follow_metrics(flushes, elections));
-        tokio::spawn(consensus.clone().detect_eviction());
-        tokio::spawn(consensus.clone().publish(local_member(&options)));
-        Ok(consensus)
-    }
-
-    async fn start_openraft(
-        &self,
-        apply: Arc<dyn Apply>,
-        drains: mpsc::Sender<oneshot::Sender<()>>,
-    ) -> Result<Consensus, StartError> {
-        let Self { options, shared: Shared { progress, peers, clock, log, .. }, .. } = self;
-        let (own_id, election_timeout) = (options.own.member_id, options.election_timeout());
-        let network = Network { peers: peers.clone(), flushes: self.flushes.clone() };
-        let state_machine = StateMachine::new(apply, self.views.clone(), progress.clone());
-        let raft =
-            Raft::new(own_id, openraft_config(options)?, network, log.clone(), state_machine)
-                .await
-                .map_err(|error| StartError::Raft(error.to_string()))?;
-        let membership = MembershipChanger::new(
-            own_id,
+        let (election_timeout, request_timeout) =
+            (options.election_timeout(), options.request_timeout);
+        let leader = LeaderClient::new(raft.clone(), peers.clone());
+        let membership = Arc::new(MembershipChanger::new(
+            peers.own_id(),
             raft.clone(),
             progress.clone(),
             options.change_policy,
             election_timeout,
-        );
-        Ok(Consensus {
-            leadership_check: Arc::new(LeadershipCheck::new(raft.clone(), peers.clone())),
-            raft,
-            runtime: tokio::runtime::Handle::current(),
-            own_id,
-            progress: progress.clone(),
-            clock: clock.clone(),
-            peers: peers.clone(),
-            membership: Arc::new(membership),
-            drains,
-            published: Notify::new(),
-            election_timeout,
-            request_timeout: options.request_timeout,
-        })
+        ));
+
+        // Only tasks hold the log, so that its writer thread exits when the runtime stops.
+        let elections =
+            Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
+        tokio::spawn(elections.clone().run(membership.clone()));
+        tokio::spawn(Retention::new(raft.clone(), log, peers.clone(), options.kept_entries).run());
+        disk_watchdog::start(&shards, progress)?;
+
+        let inputs = ServiceInputs {
+            elections: elections.clone(),
+            log_pace,
+            membership: membership.clone(),
+            proposals: proposal_sender,
+            request_timeout,
+            views,
+            handler,
+        };
+        peer_service::serve(PeerService::new(&leader, inputs), listeners)?;
+
+        // A member stops only once, so one slot is enough.
+        let (drain_sender, drains) = mpsc::channel(1);
+        let (own_handle, published) = (shards.own(), Arc::new(Notify::new()));
+        let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), shards);
+        tokio::spawn(proposer.run(proposals, drains));
+        tokio::spawn(read_index::serve_reads(leader.clone(), request_timeout, reads));
+        tokio::spawn(async move { own_handle.run().await });
+        tokio::spawn(membership.clone().run());
+        tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
+        tokio::spawn(detect_eviction(peers.clone()));
+        let own = local_member(&options);
+        tokio::spawn(publish(own, peers, membership.clone(), request_timeout, published.clone()));
+        let consensus =
+            Consensus::new(leader, clock, membership, drain_sender, published, request_timeout);
+        Ok(Arc::new(consensus))
+    }
+
+    async fn start_openraft(&self, apply: Arc<dyn Apply>) -> Result<Raft, StartError> {
+        let Self { options, shared: Shared { progress, peers, log, .. }, .. } = self;
+        let network = Network::new(peers.clone(), self.flushes.clone());
+        let state_machine = StateMachine::new(apply, self.views.clone(), progress.clone());
+        Raft::new(peers.own_id(), openraft_config(options)?, network, log.clone(), state_machine)
+            .await
+            .map_err(|error| StartError::Raft(error.to_string()))
     }
 }
 

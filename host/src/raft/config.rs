@@ -86,5 +86,5 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
         broadcast_submitted_on_append: Some(true),
         ..Config::default()
     };
-    config.validate().map(Arc::new).map_err(|error| StartError::Configuration(error.to_string()))
+    Ok(Arc::new(config.validate().map_err(Box::new)?))
 }

@@ -6,32 +6,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{limits, logging};
-use openraft::ServerState;
+use instar_config::limits;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
-use super::election::driver::Elections;
 use super::error::{ExitReason, MoveLeaderError, ProposeError};
-use super::log::flush_callbacks::FlushCallbacks;
 use super::membership::{MemberRecord, MembershipChange};
 use super::read::leader_client::LeaderClient;
-use super::read::leadership_check::LeadershipCheck;
-use super::reconfigure::changer::{Attempt, ChangeError, MembershipChanger, is_leaving};
+use super::reconfigure::changer::{Attempt, ChangeError, MembershipChanger};
+use super::repair::{self, RepairError};
 use super::state_machine::Raft;
 use super::status::{EvictionReason, MemberStatus};
+use super::temporary_file::TemporaryFile;
 use super::transport::client::Peers;
-use super::types::{Member, StoredMembership};
 
-/// How often a member retries publishing its name and URLs.
-const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
-/// The retry interval once only attributes that an older leader does not know are missing.
-const REPUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying a membership change that could not be proposed.
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How often a member that is about to be removed asks its peers whether it has been.
-const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const LOST_DATA: &str = "it has lost its data since it joined, including its votes and acknowledged entries; remove it \
  from the cluster and add it as a new member. If it was restored from a backup, another member \
@@ -39,23 +30,62 @@ const LOST_DATA: &str = "it has lost its data since it joined, including its vot
 
 /// Built by [`ConsensusBuilder`](super::ConsensusBuilder).
 pub struct Consensus {
-    pub(super) raft: Raft,
-    pub(super) leadership_check: Arc<LeadershipCheck>,
-    pub(super) runtime: tokio::runtime::Handle,
-    pub(super) own_id: u64,
-    pub(super) progress: Arc<MemberStatus>,
-    pub(super) clock: Arc<ReplicatedClock>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) membership: Arc<MembershipChanger>,
+    raft: Raft,
+    leader: LeaderClient,
+    runtime: tokio::runtime::Handle,
+    own_id: u64,
+    progress: Arc<MemberStatus>,
+    clock: Arc<ReplicatedClock>,
+    peers: Arc<Peers>,
+    membership: Arc<MembershipChanger>,
     /// Asks the proposer to report when it holds no proposal.
-    pub(super) drains: mpsc::Sender<oneshot::Sender<()>>,
+    drains: mpsc::Sender<oneshot::Sender<()>>,
     /// Notified once the membership has this member's name and URLs.
-    pub(super) published: Notify,
-    pub(super) election_timeout: Duration,
-    pub(super) request_timeout: Duration,
+    published: Arc<Notify>,
+    election_timeout: Duration,
+    request_timeout: Duration,
 }
 
 impl Consensus {
+    /// Must be called on the Raft runtime.
+    pub(super) fn new(
+        leader: LeaderClient,
+        clock: Arc<ReplicatedClock>,
+        membership: Arc<MembershipChanger>,
+        drains: mpsc::Sender<oneshot::Sender<()>>,
+        published: Arc<Notify>,
+        request_timeout: Duration,
+    ) -> Self {
+        let peers = leader.peers.clone();
+        Self {
+            raft: leader.raft().clone(),
+            leader,
+            runtime: tokio::runtime::Handle::current(),
+            own_id: peers.own_id(),
+            progress: peers.status().clone(),
+            election_timeout: peers.election_timeout(),
+            clock,
+            peers,
+            membership,
+            drains,
+            published,
+            request_timeout,
+        }
+    }
+
+    /// A client for requests that only the leader can serve.
+    pub fn leader_client(&self) -> LeaderClient {
+        self.leader.clone()
+    }
+
+    /// Fetches a peer's state to replace this member's damaged one.
+    ///
+    /// # Errors
+    /// Every error except `Alone` can be retried.
+    pub async fn fetch_replacement(&self) -> Result<TemporaryFile, RepairError> {
+        repair::fetch_replacement(&self.peers).await
+    }
+
     pub fn member_id(&self) -> u64 {
         self.own_id
     }
@@ -66,16 +96,6 @@ impl Consensus {
 
     pub fn peers(&self) -> &Arc<Peers> {
         &self.peers
-    }
-
-    /// A client for requests that only the leader can answer.
-    pub fn leader_client(&self) -> LeaderClient {
-        LeaderClient {
-            raft: self.raft.clone(),
-            leadership_check: self.leadership_check.clone(),
-            peers: self.peers.clone(),
-            progress: self.progress.clone(),
-        }
     }
 
     /// Waits until the membership has this member's name and URLs. Supports one caller only.
@@ -265,158 +285,6 @@ impl Consensus {
         let draining = async { self.drains.send(request).await.is_ok() && drained.await.is_ok() };
         if tokio::time::timeout(limits::STOP_PROPOSALS, draining).await != Ok(true) {
             tracing::warn!("stopping with proposals in flight; their clients may time out");
-        }
-    }
-
-    /// Copies openraft's metrics into [`MemberStatus`]. Leader, term and membership are copied when
-    /// they change. The commit index changes with every entry, so it is sampled.
-    pub(super) async fn follow_metrics(
-        self: Arc<Self>,
-        flushes: Arc<FlushCallbacks>,
-        elections: Arc<Elections>,
-    ) {
-        let mut changes = self.raft.server_metrics();
-        let mut ticks = tokio::time::interval(self.election_timeout / 10);
-        let metrics = self.raft.metrics();
-        let mut last = None;
-        loop {
-            let current = {
-                let current = changes.borrow_and_update();
-                self.update_membership(&current.membership_config);
-                let leads = current.state == ServerState::Leader
-                    && current.current_leader == Some(self.own_id);
-                match elections.leader_vote().filter(|heard| *heard > current.vote) {
-                    // openraft is still storing this vote.
-                    Some(heard) => (heard.leader_id.term, Some(heard.leader_id.node_id), false),
-                    None => (current.vote.leader_id.term, current.current_leader, leads),
-                }
-            };
-            let (term, leader_id, leads) = current;
-            self.progress.set_leader(term, leader_id, leads);
-            flushes.release();
-            if last.replace(current) != Some(current) {
-                self.progress.leader_seen(Duration::ZERO);
-                let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();
-                tracing::info!(term, leader, leads, "leader or term changed");
-            }
-            {
-                let metrics = metrics.borrow_watched();
-                if let Err(fatal) = &metrics.running_state {
-                    self.progress.fail(fatal.to_string());
-                    return;
-                }
-                if let Some(committed) = &metrics.local_committed {
-                    self.progress.set_committed(committed.index);
-                }
-            }
-            tokio::select! {
-                // The server metrics close without a reason. The full metrics have it, unless Raft
-                // panicked.
-                changed = changes.changed() => if changed.is_err() {
-                    let running = metrics.borrow_watched().running_state.clone();
-                    let reason = running.err().map(|fatal| fatal.to_string());
-                    return self.progress.fail(reason.unwrap_or("raft has stopped".to_owned()));
-                },
-                _ = ticks.tick() => {}
-            }
-        }
-    }
-
-    fn update_membership(self: &Arc<Self>, membership: &Arc<StoredMembership>) {
-        let is_new = membership.log_id() != self.progress.membership().log_id();
-        if is_new {
-            self.peers.retain(membership);
-        }
-        self.progress.set_membership(membership.clone());
-        if is_new && is_leaving(membership, self.own_id) {
-            tokio::spawn(self.clone().poll_for_removal());
-        }
-        let own = membership.get_node(&self.own_id);
-        self.progress.set_learner(own.is_some_and(|own| own.attributes().is_learner));
-    }
-
-    /// While no leader is heard from, asks the peers whether this member was evicted.
-    pub(super) async fn detect_eviction(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(self.election_timeout);
-        loop {
-            ticks.tick().await;
-            if self.progress.leader_id_within(self.election_timeout * 2).is_some() {
-                continue;
-            }
-            if let Some(reason) = self.check_eviction().await {
-                return self.progress.set_expelled(reason);
-            }
-        }
-    }
-
-    /// Polls the peers for this member's removal. A voter never receives the entry that removes it,
-    /// only the joint configuration before it. Polling stops when `detect_eviction` takes over.
-    async fn poll_for_removal(self: Arc<Self>) {
-        let probe = async {
-            loop {
-                if let Some(reason) = self.check_eviction().await {
-                    return reason;
-                }
-                tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
-            }
-        };
-        if let Ok(reason) = tokio::time::timeout(self.election_timeout * 2, probe).await {
-            self.progress.set_expelled(reason);
-        }
-    }
-
-    /// Asks each peer whether this member was evicted. `None` if no peer says so.
-    async fn check_eviction(&self) -> Option<EvictionReason> {
-        let membership = self.progress.membership();
-        let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.own_id);
-        for id in others {
-            // An empty digest request: only a rejection is of interest.
-            let response = tokio::time::timeout(self.election_timeout, self.peers.digests(id, &[]));
-            if let Ok(Err(error)) = response.await
-                && let Some(reason) = error.eviction()
-            {
-                return Some(reason);
-            }
-        }
-        None
-    }
-
-    /// Retries until the membership has this member's attributes. An older leader drops attributes
-    /// that it does not know; a later leader will store them, and readiness does not wait for that.
-    pub(super) async fn publish(self: Arc<Self>, own: Member) {
-        loop {
-            let membership = self.progress.membership();
-            let known = membership.get_node(&self.own_id).map(Member::attributes);
-            let is_published = known.is_some_and(|known| {
-                let own = own.attributes();
-                (&known.name, &known.client_urls, &known.data_incarnation)
-                    == (&own.name, &own.client_urls, &own.data_incarnation)
-            });
-            let mut pause = PUBLISH_INTERVAL;
-            if is_published {
-                self.published.notify_one();
-                if known.is_some_and(|it| it.environments == own.attributes().environments) {
-                    return;
-                }
-                pause = REPUBLISH_INTERVAL;
-            }
-            let publishing = async {
-                match self.progress.leader_id() {
-                    Some(leader_id) if leader_id == self.own_id => {
-                        self.membership.set_attributes(self.own_id, own.clone()).await;
-                    }
-                    Some(leader_id) => {
-                        if let Err(error) = self.peers.publish(leader_id, &own).await {
-                            logging::debug!(error = %error, "cannot publish this member yet");
-                        }
-                    }
-                    None => {}
-                }
-            };
-            // Time out, because the leader may change, and this member is not ready until one
-            // responds.
-            drop(tokio::time::timeout(self.request_timeout, publishing).await);
-            tokio::time::sleep(pause).await;
         }
     }
 }

@@ -1,29 +1,28 @@
-//! Notices a disk that has stopped completing writes.
+//! Detects a disk that has stopped completing writes.
 //!
-//! A thread of its own watches, because any other may be the one that hangs. It counts its own ticks instead of reading a
-//! clock, so a process that was suspended does not blame its disk. The stall ends when the write does.
+//! Writers count their writes in [`DiskHealth`], and `disk_watchdog` ticks a [`StallDetector`]. The
+//! detector counts ticks instead of reading a clock, so a suspended process does not blame its
+//! disk. A stall ends when the write completes.
 //!
-//! A member with a stalled disk fails its health checks, neither votes nor answers heartbeats, and transfers leadership
-//! (`elections`). Once it does not lead, it rejects requests that need the log, since it cannot follow it.
+//! A member with a stalled disk fails its health checks, neither votes nor answers heartbeats, and
+//! transfers leadership (`election::driver`). Once it is a follower, it rejects requests that need
+//! the log.
 
-use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use instar_config::limits;
 
-use super::handle::RaftHandles;
-use super::status::MemberStatus;
-use crate::metrics::metrics;
+/// The interval between two calls of [`StallDetector::tick`].
+pub const TICK: Duration = Duration::from_millis(250);
 
-const TICK: Duration = Duration::from_millis(250);
-
+/// The write counters of a member's files, and the current stall, if any.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
-    pub(super) log_writes: Writes,
-    pub(super) state_writes: Writes,
+    log_writes: Writes,
+    state_writes: Writes,
     stall: ArcSwapOption<String>,
 }
 
@@ -45,6 +44,14 @@ impl Writes {
 }
 
 impl DiskHealth {
+    pub fn log_writes(&self) -> &Writes {
+        &self.log_writes
+    }
+
+    pub fn state_writes(&self) -> &Writes {
+        &self.state_writes
+    }
+
     /// An operator-facing description of the stall, or `None` if the disk is healthy.
     pub fn stall(&self) -> Option<Arc<String>> {
         self.stall.load_full()
@@ -68,45 +75,37 @@ impl WriteTimer {
     }
 }
 
-/// Starts the thread, which ends with the member.
-pub fn watch<R: Send + 'static>(
-    shards: &Arc<RaftHandles<R>>,
-    progress: Arc<MemberStatus>,
-) -> io::Result<()> {
-    let shards = Arc::downgrade(shards);
-    std::thread::Builder::new().name("disk".into()).spawn(move || run(&shards, &progress)).map(drop)
+/// Decides when a disk counts as stalled.
+#[derive(Default)]
+pub struct StallDetector {
+    log: WriteTimer,
+    state: WriteTimer,
 }
 
-fn run<R: Send + 'static>(shards: &Weak<RaftHandles<R>>, progress: &MemberStatus) {
-    let disk = &progress.disk;
-    let (mut log, mut state) = (WriteTimer::default(), WriteTimer::default());
-    loop {
-        std::thread::sleep(TICK);
-        let Some(shards) = shards.upgrade() else { return };
+impl StallDetector {
+    /// Accounts for one [`TICK`], and sets or clears the stall. Returns whether the disk is stalled.
+    pub fn tick(&mut self, disk: &DiskHealth) -> bool {
         let files = [
-            ("raft log", log.tick(&disk.log_writes), limits::LOG_STALL),
-            ("state", state.tick(&disk.state_writes), limits::STATE_STALL),
+            ("raft log", self.log.tick(&disk.log_writes), limits::LOG_STALL),
+            ("state", self.state.tick(&disk.state_writes), limits::STATE_STALL),
         ];
         let stalled = files.into_iter().find(|(_, waited, limit)| waited >= limit);
         match (stalled, disk.stall().is_some()) {
             (Some((file, _, limit)), false) => {
                 let reason = format!(
-                    "the disk is stalled: a write to the {file} has not completed in {limit:?}; check the \
-                     disk, and use another member meanwhile"
+                    "the disk is stalled: a write to the {file} has not completed in {limit:?}; \
+                     check the disk, and use another member meanwhile"
                 );
                 tracing::warn!("{reason}");
                 disk.stall.store(Some(Arc::new(reason)));
             }
             (None, true) => {
-                tracing::info!("the disk completes writes again");
+                tracing::info!("the disk has recovered from its stall");
                 disk.stall.store(None);
             }
             _ => {}
         }
-        metrics().disk_stalled.set(stalled.is_some().into());
-        if stalled.is_some() && !progress.is_leader() {
-            shards.time_out_all();
-        }
+        stalled.is_some()
     }
 }
 
@@ -126,5 +125,31 @@ mod tests {
         assert_eq!(timer.tick(&writes), Duration::ZERO);
         writes.end();
         assert_eq!([timer.tick(&writes), timer.tick(&writes)], [Duration::ZERO; 2]);
+    }
+
+    /// Hangs one write, and checks that the stall begins at `limit` and ends with the write.
+    fn check_stall(writes: fn(&DiskHealth) -> &Writes, limit: Duration, file: &str) {
+        let (disk, mut detector) = (DiskHealth::default(), StallDetector::default());
+        writes(&disk).begin();
+        for _ in 1..limit.as_millis() / TICK.as_millis() {
+            assert!(!detector.tick(&disk));
+        }
+        assert_eq!(disk.stall(), None);
+        assert!(detector.tick(&disk));
+        let reason = disk.stall().expect("the stall is recorded");
+        assert!(reason.contains(&format!("a write to the {file} ")), "{reason}");
+        writes(&disk).end();
+        assert!(!detector.tick(&disk));
+        assert_eq!(disk.stall(), None);
+    }
+
+    #[test]
+    fn hung_log_write_stalls_the_disk() {
+        check_stall(DiskHealth::log_writes, limits::LOG_STALL, "raft log");
+    }
+
+    #[test]
+    fn hung_state_commit_stalls_the_disk() {
+        check_stall(DiskHealth::state_writes, limits::STATE_STALL, "state");
     }
 }

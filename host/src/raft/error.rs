@@ -2,9 +2,11 @@
 
 use std::io;
 
+use instar_storage::StorageError;
 use thiserror::Error;
 
 use super::status::OutOfService;
+use super::types::DecodeError;
 
 /// Why a request got no response from the state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -42,9 +44,13 @@ pub enum ProposeError {
 #[derive(Debug, Error)]
 pub enum StartError {
     #[error("invalid raft configuration: {0}")]
-    Configuration(String),
-    #[error("the raft log cannot be read: {0}")]
-    Log(String),
+    Configuration(#[from] Box<openraft::ConfigError>),
+    #[error("cannot recover the raft log: {0}")]
+    Log(#[from] StorageError),
+    #[error("cannot decode a raft log record: {0}")]
+    LogRecord(#[from] DecodeError),
+    #[error("cannot decode the stored membership: {0}")]
+    Membership(DecodeError),
     #[error("raft cannot start: {0}")]
     Raft(String),
     #[error(

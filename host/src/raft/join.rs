@@ -19,7 +19,7 @@ use super::transport::connector::PeerConnector;
 /// The timeout for fetching the member list of a running cluster. Matches etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for checking whether a supposedly new member was started before. It is short because
-/// no peer responds while a cluster bootstraps, and `Consensus::detect_eviction` catches missed
+/// no peer responds while a cluster bootstraps, and `raft::eviction` catches missed
 /// cases later.
 const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -142,12 +142,12 @@ async fn query_peers(
         .iter()
         .map(|url| tokio::time::timeout(timeout, fetch_members(url, connector)))
         .collect();
-    let mut reason = "nobody answers".to_owned();
+    let mut reason = "no peer responded".to_owned();
     while let Some(response) = responses.next().await {
         match response {
             Ok(Ok(response)) if !response.members.is_empty() => return Ok(response),
-            Ok(Ok(_)) => reason = "it has no members yet".to_owned(),
-            Ok(Err(failure)) => reason = failure,
+            Ok(Ok(_)) => reason = "the peer has no members yet".to_owned(),
+            Ok(Err(error)) => reason = error.to_string(),
             Err(_) => {}
         }
     }
@@ -155,18 +155,30 @@ async fn query_peers(
     Err(JoinError::Unreachable { urls, reason })
 }
 
+/// Why a peer did not return its member list.
+#[derive(Debug, Error)]
+pub(super) enum FetchError {
+    #[error("{0}: {1}")]
+    Connect(Url, tonic::transport::Error),
+    #[error("{0}: {1}")]
+    Request(Url, Box<tonic::Status>),
+}
+
 pub(super) async fn fetch_members(
     url: &Url,
     connector: &Arc<PeerConnector>,
-) -> Result<pb::MembersResponse, String> {
-    let endpoint = connector.endpoint(url.as_str()).map_err(|error| error.to_string())?;
+) -> Result<pb::MembersResponse, FetchError> {
+    let connect_error = |error| FetchError::Connect(url.clone(), error);
+    let endpoint = connector.endpoint(url.as_str()).map_err(connect_error)?;
     let channel = match url.is_secure() {
         true => connector.secured(&endpoint),
-        false => endpoint.connect().await.map_err(|error| format!("{url}: {error}"))?,
+        false => endpoint.connect().await.map_err(connect_error)?,
     };
     let mut client = PeerClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
     let response = client.members(pb::MembersRequest {}).await;
-    response.map(tonic::Response::into_inner).map_err(|status| format!("{url}: {status}"))
+    response
+        .map(tonic::Response::into_inner)
+        .map_err(|error| FetchError::Request(url.clone(), Box::new(error)))
 }
 
 fn has_data(member: &proto::instar::log::Member) -> bool {

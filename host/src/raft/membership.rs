@@ -87,7 +87,7 @@ pub fn records(membership: &Membership) -> Vec<MemberRecord> {
 /// # Errors
 /// The stored membership cannot be decoded.
 pub fn recorded_members(mark: &AppliedState) -> io::Result<Vec<MemberRecord>> {
-    let membership = AppliedMembership::decode(&mark.membership).map_err(io::Error::other)?;
+    let membership = AppliedMembership::decode(&mark.membership)?;
     Ok(membership.records())
 }
 
@@ -96,7 +96,7 @@ pub fn recorded_members(mark: &AppliedState) -> io::Result<Vec<MemberRecord>> {
 /// # Errors
 /// As [`recorded_members`].
 pub fn removed_members(mark: &AppliedState) -> io::Result<BTreeSet<u64>> {
-    let membership = AppliedMembership::decode(&mark.membership).map_err(io::Error::other)?;
+    let membership = AppliedMembership::decode(&mark.membership)?;
     Ok(membership.removed)
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Any peer in service can be the source, because a state contains only committed entries. A
 //! running member keeps voting and acknowledging entries during the repair
-//! ([`Consensus::fetch_replacement`]). A member that finds the damage at startup fetches the state
+//! ([`fetch_replacement`]). A member that finds the damage at startup fetches the state
 //! before Raft starts, because Raft needs the applied index and the membership from it
 //! ([`StartRepair`]).
 
@@ -20,7 +20,6 @@ use instar_storage::{AppliedState, Log, LogBatch, LogState, State, StorageError}
 use openraft::entry::EntryPayload;
 use thiserror::Error;
 
-use super::consensus::Consensus;
 use super::join;
 use super::membership::recorded_members;
 use super::state_machine::SnapshotData;
@@ -47,18 +46,12 @@ pub enum RepairError {
     NoPeer(String),
     #[error("cannot replace the state: {0}; check the disk")]
     Local(#[from] io::Error),
-}
-
-impl From<StorageError> for RepairError {
-    fn from(error: StorageError) -> Self {
-        Self::Local(io::Error::other(error))
-    }
-}
-
-impl From<types::DecodeError> for RepairError {
-    fn from(error: types::DecodeError) -> Self {
-        Self::Local(io::Error::other(format!("a record of the log {error}")))
-    }
+    #[error("cannot replace the state: {0}; check the disk")]
+    Storage(#[from] StorageError),
+    #[error("cannot replace the state: cannot decode a raft log record: {0}; check the disk")]
+    Decode(#[from] types::DecodeError),
+    #[error("cannot replace the state: the membership has an invalid peer URL: {0}")]
+    PeerUrl(String),
 }
 
 /// A peer's verified state, and the ID of the last entry applied to it.
@@ -85,31 +78,25 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
     Err(if ids.is_empty() { RepairError::Alone } else { RepairError::NoPeer(failures.join("; ")) })
 }
 
-impl Consensus {
-    /// Fetches a peer's state that can replace this member's damaged one.
-    ///
-    /// # Errors
-    /// Every error except `Alone` can be retried.
-    pub async fn fetch_replacement(&self) -> Result<TemporaryFile, RepairError> {
-        let membership = self.progress.membership();
-        let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.own_id);
-        let mut others: Vec<u64> = others.collect();
-        // The leader's state is the newest.
-        others.sort_by_key(|id| Some(*id) != self.progress.leader_id());
-        let Fetched { file, last } =
-            fetch(&self.peers, &others, self.progress.applied_index()).await?;
-        // Raft does not know about this snapshot, so the state must not get ahead of Raft's commit
-        // index.
-        let log_catches_up = async {
-            while self.progress.committed_index() < last.index {
-                tokio::time::sleep(LOG_POLL_INTERVAL).await;
-            }
-        };
-        if tokio::time::timeout(limits::REPAIR_LOG_WAIT, log_catches_up).await.is_err() {
-            return Err(RepairError::NoPeer(format!("no leader has sent entry {}", last.index)));
+/// Fetches a peer's state for a running member, and waits until Raft has committed all of it.
+pub(super) async fn fetch_replacement(peers: &Peers) -> Result<TemporaryFile, RepairError> {
+    let membership = peers.status().membership();
+    let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != peers.own_id());
+    let mut others: Vec<u64> = others.collect();
+    // The leader's state is the newest.
+    others.sort_by_key(|id| Some(*id) != peers.status().leader_id());
+    let Fetched { file, last } = fetch(peers, &others, peers.status().applied_index()).await?;
+    // Raft does not know about this snapshot, so the state must not get ahead of Raft's commit
+    // index.
+    let log_catches_up = async {
+        while peers.status().committed_index() < last.index {
+            tokio::time::sleep(LOG_POLL_INTERVAL).await;
         }
-        Ok(file)
+    };
+    if tokio::time::timeout(limits::REPAIR_LOG_WAIT, log_catches_up).await.is_err() {
+        return Err(RepairError::NoPeer(format!("no leader has sent entry {}", last.index)));
     }
+    Ok(file)
 }
 
 /// Repairs a member before Raft starts.
@@ -151,7 +138,7 @@ impl StartRepair {
                 return Err(RepairError::Alone);
             }
             for url in others.iter().flat_map(|(_, urls)| urls) {
-                urls.push(Url::parse(url).map_err(io::Error::other)?);
+                urls.push(Url::parse(url).map_err(|_| RepairError::PeerUrl(url.clone()))?);
             }
         }
         if urls.is_empty() {
@@ -203,11 +190,11 @@ impl StartRepair {
                         it.members.into_iter().map(types::member_from_pb).collect();
                     let ids = nodes.keys().copied().filter(|id| *id != self.own.member_id);
                     let ids = ids.collect();
-                    let voters = vec![nodes.keys().copied().collect()];
-                    return Ok((Membership::new(voters, nodes).map_err(io::Error::other)?, ids));
+                    // Only the URLs matter here, so every member counts as a voter.
+                    return Ok((Membership::from(nodes), ids));
                 }
                 Ok(Ok(_)) => failure = "the peer that responded is not in this cluster".to_owned(),
-                Ok(Err(reason)) => failure = reason,
+                Ok(Err(error)) => failure = error.to_string(),
                 Err(_) => {}
             }
         }

@@ -47,9 +47,15 @@ impl Follower {
 
     /// Whether to hold the log for this follower, which lacks `missing_bytes` of it. The timeout is
     /// longer after a snapshot, because purging would then cost another snapshot.
-    fn holds_log(&self, had_snapshot: bool, lag_timeout: Duration, now: Instant) -> bool {
+    fn holds_log(
+        &self,
+        missing_bytes: u64,
+        had_snapshot: bool,
+        lag_timeout: Duration,
+        now: Instant,
+    ) -> bool {
         let timeout = if had_snapshot { limits::TRANSFER_STALL } else { lag_timeout };
-        now < self.advanced + timeout
+        now < self.advanced + timeout && missing_bytes <= limits::LOG_HELD_BYTES
     }
 
     fn has_timed_out(&mut self, now: Instant) -> bool {
@@ -117,8 +123,12 @@ impl Retention {
                     peer.set_snapshot(None);
                 }
             } else if follower.index + 1 >= first
-                && follower.holds_log(sent.is_some(), self.peers.election_timeout / 2, now)
-                && self.log.bytes_after(follower.index) <= limits::LOG_HELD_BYTES
+                && follower.holds_log(
+                    self.log.bytes_after(follower.index),
+                    sent.is_some(),
+                    self.peers.election_timeout() / 2,
+                    now,
+                )
             {
                 through = through.min(follower.index);
             } else {
@@ -148,9 +158,9 @@ mod tests {
         let start = Instant::now();
         let mut follower = Follower::new(start);
         follower.observe(10, 9_000, None, start + HOUR);
-        assert!(follower.holds_log(false, LAG, start + HOUR));
+        assert!(follower.holds_log(0, false, LAG, start + HOUR));
         follower.observe(10, 9_500, None, start + HOUR + LAG);
-        assert!(!follower.holds_log(false, LAG, start + HOUR + LAG));
+        assert!(!follower.holds_log(0, false, LAG, start + HOUR + LAG));
     }
 
     #[test]
@@ -162,8 +172,8 @@ mod tests {
         follower.observe(10, 90_000, sent(true), start + HOUR);
         follower.observe(500, 90_000, sent(false), start + HOUR + LAG);
         assert_eq!(follower.index, 500);
-        assert!(follower.holds_log(true, LAG, start + HOUR + LAG));
-        assert!(!follower.holds_log(true, LAG, start + HOUR + limits::TRANSFER_STALL));
+        assert!(follower.holds_log(0, true, LAG, start + HOUR + LAG));
+        assert!(!follower.holds_log(0, true, LAG, start + HOUR + limits::TRANSFER_STALL));
     }
 
     #[test]
@@ -178,5 +188,16 @@ mod tests {
         assert!(follower.has_timed_out(stalled));
         assert!(!follower.has_timed_out(stalled + LAG));
         assert!(follower.has_timed_out(stalled + limits::TRANSFER_STALL));
+    }
+
+    #[test]
+    fn log_held_for_an_advancing_follower_is_bounded() {
+        let now = Instant::now();
+        let mut follower = Follower::new(now);
+        follower.observe(10, 9_000, None, now);
+        for had_snapshot in [false, true] {
+            assert!(follower.holds_log(limits::LOG_HELD_BYTES, had_snapshot, LAG, now));
+            assert!(!follower.holds_log(limits::LOG_HELD_BYTES + 1, had_snapshot, LAG, now));
+        }
     }
 }

@@ -90,7 +90,8 @@ pub fn applied_state(mark: &AppliedState) -> io::Result<(Option<LogId>, StoredMe
         index: applied.index,
     });
     let membership = AppliedMembership::decode(&mark.membership).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("the stored membership {error}"))
+        let message = format!("cannot decode the stored membership: {error}");
+        io::Error::new(io::ErrorKind::InvalidData, message)
     })?;
     Ok((applied, membership.stored))
 }
@@ -152,7 +153,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         let SnapshotData::File(file) = snapshot else {
-            return Err(io::Error::other("a member's own view is no snapshot to install"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "cannot install a local snapshot",
+            ));
         };
         self.wait_applied().await?;
         self.apply.install(file).await?;

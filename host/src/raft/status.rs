@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use instar_storage::StorageError;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::disk_health::DiskHealth;
 use super::membership::AppliedMembership;
@@ -82,7 +82,7 @@ impl ServiceBlockers {
     }
 }
 
-/// The status of this member. The term and the commit index never decrease.
+/// The status of this member. The commit index never decreases.
 #[derive(Debug)]
 pub struct MemberStatus {
     pub disk: DiskHealth,
@@ -92,6 +92,8 @@ pub struct MemberStatus {
     term: AtomicU64,
     /// 0 if no leader is known.
     leader_id: AtomicU64,
+    /// Notified after `leader_id` has changed.
+    leader_changed: Notify,
     is_leader: AtomicBool,
     is_learner: AtomicBool,
     blockers: watch::Sender<ServiceBlockers>,
@@ -123,7 +125,7 @@ pub struct CheckpointGuard(Arc<MemberStatus>);
 
 impl Drop for CheckpointGuard {
     fn drop(&mut self) {
-        self.0.disk.state_writes.end();
+        self.0.disk.state_writes().end();
         self.0.checkpoints.send_modify(|checkpoints| checkpoints.ended += 1);
     }
 }
@@ -137,6 +139,7 @@ impl MemberStatus {
             committed_index: AtomicU64::new(applied_index),
             term: AtomicU64::new(0),
             leader_id: AtomicU64::new(0),
+            leader_changed: Notify::new(),
             is_leader: AtomicBool::new(false),
             is_learner: AtomicBool::new(false),
             blockers: watch::Sender::new(ServiceBlockers::default()),
@@ -245,6 +248,18 @@ impl MemberStatus {
         self.leader_id().filter(|_| u128::from(silent_ms) <= timeout.as_millis())
     }
 
+    /// Waits until the last known leader satisfies `condition`.
+    pub async fn wait_leader(&self, condition: impl Fn(Option<u64>) -> bool) {
+        loop {
+            // Created before the check, so that a change in between is not missed.
+            let changed = self.leader_changed.notified();
+            if condition(self.leader_id()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     pub fn membership(&self) -> Arc<StoredMembership> {
         self.membership.load_full()
     }
@@ -310,7 +325,7 @@ impl MemberStatus {
 
     /// Returns a guard to hold while the state is being persisted.
     pub(crate) fn persisting(self: &Arc<Self>) -> CheckpointGuard {
-        self.disk.state_writes.begin();
+        self.disk.state_writes().begin();
         self.checkpoints.send_modify(|checkpoints| checkpoints.begun += 1);
         CheckpointGuard(self.clone())
     }
@@ -343,12 +358,16 @@ impl MemberStatus {
     }
 
     pub(crate) fn set_leader(&self, term: u64, leader_id: Option<u64>, is_leader: bool) {
-        if leader_id.is_some() && leader_id != self.leader_id() {
+        let has_changed = leader_id != self.leader_id();
+        if has_changed && leader_id.is_some() {
             metrics().leader_changes.inc();
         }
         self.term.store(term, Ordering::Release);
         self.leader_id.store(leader_id.unwrap_or(0), Ordering::Release);
         self.is_leader.store(is_leader, Ordering::Release);
+        if has_changed {
+            self.leader_changed.notify_waiters();
+        }
         self.publish_leadership();
     }
 
@@ -421,5 +440,24 @@ impl MemberStatus {
 
     fn elapsed_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn wait_leader_returns_once_the_condition_holds() {
+        let member = MemberStatus::new(0);
+        member.set_leader(1, Some(1), false);
+        let mut replaced = Box::pin(member.wait_leader(|id| id.is_some_and(|id| id != 1)));
+        assert_eq!((&mut replaced).now_or_never(), None);
+        member.set_leader(2, None, false);
+        assert_eq!((&mut replaced).now_or_never(), None);
+        member.set_leader(2, Some(2), false);
+        assert_eq!(replaced.now_or_never(), Some(()));
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -135,6 +136,14 @@ pub enum DecodeError {
     Missing(&'static str),
     #[error("invalid membership: {0}")]
     Membership(String),
+    #[error("entry {0} does not follow the entry before it")]
+    Gap(u64),
+}
+
+impl From<DecodeError> for io::Error {
+    fn from(error: DecodeError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
 }
 
 /// The entry's command, unless it is a blank entry or a membership change.

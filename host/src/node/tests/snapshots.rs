@@ -52,8 +52,7 @@ impl TestCluster {
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
             let member = node.progress.membership().get_node(&id).expect("a member").clone();
-            let mut network =
-                Network { peers: node.raft.peers().clone(), flushes: Default::default() };
+            let mut network = Network::new(node.raft.peers().clone(), Arc::default());
             let mut connection = network.new_snapshot_client(id, &member).await;
             let sent = connection.full_snapshot(vote, snapshot, pending(), RPCOption::new(TIMEOUT));
             sent.await.expect("the receiver responds");
@@ -74,7 +73,7 @@ fn snapshot_arrives_during_another_install_18055() {
     let held = gate.lock().expect("the lock is not poisoned");
     cluster.start(lagging, &gated_files(&gate));
     let directory = cluster.members[lagging].directory.path().join("member");
-    wait_until("it begins to install the first", || directory.join("state.new").exists());
+    wait_until("the first install begins", || directory.join("state.new").exists());
 
     // As if the leader had lost the connection and retried.
     let leader = cluster.leader();

@@ -12,6 +12,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use instar_config::limits;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
@@ -33,7 +34,41 @@ const NO_MEMBER: u64 = 0;
 const CRASH_PROBES: u32 = 5;
 const CRASH_PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
+/// With this many log writes queued, Raft will soon block on the writer's queue.
+const BACKLOG_WRITES: u64 = limits::LOG_TASKS as u64 / 2;
+
 type Stopped = RaftError<TypeConfig>;
+
+/// How well the disk keeps up with the log.
+#[derive(Clone, Copy)]
+struct DiskLoad {
+    is_stalled: bool,
+    queued_writes: u64,
+}
+
+impl DiskLoad {
+    fn can_store_vote(self) -> bool {
+        !self.is_stalled && self.queued_writes < BACKLOG_WRITES
+    }
+}
+
+/// What a leader does before its next heartbeat.
+#[derive(Debug, PartialEq, Eq)]
+enum LeaderAction {
+    Continue,
+    StepDown,
+    Transfer,
+}
+
+fn leader_action(now: Instant, step_down_at: Instant, disk: DiskLoad) -> LeaderAction {
+    if now >= step_down_at {
+        LeaderAction::StepDown
+    } else if disk.can_store_vote() {
+        LeaderAction::Continue
+    } else {
+        LeaderAction::Transfer
+    }
+}
 
 /// The election driver. Runs on the Raft runtime.
 pub struct Elections {
@@ -56,7 +91,7 @@ impl Elections {
         Self {
             raft,
             log,
-            progress: peers.progress.clone(),
+            progress: peers.status().clone(),
             timing,
             timer: Mutex::new(ElectionTimer::new(timing, Instant::now())),
             peers,
@@ -139,7 +174,14 @@ impl Elections {
     /// openraft blocks until a vote is on disk, so it gets no vote request while the disk is
     /// stalled or backlogged.
     fn can_vote(&self) -> bool {
-        self.progress.disk.stall().is_none() && !self.log.is_backlogged()
+        self.disk_load().can_store_vote()
+    }
+
+    fn disk_load(&self) -> DiskLoad {
+        DiskLoad {
+            is_stalled: self.progress.disk.stall().is_some(),
+            queued_writes: self.log.queued_writes(),
+        }
     }
 
     fn rejection(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
@@ -156,7 +198,7 @@ impl Elections {
         Ok(self.raft.handle_transfer_leader(transfer).await.map(drop)?)
     }
 
-    /// Runs until Raft stops. `Consensus::follow_metrics` reports the reason.
+    /// Runs until Raft stops. `status_updater` reports the reason.
     pub async fn run(self: Arc<Self>, membership: Arc<MembershipChanger>) {
         tokio::select! {
             _ = self.run_timers(&membership) => {}
@@ -225,10 +267,10 @@ impl Elections {
                 self.progress.quorum_clock.contact(now, election_timeout);
                 step_down_at = now + (election_timeout * 2).saturating_sub(silence);
             }
-            if now >= step_down_at {
-                self.step_down(vote).await?;
-            } else if !self.can_vote() {
-                self.transfer_from_stalled_disk(membership).await;
+            match leader_action(now, step_down_at, self.disk_load()) {
+                LeaderAction::StepDown => self.step_down(vote).await?,
+                LeaderAction::Transfer => self.transfer_from_stalled_disk(membership).await,
+                LeaderAction::Continue => {}
             }
             self.raft.trigger().heartbeat().await?;
             let wake_at = now + heartbeat_interval;
@@ -330,4 +372,29 @@ impl Elections {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_transfers_when_its_log_is_backlogged_or_its_disk_stalls() {
+        let now = Instant::now();
+        let action = |is_stalled, queued_writes| {
+            leader_action(now, now + Duration::from_secs(1), DiskLoad { is_stalled, queued_writes })
+        };
+        assert_eq!(action(false, BACKLOG_WRITES - 1), LeaderAction::Continue);
+        assert_eq!(action(false, BACKLOG_WRITES), LeaderAction::Transfer);
+        assert_eq!(action(true, 0), LeaderAction::Transfer);
+        let last_free_slot = limits::LOG_TASKS as u64 - 1;
+        assert_eq!(action(false, last_free_slot), LeaderAction::Transfer, "before Raft blocks");
+    }
+
+    #[test]
+    fn leader_without_a_quorum_steps_down_instead_of_transferring() {
+        let now = Instant::now();
+        let disk = DiskLoad { is_stalled: false, queued_writes: BACKLOG_WRITES };
+        assert_eq!(leader_action(now, now, disk), LeaderAction::StepDown);
+    }
 }

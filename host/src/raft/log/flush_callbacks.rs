@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Callbacks are only delayed, never completed early, reordered or dropped. To Raft this looks
 //!   like a slow disk. No quorum is counted here.
-//! - A callback is held at most until the next `release`, which `Consensus::follow_metrics` calls
+//! - A callback is held at most until the next `release`, which `status_updater` calls
 //!   ten times per election timeout.
 
 use std::io;

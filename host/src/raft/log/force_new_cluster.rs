@@ -4,7 +4,7 @@
 //! member can contradict it. The last entries may have been committed and acknowledged without this
 //! member knowing, so unlike etcd it drops none. The other members count as removed from then on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use instar_config::limits;
 use instar_storage::{Log, LogBatch};
@@ -31,15 +31,14 @@ pub fn force_new_cluster(
         // The state covers the gap.
         let purge_through = Some((last.index, types::log_id_to_row(&last)));
         let batch = LogBatch { purge_through, ..LogBatch::default() };
-        log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
+        log.write(&batch)?;
         recovered.last_purged = applied;
     }
     let next = applied.map_or(0, |log_id| log_id.index + 1);
     let membership = last_membership(log, next..last.index + 1, membership)?;
     let known = membership.stored.get_node(&own_id).cloned().unwrap_or_default();
     let own = Member::new(MemberAttributes { is_learner: false, ..known.attributes().clone() });
-    let alone = Membership::new(vec![BTreeSet::from([own_id])], BTreeMap::from([(own_id, own)]))
-        .map_err(|error| StartError::Configuration(error.to_string()))?;
+    let alone = Membership::from(BTreeMap::from([(own_id, own)]));
 
     let voted_term = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let leader_id = LeaderId { term: voted_term.max(last.leader_id.term) + 1, node_id: own_id };
@@ -52,7 +51,7 @@ pub fn force_new_cluster(
         committed: Some(types::log_id_to_row(&log_id)),
         ..LogBatch::default()
     };
-    log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
+    log.write(&batch)?;
     tracing::warn!(
         member = format!("{own_id:x}"),
         index = log_id.index,
@@ -74,15 +73,11 @@ fn last_membership(
 ) -> Result<AppliedMembership, StartError> {
     let mut next = range.start;
     while next < range.end {
-        let rows = log
-            .reader()
-            .read(next..range.end, limits::APPEND_REQUEST_BYTES)
-            .map_err(|error| StartError::Log(error.to_string()))?;
+        let rows = log.reader().read(next..range.end, limits::APPEND_REQUEST_BYTES)?;
         let Some((last, _)) = rows.last() else { break };
         next = last + 1;
         for (_, row) in rows {
-            let entry = types::entry_from_row(row)
-                .map_err(|error| StartError::Log(format!("an entry {error}")))?;
+            let entry = types::entry_from_row(row)?;
             if let EntryPayload::Membership(changed) = entry.payload {
                 membership.advance(StoredMembership::new(Some(entry.log_id), changed));
             }

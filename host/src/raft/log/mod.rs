@@ -3,6 +3,7 @@
 //! [`store`] implements openraft's storage traits and caches the log's tail, and [`writer`] writes
 //! to disk with group commit. [`recovery`] and [`force_new_cluster`] run before Raft starts.
 
+mod error;
 pub(crate) mod flush_callbacks;
 pub(crate) mod force_new_cluster;
 pub(crate) mod recovery;

@@ -2,32 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use instar_storage::{Log, LogBatch, LogState};
 use openraft::entry::EntryPayload;
 
 use super::store::Recovered;
 use crate::raft::error::StartError;
-use crate::raft::types::{self, DecodeError, Entry, LeaderId, LogId, Member};
+use crate::raft::types::{self, Entry, LeaderId, LogId, Member};
 
 /// Decodes the vote and the committed, purged and last log IDs.
 pub fn recover(log: &Log, state: &LogState) -> Result<Recovered, StartError> {
-    let bad_row = |error: DecodeError| StartError::Log(format!("a row of it {error}"));
-    let log_id = |row: &Bytes| types::log_id_from_row(row).map_err(bad_row);
-    let vote = |row: &Bytes| types::vote_from_row(row).map_err(bad_row);
-    let last_purged = state.purged.as_ref().map(|(_, row)| log_id(row)).transpose()?;
+    let last_purged =
+        state.purged.as_ref().map(|(_, row)| types::log_id_from_row(row)).transpose()?;
     let last_row = match state.last_index {
-        Some(index) => log
-            .reader()
-            .read(index..index + 1, usize::MAX)
-            .map_err(|error| StartError::Log(error.to_string()))?
-            .pop(),
+        Some(index) => log.reader().read(index..index + 1, usize::MAX)?.pop(),
         None => None,
     };
-    let last = last_row.map(|(_, row)| types::entry_from_row(row)).transpose().map_err(bad_row)?;
+    let last = last_row.map(|(_, row)| types::entry_from_row(row)).transpose()?;
     Ok(Recovered {
-        vote: state.vote.as_ref().map(vote).transpose()?,
-        committed: state.committed.as_ref().map(log_id).transpose()?,
+        vote: state.vote.as_ref().map(types::vote_from_row).transpose()?,
+        committed: state.committed.as_ref().map(types::log_id_from_row).transpose()?,
         last_purged,
         last: last.map(|entry| entry.log_id).or(last_purged),
     })
@@ -49,6 +42,6 @@ pub fn begin_log(
     let log_id = LogId { leader_id: LeaderId { term: 0, node_id: own_id }, index: 0 };
     let entry = Entry { log_id, payload: EntryPayload::Membership(members.into()) };
     let batch = LogBatch { entries: vec![(0, types::entry_to_row(&entry))], ..LogBatch::default() };
-    log.write(&batch).map_err(|error| StartError::Log(error.to_string()))?;
+    log.write(&batch)?;
     Ok(Recovered { last: Some(log_id), ..Recovered::default() })
 }

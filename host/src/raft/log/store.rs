@@ -12,6 +12,9 @@
 //! - The log is purged only as far as the state on disk covers it. The snapshot that triggers a
 //!   purge persists the state first (`state_machine`), and `purge` checks again.
 //!
+//! A violation stops the member: with a [`LogError`] if a faulty peer or disk could cause it, and
+//! with an assertion otherwise.
+//!
 //! `save_vote` and `truncate_after` return only when the write is on disk. The exception is marking
 //! the stored vote as committed, which is written with the next entries: a member that loses this
 //! in a crash learns it again from the leader.
@@ -24,7 +27,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
 use instar_storage::LogReader;
@@ -33,6 +35,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
+use super::error::LogError;
 use super::sizes::LogSizes;
 use super::writer::{LogTask, LogWriter};
 use crate::metrics::metrics;
@@ -153,9 +156,9 @@ impl LogStore {
         self.tail().sizes.bytes_after(index)
     }
 
-    /// Whether so many writes are queued that Raft will soon block on the queue.
-    pub fn is_backlogged(&self) -> bool {
-        self.shared.writer.queued() >= limits::LOG_TASKS as u64 / 2
+    /// The number of writes that are not on disk yet.
+    pub fn queued_writes(&self) -> u64 {
+        self.shared.writer.queued()
     }
 
     /// Sends a task to the writer thread and waits until it is on disk.
@@ -165,7 +168,7 @@ impl LogStore {
     ) -> io::Result<()> {
         let (flushed, on_disk) = TypeConfig::oneshot();
         self.shared.writer.send(make(IOFlushed::signal(flushed)))?;
-        on_disk.await.map_err(|_| stopped())?
+        on_disk.await.map_err(|_| LogError::WriterStopped)?
     }
 
     /// Reads a bounded chunk of `first..=last`, with at least one entry if the range has any.
@@ -179,7 +182,7 @@ impl LogStore {
         let entries = self.read(start, end, limits::APPEND_REQUEST_BYTES)?;
         let should_exist = start < end && self.tail().last.is_some_and(|last| start <= last.index);
         if entries.is_empty() && should_exist {
-            return Err(io::Error::other(format!("entry {start} is missing from the raft log")));
+            return Err(LogError::Missing(start).into());
         }
         Ok(entries)
     }
@@ -205,7 +208,8 @@ impl LogStore {
             .map_err(io::Error::other)?;
         for (index, row) in rows {
             bytes += row.len();
-            entries.push(decode(index, row)?);
+            let entry = types::entry_from_row(row);
+            entries.push(entry.map_err(|error| LogError::Decode { index, error })?);
         }
         let next = entries.last().map_or(start, |entry: &Entry| entry.log_id.index + 1);
         if next == tail_start && bytes < max_bytes {
@@ -238,11 +242,42 @@ impl Tail {
         self.entries.iter().skip(skip).take(count).take_while(within_budget).cloned().collect()
     }
 
-    fn append(&mut self, entry: Entry) {
+    fn append(&mut self, entry: Entry) -> Result<(), LogError> {
+        if let Some(last) = self.last {
+            // The peer service rejects requests with gaps.
+            assert_eq!(entry.log_id.index, last.index + 1, "the raft log must be contiguous");
+            if entry.log_id < last {
+                return Err(LogError::TermRegression { entry: entry.log_id, last });
+            }
+        }
         self.bytes += size(&entry);
         self.sizes.append(entry.log_id.index, size(&entry) as u64);
         self.last = Some(entry.log_id);
         self.entries.push_back(entry);
+        Ok(())
+    }
+
+    /// Replaces the vote, and returns the previous one.
+    fn set_vote(&mut self, vote: Vote) -> Option<Vote> {
+        // Leader IDs are ordered by term first. `committed` is not compared, because openraft
+        // clears it when a leader restarts.
+        assert!(
+            self.vote.is_none_or(|before| before.leader_id <= vote.leader_id),
+            "the vote must not go back from {:?} to {vote:?}",
+            self.vote
+        );
+        self.vote.replace(vote)
+    }
+
+    fn commit(&mut self, log_id: LogId) -> Result<(), LogError> {
+        if let Some(committed) = self.committed.filter(|committed| committed.index > log_id.index) {
+            return Err(LogError::CommitRegression {
+                index: log_id.index,
+                committed: committed.index,
+            });
+        }
+        self.committed = Some(log_id);
+        Ok(())
     }
 
     /// Evicts the oldest flushed entries until the tail is within its size limit.
@@ -257,8 +292,14 @@ impl Tail {
         }
     }
 
-    fn truncate_after(&mut self, last: Option<LogId>) {
+    fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), LogError> {
         let keep_through = last.map(|log_id| log_id.index);
+        // Purged entries are committed too, even if the stored commit index lags.
+        let committed = self.committed.iter().chain(&self.last_purged).map(|id| id.index).max();
+        if let Some(committed) = committed.filter(|committed| Some(*committed) > keep_through) {
+            let from = keep_through.map_or(0, |index| index + 1);
+            return Err(LogError::TruncatesCommitted { from, committed });
+        }
         while self.entries.back().is_some_and(|entry| Some(entry.log_id.index) > keep_through) {
             if let Some(entry) = self.entries.pop_back() {
                 self.bytes -= size(&entry);
@@ -267,6 +308,7 @@ impl Tail {
         self.last = last;
         self.sizes.truncate_after(keep_through.unwrap_or(0));
         self.flushed_index = self.flushed_index.min(keep_through.unwrap_or(0));
+        Ok(())
     }
 
     fn take_deferred_vote(&mut self) -> Option<Vote> {
@@ -281,6 +323,11 @@ impl Tail {
     }
 
     fn purge(&mut self, through: LogId) {
+        assert!(
+            self.last_purged.is_none_or(|purged| purged.index <= through.index),
+            "the purge point must not go back from {:?} to {through:?}",
+            self.last_purged
+        );
         while self.entries.front().is_some_and(|entry| entry.log_id.index <= through.index) {
             if let Some(entry) = self.entries.pop_front() {
                 self.bytes -= size(&entry);
@@ -304,16 +351,6 @@ fn size(entry: &Entry) -> usize {
     }
 }
 
-fn decode(index: u64, row: Bytes) -> io::Result<Entry> {
-    let bad = |error: types::DecodeError| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("cannot decode entry {index} of the raft log: {error}"),
-        )
-    };
-    types::entry_from_row(row).map_err(bad)
-}
-
 /// Converts a range to its inclusive start and exclusive end.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
@@ -327,10 +364,6 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
         Bound::Unbounded => u64::MAX,
     };
     (start, end)
-}
-
-fn stopped() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the log thread has stopped")
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -388,7 +421,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         {
             let mut tail = self.tail();
-            let before = tail.vote.replace(*vote);
+            let before = tail.set_vote(*vote);
             // This saves two of an election's five sequential fsyncs.
             if vote.committed && before.is_some_and(|before| before.leader_id == vote.leader_id) {
                 tail.vote_write = VoteWrite::Deferred;
@@ -407,7 +440,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Not worth its own fsync: the commit index is written with the next frame.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        self.tail().committed = Some(committed);
+        self.tail().commit(committed)?;
         self.shared.writer.note_committed(committed.index, types::log_id_to_row(&committed));
         Ok(())
     }
@@ -425,7 +458,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let vote = {
             let mut tail = self.tail();
             for entry in &entries {
-                tail.append(entry.clone());
+                tail.append(entry.clone())?;
             }
             tail.flushed_index = tail.flushed_index.max(self.shared.writer.flushed_index());
             tail.shrink();
@@ -443,7 +476,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        self.tail().truncate_after(last_log_id);
+        self.tail().truncate_after(last_log_id)?;
         let from = last_log_id.map_or(0, |log_id| log_id.index() + 1);
         self.write_through(|flushed| LogTask::Truncate { from, flushed }).await
     }
@@ -451,10 +484,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let durable = self.durable_applied_index();
         if log_id.index > durable {
-            return Err(io::Error::other(format!(
-                "refusing to purge the raft log through {}: the state on disk ends at {durable}",
-                log_id.index
-            )));
+            return Err(LogError::PurgesUnpersisted { through: log_id.index, durable }.into());
         }
         self.tail().purge(log_id);
         let row = types::log_id_to_row(&log_id);
@@ -475,7 +505,7 @@ mod tests {
         let mut tail = Tail::default();
         for index in 5..8 {
             let log_id = LogId { leader_id, index };
-            tail.append(openraft::Entry { log_id, payload: EntryPayload::Blank });
+            tail.append(openraft::Entry { log_id, payload: EntryPayload::Blank }).unwrap();
         }
         let read = |start| {
             let entries = tail.read(start, 8, usize::MAX).into_iter();
@@ -502,5 +532,53 @@ mod tests {
         assert!(matches!(&missing[..], [Err(_)]), "{missing:?}");
         let past_end: Vec<_> = store.entries_stream(8..9).await.collect().await;
         assert!(past_end.is_empty(), "{past_end:?}");
+    }
+
+    fn blank(term: u64, index: u64) -> Entry {
+        let leader_id = types::LeaderId { term, node_id: 1 };
+        Entry { log_id: LogId { leader_id, index }, payload: EntryPayload::Blank }
+    }
+
+    /// Entries 0 to 9 of term 2, committed up to 5 and purged up to 2.
+    fn filled_tail() -> Tail {
+        let mut tail = Tail::default();
+        (0..10).try_for_each(|index| tail.append(blank(2, index))).unwrap();
+        tail.commit(blank(2, 5).log_id).unwrap();
+        tail.purge(blank(2, 2).log_id);
+        tail
+    }
+
+    #[test]
+    fn writes_that_would_damage_the_log_are_refused() {
+        let mut tail = filled_tail();
+        let id = |index| blank(2, index).log_id;
+        assert!(matches!(tail.append(blank(1, 10)), Err(LogError::TermRegression { .. })));
+        assert!(matches!(tail.commit(id(4)), Err(LogError::CommitRegression { .. })));
+        for last in [None, Some(id(4))] {
+            assert!(matches!(tail.truncate_after(last), Err(LogError::TruncatesCommitted { .. })));
+        }
+        assert_eq!((tail.last, tail.committed), (Some(id(9)), Some(id(5))));
+        tail.truncate_after(Some(id(5))).unwrap();
+        tail.append(blank(3, 6)).unwrap();
+    }
+
+    #[test]
+    #[should_panic(expected = "must be contiguous")]
+    fn gap_in_the_log_panics() {
+        drop(filled_tail().append(blank(2, 11)));
+    }
+
+    #[test]
+    #[should_panic(expected = "the vote must not go back")]
+    fn lower_vote_panics() {
+        let mut tail = Tail::default();
+        tail.set_vote(Vote::new(3, 1));
+        tail.set_vote(Vote::new(2, 9));
+    }
+
+    #[test]
+    #[should_panic(expected = "the purge point must not go back")]
+    fn lower_purge_point_panics() {
+        filled_tail().purge(blank(2, 1).log_id);
     }
 }

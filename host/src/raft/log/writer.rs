@@ -30,6 +30,7 @@ use instar_config::limits;
 use instar_storage::{Log, LogBatch};
 use openraft::storage::IOFlushed;
 
+use super::error::LogError;
 use super::flush_callbacks::FlushCallbacks;
 use super::sync_scheduler::SyncScheduler;
 use crate::metrics::metrics;
@@ -124,7 +125,7 @@ impl LogWriter {
         };
         self.scheduler
             .send(last_index, || self.tasks.send(task).map_err(drop))
-            .map_err(|()| io::Error::new(io::ErrorKind::BrokenPipe, "the log thread has stopped"))
+            .map_err(|()| LogError::WriterStopped.into())
     }
 
     /// Writes a task on the calling thread and returns when it is on disk. Returns the task instead
@@ -227,7 +228,7 @@ impl Writer {
         let began = Instant::now();
         metrics().wal_write_bytes.add(i64::try_from(frame.bytes).unwrap_or(i64::MAX));
         let timer = metrics().wal_fsync_seconds.start_timer();
-        self.progress.disk.log_writes.begin();
+        self.progress.disk.log_writes().begin();
         if self.failure.is_none()
             && let Err(error) = self.log.write(&frame.batch)
         {
@@ -235,7 +236,7 @@ impl Writer {
             self.failure = Some(error.to_string());
             self.progress.fail(error.to_string());
         }
-        self.progress.disk.log_writes.end();
+        self.progress.disk.log_writes().end();
         timer.observe_duration();
         if self.failure.is_none() {
             metrics()

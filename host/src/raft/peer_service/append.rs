@@ -10,9 +10,14 @@ use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::{PeerService, ResponseStream, invalid, stopped};
+use super::heartbeats::Heartbeats;
+use super::identity::IdentityCheck;
+use super::response::{ResponseStream, invalid, stopped};
 use crate::metrics::metrics;
 use crate::raft::election::driver::Elections;
+use crate::raft::log::sync_scheduler::SyncScheduler;
+use crate::raft::state_machine::Raft;
+use crate::raft::status::MemberStatus;
 use crate::raft::types::{self, DecodeError, TypeConfig};
 
 /// Notifies the election driver when a stream ends for any reason.
@@ -30,13 +35,35 @@ impl Drop for OpenStream {
     }
 }
 
-impl PeerService {
-    pub(super) async fn serve_appends(
+/// Serves the `Append` RPC.
+pub struct AppendService {
+    raft: Raft,
+    identity_check: IdentityCheck,
+    elections: Arc<Elections>,
+    heartbeats: Heartbeats,
+    progress: Arc<MemberStatus>,
+    log_pace: Arc<SyncScheduler>,
+}
+
+impl AppendService {
+    /// Must be called on the Raft runtime.
+    pub fn new(
+        raft: Raft,
+        identity_check: IdentityCheck,
+        elections: Arc<Elections>,
+        progress: Arc<MemberStatus>,
+        log_pace: Arc<SyncScheduler>,
+    ) -> Self {
+        let heartbeats = Heartbeats::start(raft.clone(), progress.clone());
+        Self { raft, identity_check, elections, heartbeats, progress, log_pace }
+    }
+
+    pub async fn serve(
         &self,
         mut messages: Streaming<pb::AppendRequest>,
     ) -> Result<ResponseStream<pb::AppendResponse>, Status> {
         let Some(first) = messages.message().await? else { return Ok(Box::pin(stream::empty())) };
-        self.admit(first.identity.as_ref())?;
+        self.identity_check.admit(first.identity.as_ref())?;
         let (is_heartbeat, open) = (first.heartbeat, OpenStream(self.elections.clone()));
         let messages = stream::once(std::future::ready(Ok(first))).chain(messages);
         Ok(match is_heartbeat {
@@ -50,7 +77,7 @@ impl PeerService {
         messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
         open: OpenStream,
     ) -> ResponseStream<pb::AppendResponse> {
-        let (identity_check, heartbeats) = (self.identity_check(), self.heartbeats.clone());
+        let (identity_check, heartbeats) = (self.identity_check.clone(), self.heartbeats.clone());
         let (progress, log_pace) = (self.progress.clone(), self.log_pace.clone());
         Box::pin(messages.map(move |message| {
             let message = message?;
@@ -80,7 +107,7 @@ impl PeerService {
         messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
         open: OpenStream,
     ) -> ResponseStream<pb::AppendResponse> {
-        let identity_check = self.identity_check();
+        let identity_check = self.identity_check.clone();
         let log_pace = self.log_pace.clone();
         let (rejections, mut rejected) = mpsc::channel(1);
         // Set by the first message: all messages come from the same member.
@@ -133,15 +160,24 @@ impl PeerService {
     }
 }
 
+/// Decodes a request. Rejects gaps, which openraft checks for in debug builds only.
 fn append_request(
     request: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
-    Ok(AppendEntriesRequest {
+    let request = AppendEntriesRequest::<TypeConfig> {
         vote: types::vote_from_pb(request.vote)?,
         prev_log_id: types::optional_log_id_from_pb(request.previous)?,
         entries: request.entries.into_iter().map(types::entry_from_pb).collect::<Result<_, _>>()?,
         leader_commit: types::optional_log_id_from_pb(request.leader_commit)?,
-    })
+    };
+    let mut expected = request.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
+    for entry in &request.entries {
+        if expected != Some(entry.log_id.index) {
+            return Err(DecodeError::Gap(entry.log_id.index));
+        }
+        expected = entry.log_id.index.checked_add(1);
+    }
+    Ok(request)
 }
 
 fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
@@ -154,4 +190,33 @@ fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse
         Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(types::vote_to_pb(&vote)),
     };
     pb::AppendResponse { result: Some(response), log_busy: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::{Command, LeaderId, LogId, Vote};
+
+    fn is_accepted(previous: Option<u64>, indices: &[u64]) -> bool {
+        let id = |index| LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
+        let entry = |index: &u64| types::command_entry(id(*index), Command::default());
+        let request = pb::AppendRequest {
+            vote: Some(types::vote_to_pb(&Vote::new_committed(1, 1))),
+            previous: previous.map(|index| types::log_id_to_pb(&id(index))),
+            entries: indices.iter().map(|index| types::entry_to_pb(&entry(index))).collect(),
+            ..pb::AppendRequest::default()
+        };
+        append_request(request).is_ok()
+    }
+
+    #[test]
+    fn entries_must_be_contiguous() {
+        assert!(is_accepted(None, &[0, 1]));
+        assert!(is_accepted(Some(4), &[5, 6]));
+        assert!(is_accepted(Some(4), &[]));
+        assert!(!is_accepted(None, &[1]));
+        assert!(!is_accepted(Some(4), &[6]));
+        assert!(!is_accepted(Some(4), &[5, 7]));
+        assert!(!is_accepted(Some(u64::MAX), &[0]));
+    }
 }

@@ -70,7 +70,7 @@ async fn forward(
                 heartbeat.acknowledged.map_or(0, |log_id| log_id.index)
             )),
             Ok(_) => {}
-            // Raft has stopped. `Consensus::follow_metrics` reports the reason.
+            // Raft has stopped. `status_updater` reports the reason.
             Err(_) => return,
         }
     }

@@ -7,19 +7,20 @@
 
 mod append;
 mod handler;
-pub(crate) mod heartbeats;
+mod heartbeats;
+mod identity;
 mod listener;
+mod response;
 
 use std::io;
 use std::net::TcpListener;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt};
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, StatusCode};
 use instar_config::{limits, versions};
@@ -36,6 +37,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::election::driver::Elections;
 use super::log::sync_scheduler::SyncScheduler;
+use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
 use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
@@ -44,25 +46,38 @@ use super::status::MemberStatus;
 use super::transport::client::Peers;
 use super::transport::snapshot as snapshot_stream;
 use super::types::{self, DecodeError, Proposal, TypeConfig};
-use heartbeats::Heartbeats;
+use append::AppendService;
+use identity::IdentityCheck;
+use response::{ResponseStream, invalid, stopped};
 
 pub use handler::{HandlerError, PeerHandler};
 
-/// The implementation of the `Peer` gRPC service.
-pub struct PeerService {
-    pub raft: Raft,
-    pub leadership_check: Arc<LeadershipCheck>,
+/// The parts of a member that its peer service calls into.
+pub struct ServiceInputs {
     pub elections: Arc<Elections>,
-    pub heartbeats: Heartbeats,
-    pub progress: Arc<MemberStatus>,
     pub log_pace: Arc<SyncScheduler>,
     pub membership: Arc<MembershipChanger>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
     pub request_timeout: Duration,
     pub views: Views,
-    /// Provides this member's identity.
-    pub peers: Arc<Peers>,
     pub handler: Arc<dyn PeerHandler>,
+}
+
+/// The implementation of the `Peer` gRPC service.
+pub struct PeerService {
+    raft: Raft,
+    leadership_check: Arc<LeadershipCheck>,
+    identity_check: IdentityCheck,
+    appends: AppendService,
+    elections: Arc<Elections>,
+    progress: Arc<MemberStatus>,
+    log_pace: Arc<SyncScheduler>,
+    membership: Arc<MembershipChanger>,
+    proposals: mpsc::Sender<Vec<Proposal>>,
+    request_timeout: Duration,
+    views: Views,
+    peers: Arc<Peers>,
+    handler: Arc<dyn PeerHandler>,
 }
 
 /// A socket that peers connect to.
@@ -126,76 +141,6 @@ async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::r
     next.run(request).await
 }
 
-type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// Checks the sender's identity. Each rejection tells the sender's operator what is wrong.
-#[derive(Clone)]
-struct IdentityCheck {
-    peers: Arc<Peers>,
-    request_timeout: Duration,
-}
-
-impl IdentityCheck {
-    fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
-        let identity = identity
-            .ok_or_else(|| Status::invalid_argument("the message has no sender identity"))?;
-        let Peers { own, progress, timestamps, .. } = &*self.peers;
-        let from = identity.from_member_id;
-        if identity.cluster_id != own.cluster_id {
-            return Err(Status::permission_denied(format!(
-                "cluster ID mismatch: member {from:x} belongs to cluster {:x}, this member to \
-                 {:x}; check --initial-cluster and --initial-cluster-token on both",
-                identity.cluster_id, own.cluster_id
-            )));
-        }
-        if identity.to_member_id != own.member_id {
-            return Err(Status::permission_denied(format!(
-                "member {from:x} expected member {:x} at this address, but this is {:x}; check \
-                 the peer URLs",
-                identity.to_member_id, own.member_id
-            )));
-        }
-        if from == own.member_id {
-            return Err(Status::permission_denied(
-                "this member connected to itself; check the peer URLs",
-            ));
-        }
-        if progress.applied_membership().removed.contains(&from) {
-            // No other rejection uses this code: see `PeerError::eviction`.
-            return Err(Status::not_found(format!(
-                "member {from:x} has been permanently removed from the cluster"
-            )));
-        }
-        // An unknown member may be new: it can become leader before this member learns of it.
-        if let Some(member) = progress.membership().get_node(&from) {
-            let known = &member.attributes().data_incarnation;
-            if !known.is_empty() && *known != identity.data_incarnation {
-                return Err(Status::data_loss(format!(
-                    "member {from:x} has lost its data since it joined, including its votes and \
-                     acknowledged entries; remove it from the cluster and add it as a new member"
-                )));
-            }
-        }
-        timestamps.hear(from, identity.clock_ms);
-        Ok(from)
-    }
-
-    /// The time left before the client behind this message times out. `None` if it may have
-    /// already.
-    fn time_left(&self, identity: Option<&pb::Identity>) -> Option<Duration> {
-        let age = self.peers.timestamps.age(identity?.heard_clock_ms);
-        self.request_timeout.checked_sub(age)
-    }
-}
-
-fn invalid(error: DecodeError) -> Status {
-    Status::invalid_argument(format!("cannot decode the message: {error}"))
-}
-
-fn stopped(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("raft has stopped: {error}"))
-}
-
 fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
     Ok(VoteRequest {
         vote: types::vote_from_pb(request.vote)?,
@@ -226,8 +171,32 @@ fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Vec<Pr
 }
 
 impl PeerService {
-    fn identity_check(&self) -> IdentityCheck {
-        IdentityCheck { peers: self.peers.clone(), request_timeout: self.request_timeout }
+    /// Must be called on the Raft runtime.
+    pub fn new(leader: &LeaderClient, inputs: ServiceInputs) -> Self {
+        let (raft, peers) = (leader.raft().clone(), leader.peers.clone());
+        let identity_check = IdentityCheck::new(peers.clone(), inputs.request_timeout);
+        let appends = AppendService::new(
+            raft.clone(),
+            identity_check.clone(),
+            inputs.elections.clone(),
+            peers.status().clone(),
+            inputs.log_pace.clone(),
+        );
+        Self {
+            raft,
+            leadership_check: leader.leadership_check().clone(),
+            identity_check,
+            appends,
+            elections: inputs.elections,
+            progress: peers.status().clone(),
+            log_pace: inputs.log_pace,
+            membership: inputs.membership,
+            proposals: inputs.proposals,
+            request_timeout: inputs.request_timeout,
+            views: inputs.views,
+            peers,
+            handler: inputs.handler,
+        }
     }
 
     /// Whether this member leads and is in service, so that its state is authoritative.
@@ -241,7 +210,7 @@ impl PeerService {
     }
 
     fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
-        self.identity_check().admit(identity)
+        self.identity_check.admit(identity)
     }
 }
 
@@ -256,7 +225,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        self.serve_appends(request.into_inner()).await.map(Response::new)
+        self.appends.serve(request.into_inner()).await.map(Response::new)
     }
 
     async fn vote(
@@ -297,7 +266,7 @@ impl Peer for PeerService {
         };
         let from = self.admit(header.identity.as_ref())?;
         let received =
-            snapshot_stream::receive(&self.peers.snapshot_directory, from, header, parts)
+            snapshot_stream::receive(self.peers.snapshot_directory(), from, header, parts)
                 .await
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Err(higher) = self.elections.heard_leader(received.vote) {
@@ -363,7 +332,7 @@ impl Peer for PeerService {
         let vote = self.raft.metrics().borrow_watched().vote;
         let identity = self.peers.identity(from);
         let (parts, report) =
-            snapshot_stream::send(&self.peers.snapshot_directory, identity, vote, snapshot)
+            snapshot_stream::send(self.peers.snapshot_directory(), identity, vote, snapshot)
                 .await
                 .map_err(stopped)?;
         let end = futures_util::stream::poll_fn(move |_| {
@@ -395,9 +364,9 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
-        let identity_check = self.identity_check();
+        let identity_check = self.identity_check.clone();
         let (progress, proposals) = (self.progress.clone(), self.proposals.clone());
-        let election_timeout = self.peers.election_timeout;
+        let election_timeout = self.peers.election_timeout();
         let responses = request.into_inner().and_then(move |message| {
             let time_left = identity_check
                 .admit(message.identity.as_ref())
@@ -423,7 +392,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<Self::ReadIndexStream>, Status> {
-        let identity_check = self.identity_check();
+        let identity_check = self.identity_check.clone();
         let (raft, leadership_check) = (self.raft.clone(), self.leadership_check.clone());
         let responses = request.into_inner().and_then(move |message| {
             let admitted = identity_check.admit(message.identity.as_ref());
@@ -477,7 +446,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::ChangeMembershipResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        let Some(time_left) = self.identity_check().time_left(message.identity.as_ref()) else {
+        let Some(time_left) = self.identity_check.time_left(message.identity.as_ref()) else {
             return Ok(Response::new(change_messages::attempt_to_pb(Attempt::NotNow)));
         };
         let change = message.change.ok_or_else(|| invalid(DecodeError::Missing("change")))?;
@@ -504,7 +473,7 @@ impl Peer for PeerService {
         let requirements = self.handler.join_requirements();
         let requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::MembersResponse {
-            cluster_id: self.peers.own.cluster_id,
+            cluster_id: self.peers.cluster_id(),
             members: nodes.map(|(id, member)| types::member_to_pb(*id, member)).collect(),
             ..requirements
         }))

@@ -53,17 +53,27 @@ impl Failure {
 
 /// The proposing task. Runs on the Raft runtime.
 pub struct Proposer<R> {
-    pub raft: Raft,
-    pub peers: Arc<Peers>,
-    pub progress: Arc<MemberStatus>,
-    pub clock: Arc<ReplicatedClock>,
-    pub shards: Arc<RaftHandles<R>>,
+    raft: Raft,
+    peers: Arc<Peers>,
+    progress: Arc<MemberStatus>,
+    clock: Arc<ReplicatedClock>,
+    shards: Arc<RaftHandles<R>>,
     /// Proposing pauses after this long without contact with the leader (on the leader, with a
     /// quorum).
-    pub leader_timeout: Duration,
+    leader_timeout: Duration,
 }
 
 impl<R: Send + 'static> Proposer<R> {
+    pub fn new(
+        raft: Raft,
+        peers: Arc<Peers>,
+        clock: Arc<ReplicatedClock>,
+        shards: Arc<RaftHandles<R>>,
+    ) -> Self {
+        let (progress, leader_timeout) = (peers.status().clone(), peers.election_timeout() * 2);
+        Self { raft, peers, progress, clock, shards, leader_timeout }
+    }
+
     /// Runs until every sender of proposals is gone. A request on `drains` is answered once no proposal is held here.
     pub async fn run(
         self,
@@ -169,7 +179,7 @@ impl<R: Send + 'static> Proposer<R> {
             let commands: Vec<Command> = rest.iter().map(command).collect();
             // openraft runs its whole engine once per message, so send all commands in one.
             let Ok(results) = self.raft.client_write_many(commands).await else {
-                // openraft has stopped. `Consensus::follow_metrics` reports the reason.
+                // openraft has stopped. `status_updater` reports the reason.
                 return;
             };
             tokio::spawn(report_failures(rest, results, failures.clone(), in_flight.clone()));

@@ -17,13 +17,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// A client for the current leader. Must be used on the Raft runtime.
 #[derive(Clone)]
 pub struct LeaderClient {
-    pub raft: Raft,
-    pub leadership_check: Arc<LeadershipCheck>,
+    raft: Raft,
+    leadership_check: Arc<LeadershipCheck>,
     pub peers: Arc<Peers>,
-    pub progress: Arc<MemberStatus>,
+    progress: Arc<MemberStatus>,
 }
 
 impl LeaderClient {
+    pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
+        let leadership_check = Arc::new(LeadershipCheck::new(raft.clone(), peers.clone()));
+        Self { raft, leadership_check, progress: peers.status().clone(), peers }
+    }
+
+    pub(in crate::raft) fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub(in crate::raft) fn leadership_check(&self) -> &Arc<LeadershipCheck> {
+        &self.leadership_check
+    }
+
     /// Retries until there is a response; the caller sets the timeout. `local` produces the
     /// response if this member leads. `remote` queries another leader, and returns `None` if that
     /// one could not confirm its leadership.
@@ -45,7 +58,7 @@ impl LeaderClient {
                             logging::debug!(error = %error, "request to the leader failed");
                             None
                         }),
-                        () = self.replaced(leader_id) => None,
+                        () = self.progress.wait_leader(|id| id != Some(leader_id)) => None,
                     }
                 }
                 _ if self.raft.is_leader() => self.leadership_check.confirm().await.map(&local),
@@ -55,12 +68,6 @@ impl LeaderClient {
                 Some(response) => return response,
                 None => tokio::time::sleep(RETRY_DELAY).await,
             }
-        }
-    }
-
-    async fn replaced(&self, leader_id: u64) {
-        while self.progress.leader_id() == Some(leader_id) {
-            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -77,12 +77,12 @@ impl LeadershipCheck {
 
     async fn check_once(&self) -> Option<ReadState> {
         // Any later heartbeat also confirms it, and stepping down ends the wait.
-        let election_timeout = self.peers.election_timeout;
+        let election_timeout = self.peers.election_timeout();
         let option =
             LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(election_timeout * 3);
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
-                self.peers.progress.quorum_clock.contact(Instant::now(), election_timeout);
+                self.peers.status().quorum_clock.contact(Instant::now(), election_timeout);
                 let read_log_id = linearizer.read_log_id().log_id();
                 Some(ReadState { term: read_log_id.leader_id.term, index: read_log_id.index })
             }

@@ -28,7 +28,7 @@ pub async fn serve_reads(
         let round = async {
             let ask = |leader_id| leader.peers.read_index(leader_id);
             let index = leader.ask(|confirmed| confirmed.index, ask).await;
-            leader.progress.wait_applied(index).await;
+            leader.peers.status().wait_applied(index).await;
         };
         let result = tokio::time::timeout(request_timeout, round)
             .await

@@ -30,9 +30,6 @@ const RESUME_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leader that is being removed waits for a successor.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// How often it checks whether one has.
-const TRANSFER_POLL: Duration = Duration::from_millis(2);
-
 /// A completed change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
@@ -188,7 +185,7 @@ impl MembershipChanger {
         }
         let changes = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
         if let Attempt::Changed(_) = self.propose(changes, &settled).await {
-            tracing::info!(member = format!("{id:x}"), "the member has caught up, and votes");
+            tracing::info!(member = format!("{id:x}"), "member caught up and is now a voter");
         }
     }
 
@@ -260,17 +257,13 @@ impl MembershipChanger {
 
     /// Transfers leadership. Returns false if no other member leads within `timeout`.
     pub async fn transfer(&self, to: u64, timeout: Duration) -> bool {
-        tracing::info!(to = format!("{to:x}"), "handing the leadership over");
+        tracing::info!(to = format!("{to:x}"), "transferring leadership");
         if self.raft.trigger().transfer_leader(to).await.is_err() {
             return false;
         }
         // openraft's metrics would name the new leader only once its vote is on this member's disk.
-        let gone = async {
-            while self.progress.leader_id().is_none_or(|leader| leader == self.own_id) {
-                tokio::time::sleep(TRANSFER_POLL).await;
-            }
-        };
-        tokio::time::timeout(timeout, gone).await.is_ok()
+        let replaced = self.progress.wait_leader(|id| id.is_some_and(|id| id != self.own_id));
+        tokio::time::timeout(timeout, replaced).await.is_ok()
     }
 
     /// Whether the responding voters could elect a leader without this member.

@@ -9,20 +9,19 @@ mod append;
 mod connection;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
+use instar_config::limits;
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
-use thiserror::Error;
 use tonic::transport::Channel;
 
 pub use self::connection::Network;
-use instar_config::limits;
+pub use super::error::PeerError;
 
 use super::connector::{self, PeerConnector};
 use super::lazy_replication::LazyPermits;
@@ -33,8 +32,8 @@ use super::stream_pool::StreamPool;
 use crate::raft::membership::MembershipChange;
 use crate::raft::reconfigure::changer::Attempt;
 use crate::raft::reconfigure::wire as change_messages;
-use crate::raft::status::{EvictionReason, MemberStatus};
-use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership, TypeConfig};
+use crate::raft::status::MemberStatus;
+use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,85 +59,6 @@ impl Purpose {
     }
 }
 
-/// Why a request to a peer failed.
-#[derive(Debug, Error)]
-pub enum PeerError {
-    #[error("member {0:x} is not in the membership")]
-    Unknown(u64),
-    #[error("invalid peer URL {url} for member {member_id:x}: {reason}")]
-    BadUrl { member_id: u64, url: String, reason: String },
-    #[error("{}", describe(.0))]
-    Status(#[from] Box<tonic::Status>),
-    #[error("cannot decode the peer's response: {0}")]
-    Decode(#[from] DecodeError),
-    #[error("snapshot transfer failed: {0}")]
-    Snapshot(#[from] io::Error),
-    #[error("there is no leader")]
-    NoLeader,
-    #[error("no response within {0:?}")]
-    TimedOut(Duration),
-    #[error("the peer does not answer heartbeats, or makes no progress")]
-    Stalled,
-}
-
-/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the whole chain.
-pub fn describe(status: &tonic::Status) -> String {
-    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
-    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
-}
-
-impl PeerError {
-    /// Whether the peer reports that this member was evicted. `peer_service` uses these codes for
-    /// nothing else.
-    pub fn eviction(&self) -> Option<EvictionReason> {
-        match self {
-            Self::Status(status) if status.code() == tonic::Code::NotFound => {
-                Some(EvictionReason::Removed)
-            }
-            Self::Status(status) if status.code() == tonic::Code::DataLoss => {
-                Some(EvictionReason::LostData)
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether the peer certainly never saw the request, because no connection could be made.
-    pub fn was_never_sent(&self) -> bool {
-        let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
-        let mut source = std::error::Error::source(status.as_ref());
-        while let Some(error) = source {
-            let refused = error.downcast_ref::<io::Error>().map(io::Error::kind);
-            if refused == Some(io::ErrorKind::ConnectionRefused) {
-                return true;
-            }
-            source = error.source();
-        }
-        false
-    }
-}
-
-impl From<tonic::Status> for PeerError {
-    fn from(status: tonic::Status) -> Self {
-        Self::Status(Box::new(status))
-    }
-}
-
-impl From<PeerError> for RPCError<TypeConfig> {
-    fn from(error: PeerError) -> Self {
-        match error {
-            // The peer is reachable but sent a malformed response, so no backoff is needed.
-            PeerError::Decode(_) => Self::Network(NetworkError::new(&error)),
-            _ => Self::Unreachable(Unreachable::new(&error)),
-        }
-    }
-}
-
-impl From<PeerError> for StreamingError<TypeConfig> {
-    fn from(error: PeerError) -> Self {
-        Self::Unreachable(Unreachable::new(&error))
-    }
-}
-
 /// The identity that this member presents to its peers.
 #[derive(Debug, Clone)]
 pub struct LocalIdentity {
@@ -149,12 +69,12 @@ pub struct LocalIdentity {
 
 /// The connections to all peers.
 pub struct Peers {
-    pub own: LocalIdentity,
-    pub timestamps: PeerTimestamps,
+    own: LocalIdentity,
+    timestamps: PeerTimestamps,
     pub progress: Arc<MemberStatus>,
-    pub election_timeout: Duration,
+    election_timeout: Duration,
     /// The directory for snapshots that are being sent or received.
-    pub snapshot_directory: std::path::PathBuf,
+    snapshot_directory: PathBuf,
     connector: Arc<PeerConnector>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     heartbeats: StreamPool<pb::AppendRequest, pb::AppendResponse>,
@@ -169,7 +89,7 @@ impl Peers {
         own: LocalIdentity,
         progress: Arc<MemberStatus>,
         election_timeout: Duration,
-        snapshot_directory: std::path::PathBuf,
+        snapshot_directory: PathBuf,
         connector: Arc<PeerConnector>,
     ) -> Self {
         Self {
@@ -191,6 +111,26 @@ impl Peers {
     pub fn state(&self, member_id: u64) -> Arc<PeerState> {
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         states.entry(member_id).or_insert_with(|| Arc::new(PeerState::new(member_id))).clone()
+    }
+
+    pub fn status(&self) -> &Arc<MemberStatus> {
+        &self.progress
+    }
+
+    pub fn election_timeout(&self) -> Duration {
+        self.election_timeout
+    }
+
+    pub fn snapshot_directory(&self) -> &Path {
+        &self.snapshot_directory
+    }
+
+    pub fn timestamps(&self) -> &PeerTimestamps {
+        &self.timestamps
+    }
+
+    pub fn cluster_id(&self) -> u64 {
+        self.own.cluster_id
     }
 
     pub fn own_id(&self) -> u64 {

@@ -6,6 +6,7 @@
 pub(crate) mod append_acks;
 pub(crate) mod client;
 pub(crate) mod connector;
+pub(crate) mod error;
 pub(crate) mod lazy_replication;
 pub(crate) mod message_age;
 pub(crate) mod peer_state;

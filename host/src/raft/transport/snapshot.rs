@@ -16,11 +16,11 @@ use instar_storage::snapshot;
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 
-use super::client::describe;
+use super::error::SnapshotError;
 use super::snapshot_progress::{Direction, TransferReport};
 use crate::raft::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::raft::temporary_file::TemporaryFile;
-use crate::raft::types::{self, DecodeError, Vote};
+use crate::raft::types::{self, Vote};
 
 /// Makes file names unique within this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
@@ -31,9 +31,9 @@ fn new_file(directory: &Path, purpose: &str) -> PathBuf {
 
 /// Runs blocking file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
+) -> Result<T, SnapshotError> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 /// Returns the stream of messages for a snapshot, and a report that the caller must finish.
@@ -42,16 +42,16 @@ pub async fn send(
     identity: pb::Identity,
     vote: Vote,
     snapshot: Snapshot,
-) -> io::Result<(
-    impl Stream<Item = pb::SnapshotRequest> + Send + 'static + use<>,
-    Arc<TransferReport>,
-)> {
+) -> Result<
+    (impl Stream<Item = pb::SnapshotRequest> + Send + 'static + use<>, Arc<TransferReport>),
+    SnapshotError,
+> {
     let SnapshotData::View(view) = snapshot.snapshot else {
-        return Err(io::Error::other("only a view of this member's own can be sent"));
+        return Err(SnapshotError::NotLocal);
     };
     let file = TemporaryFile::new(new_file(directory, "send"));
     let (size_bytes, file) = blocking(move || {
-        snapshot::write(&view, file.path()).map_err(io::Error::other)?;
+        snapshot::write(&view, file.path())?;
         Ok((std::fs::metadata(file.path())?.len(), file))
     })
     .await?;
@@ -118,7 +118,7 @@ pub async fn receive<S>(
     peer_id: u64,
     header: pb::SnapshotHeader,
     parts: S,
-) -> io::Result<Received>
+) -> Result<Received, SnapshotError>
 where
     S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
 {
@@ -129,10 +129,9 @@ where
 }
 
 /// Applies the stall timeout to one step: receiving a chunk, or queueing it for the disk.
-async fn with_stall_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {
+async fn with_stall_timeout<T>(step: impl Future<Output = T>) -> Result<T, SnapshotError> {
     let limit = limits::TRANSFER_STALL;
-    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no progress for {limit:?}"));
-    tokio::time::timeout(limit, step).await.map_err(stalled)
+    tokio::time::timeout(limit, step).await.map_err(|_| SnapshotError::Stalled(limit))
 }
 
 async fn receive_file<S>(
@@ -140,13 +139,12 @@ async fn receive_file<S>(
     header: pb::SnapshotHeader,
     mut parts: S,
     report: &TransferReport,
-) -> io::Result<Received>
+) -> Result<Received, SnapshotError>
 where
     S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
 {
-    let invalid = |error: DecodeError| io::Error::new(io::ErrorKind::InvalidData, error);
-    let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
-    let last_log_id = types::optional_log_id_from_pb(header.last_log_id).map_err(invalid)?;
+    let vote = types::vote_from_pb(header.vote)?;
+    let last_log_id = types::optional_log_id_from_pb(header.last_log_id)?;
 
     let file = TemporaryFile::new(new_file(directory, "receive"));
     let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
@@ -156,12 +154,9 @@ where
     let writing = blocking(move || write_chunks(file.path(), queue, size_bytes).map(|()| file));
     let feeding = async move {
         while let Some(part) = with_stall_timeout(parts.next()).await? {
-            let part = part.map_err(|status| io::Error::other(describe(&status)))?;
+            let part = part.map_err(|error| SnapshotError::Stream(Box::new(error)))?;
             let Some(pb::snapshot_request::Part::Chunk(chunk)) = part.part else {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "a snapshot has one header",
-                ));
+                return Err(SnapshotError::NotAChunk);
             };
             report.advance(chunk.len());
             if with_stall_timeout(chunks.send(chunk)).await?.is_err() {
@@ -172,18 +167,21 @@ where
     };
     let ((), file) = tokio::try_join!(feeding, writing)?;
     let path = file.path().to_owned();
-    let mark = blocking(move || snapshot::verify(&path).map_err(io::Error::other)).await?;
+    let mark = blocking(move || Ok(snapshot::verify(&path)?)).await?;
     let (applied, last_membership) = applied_state(&mark)?;
     if applied != last_log_id || applied.is_none() {
-        let reason = "the snapshot is not the one that its header announces";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        return Err(SnapshotError::Mismatch);
     }
     let meta = SnapshotMeta { last_log_id: applied, last_membership };
     let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
     Ok(Received { vote, snapshot })
 }
 
-fn write_chunks(path: &Path, mut queue: mpsc::Receiver<Bytes>, size_bytes: u64) -> io::Result<()> {
+fn write_chunks(
+    path: &Path,
+    mut queue: mpsc::Receiver<Bytes>,
+    size_bytes: u64,
+) -> Result<(), SnapshotError> {
     let mut file = instar_storage::create_private(path)?;
     let mut written = 0;
     while let Some(chunk) = queue.blocking_recv() {
@@ -194,8 +192,7 @@ fn write_chunks(path: &Path, mut queue: mpsc::Receiver<Bytes>, size_bytes: u64) 
         file.write_all(&chunk)?;
     }
     if written != size_bytes {
-        let reason = format!("the snapshot has {written} bytes of {size_bytes}");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        return Err(SnapshotError::WrongSize { received: written, expected: size_bytes });
     }
-    file.sync_all()
+    Ok(file.sync_all()?)
 }

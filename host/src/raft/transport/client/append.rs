@@ -55,7 +55,7 @@ impl Connection {
     {
         // Do not wait longer: openraft postpones its purge until it gets an error.
         let reachable = self.state.wait_reachable();
-        let reachable = tokio::time::timeout(self.peers.election_timeout / 2, reachable);
+        let reachable = tokio::time::timeout(self.peers.election_timeout() / 2, reachable);
         reachable.await.map_err(|_| PeerError::Stalled)?;
 
         let (peers, state, target) = (self.peers.clone(), self.state.clone(), self.target);

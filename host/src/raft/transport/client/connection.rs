@@ -32,8 +32,8 @@ use crate::raft::types::{self, Member, TypeConfig, Vote, end_of};
 
 /// Creates openraft's connections.
 pub struct Network {
-    pub peers: Arc<Peers>,
-    pub flushes: Arc<FlushCallbacks>,
+    peers: Arc<Peers>,
+    flushes: Arc<FlushCallbacks>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -53,6 +53,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Network {
+    pub fn new(peers: Arc<Peers>, flushes: Arc<FlushCallbacks>) -> Self {
+        Self { peers, flushes }
+    }
+
     fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
         let (peers, flushes) = (self.peers.clone(), self.flushes.clone());
         Connection {
@@ -80,7 +84,7 @@ impl Connection {
     /// A client for the member's current URL. openraft only knows the URL from when it created the
     /// connection.
     pub(super) fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
-        let membership = self.peers.progress.membership();
+        let membership = self.peers.status().membership();
         let member = membership.get_node(&self.target).unwrap_or(&self.node);
         self.peers.client_at(self.target, member, purpose)
     }
@@ -101,7 +105,7 @@ impl Connection {
         // A removed member first learns of it here, because it never receives the entry that
         // removes it.
         if let Some(reason) = response.as_ref().err().and_then(PeerError::eviction) {
-            self.peers.progress.set_expelled(reason);
+            self.peers.status().set_expelled(reason);
         }
         self.state.note_response(response.as_ref().err());
         let response = response?.into_inner();
@@ -119,7 +123,7 @@ impl Connection {
     ) -> Result<StreamAppendResult<TypeConfig>, PeerError> {
         let label = member_label(self.target);
         let to = [label.as_str()];
-        let election_timeout = self.peers.election_timeout;
+        let election_timeout = self.peers.election_timeout();
         let sent = Instant::now();
         // openraft sends no further heartbeat until this one is answered, but the follower must
         // keep hearing from its leader however long the round trip is. So send copies. A copy is
@@ -166,7 +170,7 @@ impl Connection {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
         let (directory, identity) =
-            (&self.peers.snapshot_directory, self.peers.identity(self.target));
+            (self.peers.snapshot_directory(), self.peers.identity(self.target));
         let (parts, report) = snapshot_stream::send(directory, identity, vote, snapshot).await?;
         let sending = async {
             let response = self.client(Purpose::Snapshot)?.snapshot(parts).await?.into_inner();
@@ -279,7 +283,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let election_timeout = self.peers.election_timeout;
+        let election_timeout = self.peers.election_timeout();
         let sending = async {
             if !self.state.is_ready_for_snapshot() {
                 // openraft retries with a newer snapshot. Keeping this one would pin old pages of

@@ -1,0 +1,74 @@
+//! Checks the identity that every peer message carries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::instar::peer as pb;
+use tonic::Status;
+
+use crate::raft::transport::client::Peers;
+
+/// Checks the sender's identity. Each rejection tells the sender's operator what is wrong.
+#[derive(Clone)]
+pub struct IdentityCheck {
+    peers: Arc<Peers>,
+    request_timeout: Duration,
+}
+
+impl IdentityCheck {
+    pub fn new(peers: Arc<Peers>, request_timeout: Duration) -> Self {
+        Self { peers, request_timeout }
+    }
+
+    /// Returns the sender's member ID, and records its clock value.
+    pub fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
+        let identity = identity
+            .ok_or_else(|| Status::invalid_argument("the message has no sender identity"))?;
+        let (cluster_id, own_id) = (self.peers.cluster_id(), self.peers.own_id());
+        let from = identity.from_member_id;
+        if identity.cluster_id != cluster_id {
+            return Err(Status::permission_denied(format!(
+                "cluster ID mismatch: member {from:x} belongs to cluster {:x}, this member to \
+                 {:x}; check --initial-cluster and --initial-cluster-token on both",
+                identity.cluster_id, cluster_id
+            )));
+        }
+        if identity.to_member_id != own_id {
+            return Err(Status::permission_denied(format!(
+                "member {from:x} expected member {:x} at this address, but this is {:x}; check \
+                 the peer URLs",
+                identity.to_member_id, own_id
+            )));
+        }
+        if from == own_id {
+            return Err(Status::permission_denied(
+                "this member connected to itself; check the peer URLs",
+            ));
+        }
+        if self.peers.status().applied_membership().removed.contains(&from) {
+            // No other rejection uses this code: see `PeerError::eviction`.
+            return Err(Status::not_found(format!(
+                "member {from:x} has been permanently removed from the cluster"
+            )));
+        }
+        // An unknown member may be new: it can become leader before this member learns of it.
+        if let Some(member) = self.peers.status().membership().get_node(&from) {
+            let known = &member.attributes().data_incarnation;
+            if !known.is_empty() && *known != identity.data_incarnation {
+                return Err(Status::data_loss(format!(
+                    "member {from:x} has lost its data since it joined, including its votes and \
+                     acknowledged entries; remove it from the cluster and add it as a new member"
+                )));
+            }
+        }
+        self.peers.timestamps().hear(from, identity.clock_ms);
+        Ok(from)
+    }
+
+    /// The time left before the client behind this message times out. `None` if it may have
+    /// already.
+    pub fn time_left(&self, identity: Option<&pb::Identity>) -> Option<Duration> {
+        let age = self.peers.timestamps().age(identity?.heard_clock_ms);
+        self.request_timeout.checked_sub(age)
+    }
+}

@@ -1,0 +1,84 @@
+//! The task that keeps [`MemberStatus`](super::MemberStatus) in sync with openraft's metrics, and
+//! reports why Raft stopped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::election::driver::Elections;
+use super::eviction::poll_for_removal;
+use super::log::flush_callbacks::FlushCallbacks;
+use super::reconfigure::changer::is_leaving;
+use super::state_machine::Raft;
+use super::transport::client::Peers;
+use super::types::StoredMembership;
+
+/// Copies openraft's metrics into the status. Leader, term and membership are copied when
+/// they change. The commit index changes with every entry, so it is sampled.
+pub async fn follow_metrics(
+    raft: Raft,
+    peers: Arc<Peers>,
+    flushes: Arc<FlushCallbacks>,
+    elections: Arc<Elections>,
+) {
+    let mut changes = raft.server_metrics();
+    let mut ticks = tokio::time::interval(peers.election_timeout() / 10);
+    let metrics = raft.metrics();
+    let mut last = None;
+    loop {
+        let current = {
+            let current = changes.borrow_and_update();
+            update_membership(&peers, &current.membership_config);
+            let leads = current.state == ServerState::Leader
+                && current.current_leader == Some(peers.own_id());
+            match elections.leader_vote().filter(|heard| *heard > current.vote) {
+                // openraft is still storing this vote.
+                Some(heard) => (heard.leader_id.term, Some(heard.leader_id.node_id), false),
+                None => (current.vote.leader_id.term, current.current_leader, leads),
+            }
+        };
+        let (term, leader_id, leads) = current;
+        peers.status().set_leader(term, leader_id, leads);
+        flushes.release();
+        if last.replace(current) != Some(current) {
+            peers.status().leader_seen(Duration::ZERO);
+            let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();
+            tracing::info!(term, leader, leads, "leader or term changed");
+        }
+        {
+            let metrics = metrics.borrow_watched();
+            if let Err(fatal) = &metrics.running_state {
+                peers.status().fail(fatal.to_string());
+                return;
+            }
+            if let Some(committed) = &metrics.local_committed {
+                peers.status().set_committed(committed.index);
+            }
+        }
+        tokio::select! {
+            // The server metrics close without a reason. The full metrics have it, unless Raft
+            // panicked.
+            changed = changes.changed() => if changed.is_err() {
+                let running = metrics.borrow_watched().running_state.clone();
+                let reason = running.err().map(|fatal| fatal.to_string());
+                return peers.status().fail(reason.unwrap_or("raft has stopped".to_owned()));
+            },
+            _ = ticks.tick() => {}
+        }
+    }
+}
+
+fn update_membership(peers: &Arc<Peers>, membership: &Arc<StoredMembership>) {
+    let is_new = membership.log_id() != peers.status().membership().log_id();
+    if is_new {
+        peers.retain(membership);
+    }
+    peers.status().set_membership(membership.clone());
+    if is_new && is_leaving(membership, peers.own_id()) {
+        tokio::spawn(poll_for_removal(peers.clone()));
+    }
+    let own = membership.get_node(&peers.own_id());
+    peers.status().set_learner(own.is_some_and(|own| own.attributes().is_learner));
+}

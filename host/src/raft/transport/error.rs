@@ -1,0 +1,117 @@
+//! Errors of requests to peers and of snapshot transfers, and their mapping to openraft's errors.
+
+use std::io;
+use std::time::Duration;
+
+use instar_storage::StorageError;
+use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
+use thiserror::Error;
+
+use crate::raft::status::EvictionReason;
+use crate::raft::types::{DecodeError, TypeConfig};
+
+/// Why a request to a peer failed.
+#[derive(Debug, Error)]
+pub enum PeerError {
+    #[error("member {0:x} is not in the membership")]
+    Unknown(u64),
+    #[error("invalid peer URL {url} for member {member_id:x}: {reason}")]
+    BadUrl { member_id: u64, url: String, reason: String },
+    #[error("{}", describe(.0))]
+    Status(#[from] Box<tonic::Status>),
+    #[error("cannot decode the peer's response: {0}")]
+    Decode(#[from] DecodeError),
+    #[error("snapshot transfer failed: {0}")]
+    Snapshot(#[from] io::Error),
+    #[error("snapshot transfer failed: {0}")]
+    Transfer(#[from] SnapshotError),
+    #[error("there is no leader")]
+    NoLeader,
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
+    #[error("the peer does not answer heartbeats, or makes no progress")]
+    Stalled,
+}
+
+/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the whole chain.
+fn describe(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+impl PeerError {
+    /// Whether the peer reports that this member was evicted. `peer_service` uses these codes for
+    /// nothing else.
+    pub fn eviction(&self) -> Option<EvictionReason> {
+        match self {
+            Self::Status(status) if status.code() == tonic::Code::NotFound => {
+                Some(EvictionReason::Removed)
+            }
+            Self::Status(status) if status.code() == tonic::Code::DataLoss => {
+                Some(EvictionReason::LostData)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the peer certainly never saw the request, because no connection could be made.
+    pub fn was_never_sent(&self) -> bool {
+        let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
+        let mut source = std::error::Error::source(status.as_ref());
+        while let Some(error) = source {
+            let refused = error.downcast_ref::<io::Error>().map(io::Error::kind);
+            if refused == Some(io::ErrorKind::ConnectionRefused) {
+                return true;
+            }
+            source = error.source();
+        }
+        false
+    }
+}
+
+impl From<tonic::Status> for PeerError {
+    fn from(status: tonic::Status) -> Self {
+        Self::Status(Box::new(status))
+    }
+}
+
+impl From<PeerError> for RPCError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        match error {
+            // The peer is reachable but sent a malformed response, so no backoff is needed.
+            PeerError::Decode(_) => Self::Network(NetworkError::new(&error)),
+            _ => Self::Unreachable(Unreachable::new(&error)),
+        }
+    }
+}
+
+impl From<PeerError> for StreamingError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        Self::Unreachable(Unreachable::new(&error))
+    }
+}
+
+/// Why a snapshot could not be sent or received.
+#[derive(Debug, Error)]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error("{}", describe(.0))]
+    Stream(Box<tonic::Status>),
+    #[error("cannot decode the header: {0}")]
+    Header(#[from] DecodeError),
+    #[error("only a local snapshot can be sent")]
+    NotLocal,
+    #[error("no progress for {0:?}")]
+    Stalled(Duration),
+    #[error("expected a chunk after the header")]
+    NotAChunk,
+    #[error("received {received} bytes, but the header announced {expected}")]
+    WrongSize { received: u64, expected: u64 },
+    #[error("the snapshot does not match its header")]
+    Mismatch,
+}
