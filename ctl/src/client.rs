@@ -1,7 +1,8 @@
-//! A connection to one of the endpoints, and calls over it.
+//! The gRPC client: connects to one of the endpoints, authenticates and retries.
 //!
-//! The first endpoint that answers serves, beginning with any; where it is lost, requests that only read
-//! are sent to another until the command's time is over. Writes are not, unless they do nothing the second time.
+//! The client starts at a random endpoint and uses the first that accepts the connection. If that
+//! connection is lost, reads and idempotent writes are retried on another endpoint until the
+//! command's deadline. Other writes are not retried.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -35,27 +36,29 @@ use crate::failure::{self, Failure, innermost};
 use crate::logging;
 use crate::settings::{Credentials, Settings};
 
-/// What a request may have, in bytes, unless a flag says otherwise.
+/// Default request size limit, in bytes.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
-/// Between two rounds over endpoints of which none answers.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// What etcd says where a token has run out, is from before users changed, or is missing. It has done nothing then.
-const TOKEN_REFUSED: [&str; 3] =
-    ["etcdserver: invalid auth token", USERS_CHANGED, "etcdserver: user name is empty"];
-/// Users changed while a request was on its way. For whoever is known by his certificate there is nothing to renew.
-const USERS_CHANGED: &str = "etcdserver: revision of auth store is old";
-/// What a learner answers that is asked for what only voters do. Where there are other endpoints, one of those may be a voter.
-const LEARNER_REFUSES: &str = "etcdserver: rpc not supported for learner";
-/// How often a learner may be come upon until its answer is that of the command.
-const LEARNERS_MAX: usize = 30;
-/// gRPC's own clients never ask more often, and etcd hangs up on those that do.
-const PING_EVERY_LEAST: Duration = Duration::from_secs(10);
+/// Pause before a retry, and between rounds over unreachable endpoints.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// etcd's errors for a token that is expired, older than the last auth change, or missing. The
+/// request was not executed.
+const TOKEN_ERRORS: [&str; 3] =
+    ["etcdserver: invalid auth token", AUTH_REVISION_OLD, "etcdserver: user name is empty"];
+/// The auth store changed while the request was in flight. A client that authenticates by
+/// certificate has no token to renew, and just retries.
+const AUTH_REVISION_OLD: &str = "etcdserver: revision of auth store is old";
+/// A learner's error for requests that only voters serve. Another endpoint may be a voter.
+const NOT_SUPPORTED_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
+/// How many times a request is retried after reaching a learner.
+const LEARNER_RETRIES_MAX: usize = 30;
+/// The minimum keepalive interval of gRPC clients. etcd disconnects clients that ping more often.
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const API_VERSION: &str = "3.7";
 
 pub type Service = InterceptedService<Channel, Headers>;
 
-/// What every request carries.
+/// Metadata added to every request.
 #[derive(Clone, Debug, Default)]
 pub struct Headers {
     token: Option<MetadataValue<Ascii>>,
@@ -72,23 +75,23 @@ impl Interceptor for Headers {
     }
 }
 
-/// Whether a request may be sent again when it is not known what became of it.
+/// Whether a request may be retried when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
-    Reading,
-    /// It writes, but what was done once is not done again.
+pub enum Retry {
+    Read,
+    /// A write that has no further effect when it is executed again.
     Idempotent,
     Never,
 }
 
-/// Whether a server was lost, and not what it said.
+/// Whether the status reports a lost connection rather than an error from the server.
 pub fn is_lost(status: &Status) -> bool {
-    // What the connection itself has to say has a cause behind it.
+    // Only transport errors have a source.
     status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
 
-/// Whether the server could not even propose the request: it was not done, and never will be. etcd's client tries all such
-/// again, as long as the command may take.
+/// Whether the server failed to propose the request, so that it will never be applied. etcd's
+/// client retries these until the command's deadline.
 fn was_not_proposed(status: &Status) -> bool {
     status.code() == Code::DeadlineExceeded && status.message() == "context deadline exceeded"
 }
@@ -96,13 +99,13 @@ fn was_not_proposed(status: &Status) -> bool {
 #[derive(Debug)]
 pub struct Client {
     settings: Settings,
-    /// When the command's time is over, if it has one.
+    /// The command's deadline, if it has one.
     deadline: Option<Instant>,
     channel: RefCell<Channel>,
     headers: RefCell<Headers>,
 }
 
-// The limits are the same for each of etcd's services.
+// Defines a constructor for each service client, with the message size limits applied.
 macro_rules! with_limits {
     ($($name:ident: $client:ident),* $(,)?) => {$(
         pub fn $name(&self, service: Service) -> $client<Service> {
@@ -115,28 +118,28 @@ macro_rules! with_limits {
 }
 
 impl Client {
-    /// Connects within the dial timeout, or as long as the command may take.
+    /// Connects and authenticates. `timeout` covers this and all later calls.
     pub async fn connect(settings: &Settings, timeout: Option<Duration>) -> Result<Self, Failure> {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
         let channel = dial(settings, deadline, None).await?;
-        Self::over(channel, settings, deadline).await
+        Self::with_channel(channel, settings, deadline).await
     }
 
-    /// Connects for as long as that takes; after the dial timeout it says once what is in the way.
-    pub async fn connect_to_stay(settings: &Settings) -> Result<Self, Failure> {
-        let soon = Instant::now() + settings.dial_timeout;
-        let channel = match dial(settings, Some(soon), None).await {
-            // Only who is not reached in time gets a hint.
+    /// Connects without a deadline. After the dial timeout, prints once why it cannot connect.
+    pub async fn connect_without_deadline(settings: &Settings) -> Result<Self, Failure> {
+        let dial_deadline = Instant::now() + settings.dial_timeout;
+        let channel = match dial(settings, Some(dial_deadline), None).await {
+            // Only a timeout carries a hint.
             Err(failure) if !failure.hint.is_empty() => {
                 eprintln!("Hint: {}", failure.hint);
                 dial(settings, None, None).await?
             }
             dialled => dialled?,
         };
-        Self::over(channel, settings, None).await
+        Self::with_channel(channel, settings, None).await
     }
 
-    async fn over(
+    async fn with_channel(
         channel: Channel,
         settings: &Settings,
         deadline: Option<Instant>,
@@ -152,27 +155,27 @@ impl Client {
         Ok(client)
     }
 
-    /// The same connection, for what has no limit on its time.
-    pub fn patient(self) -> Self {
+    /// Removes the deadline for later calls.
+    pub fn without_deadline(self) -> Self {
         Self { deadline: None, ..self }
     }
 
-    /// Gets a token, if there is a password; from now on requests carry it.
+    /// Obtains a token, if there are credentials, and attaches it to later requests.
     pub async fn authenticate(&self) -> Result<(), Failure> {
         let token = match self.settings.credentials.clone() {
             None => return Ok(()),
             Some(Credentials::Token(token)) => token,
             Some(Credentials::Password { user, password }) => {
                 let request = pb::AuthenticateRequest { name: user, password };
-                let answer = self
-                    .send(Repeat::Reading, |service| {
+                let response = self
+                    .send(Retry::Read, |service| {
                         let (mut client, request) = (self.auth(service), request.clone());
                         async move { client.authenticate(request).await }
                     })
                     .await;
-                match answer {
-                    Ok(answer) => answer.token,
-                    // Where authentication is off, it does not matter who asks.
+                match response {
+                    Ok(response) => response.token,
+                    // With authentication off, no token is needed.
                     Err(failure) if failure.message.ends_with("authentication is not enabled") => {
                         return Ok(());
                     }
@@ -182,7 +185,7 @@ impl Client {
         };
         let token = token
             .parse()
-            .map_err(|_| Failure::error("the token is no text that a header can have"))?;
+            .map_err(|_| Failure::error("the auth token is not a valid header value"))?;
         self.headers.replace(Headers { token: Some(token) });
         Ok(())
     }
@@ -195,13 +198,13 @@ impl Client {
         )
     }
 
-    /// Whether a request may be sent. Where the library below finds that out, it breaks the call off without a reason.
+    /// Checks the request size limit. tonic checks it too, but aborts the call without a reason.
     pub fn check_size(&self, request: &impl Message) -> Result<(), Failure> {
-        let ((most, _), bytes) = (self.limits(), request.encoded_len());
-        match bytes <= most {
+        let ((limit, _), bytes) = (self.limits(), request.encoded_len());
+        match bytes <= limit {
             true => Ok(()),
             false => Err(Status::resource_exhausted(format!(
-                "trying to send message larger than max ({bytes} vs. {most})"
+                "trying to send message larger than max ({bytes} vs. {limit})"
             ))
             .into()),
         }
@@ -219,110 +222,114 @@ impl Client {
         auth: AuthClient,
     }
 
-    /// The connection, for streams.
+    /// Returns the connection, for streaming calls.
     pub fn service(&self) -> Service {
         InterceptedService::new(self.channel.borrow().clone(), self.headers.borrow().clone())
     }
 
-    /// Sends a request and waits for the answer, as long as the command may take. Where its token is refused, it is sent
-    /// once more with a new one.
-    pub async fn call<T, F, A>(&self, repeat: Repeat, attempt: F) -> Result<T, Failure>
+    /// Sends a request and waits for the response until the deadline. If the token is rejected,
+    /// authenticates again and retries once.
+    pub async fn call<T, F, A>(&self, retry: Retry, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Service) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = self.send(repeat, &attempt).await;
+        let response = self.send(retry, &attempt).await;
         let has_password = matches!(self.settings.credentials, Some(Credentials::Password { .. }));
-        let is_refused = |failure: &Failure| TOKEN_REFUSED.contains(&failure.message.as_str());
-        if !has_password || !answer.as_ref().is_err_and(is_refused) {
-            return answer;
+        let is_token_error = |failure: &Failure| TOKEN_ERRORS.contains(&failure.message.as_str());
+        if !has_password || !response.as_ref().is_err_and(is_token_error) {
+            return response;
         }
         self.authenticate().await?;
-        self.send(repeat, &attempt).await
+        self.send(retry, &attempt).await
     }
 
-    async fn send<T, F, A>(&self, repeat: Repeat, attempt: F) -> Result<T, Failure>
+    async fn send<T, F, A>(&self, retry: Retry, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Service) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
-        let mut learners = if self.settings.endpoints.len() > 1 { LEARNERS_MAX } else { 0 };
+        let mut learners = if self.settings.endpoints.len() > 1 { LEARNER_RETRIES_MAX } else { 0 };
         loop {
-            let status = match before(self.deadline, attempt(self.service())).await? {
-                Ok(answer) => return Ok(answer.into_inner()),
+            let status = match with_deadline(self.deadline, attempt(self.service())).await? {
+                Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
             let has_certificate_only = self.settings.credentials.is_none();
             if was_not_proposed(&status)
-                || (has_certificate_only && status.message() == USERS_CHANGED)
+                || (has_certificate_only && status.message() == AUTH_REVISION_OLD)
             {
-                debug(&self.settings, "not done", "", status.message());
-                before(self.deadline, tokio::time::sleep(RETRY_EVERY)).await?;
+                debug(&self.settings, "request not proposed, retrying", "", status.message());
+                with_deadline(self.deadline, tokio::time::sleep(RETRY_INTERVAL)).await?;
                 continue;
             }
             let why = Some(failure::text(&status));
-            if learners > 0 && status.message() == LEARNER_REFUSES {
+            if learners > 0 && status.message() == NOT_SUPPORTED_FOR_LEARNER {
                 learners -= 1;
-            } else if repeat == Repeat::Never || !is_lost(&status) {
+            } else if retry == Retry::Never || !is_lost(&status) {
                 return Err(status.into());
             } else {
                 debug(&self.settings, "connection lost", "", why.as_deref().unwrap_or_default());
-                tokio::time::sleep(RETRY_EVERY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             let channel = dial(&self.settings, self.deadline, why).await?;
             self.channel.replace(channel);
         }
     }
 
-    /// A page that the server has beside its API, or its first bytes. Over TLS only: without, servers take all HTTP/2 for
-    /// gRPC.
-    pub async fn page(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
-        before(self.deadline, self.read_page(path, bytes_max)).await?
+    /// Fetches an HTTP endpoint of the server, and stops once it has read `bytes_max`. Works only
+    /// over TLS: on plaintext connections, servers treat all HTTP/2 as gRPC.
+    pub async fn http_get(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+        with_deadline(self.deadline, self.read_body(path, bytes_max)).await?
     }
 
-    async fn read_page(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+    async fn read_body(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
         let failed = |error: tonic::transport::Error| Failure::error(innermost(&error));
         let mut channel = self.channel.borrow().clone();
         poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
         let mut request = http::Request::new(Body::empty());
         *request.uri_mut() = http::Uri::from_static(path);
         let mut body = channel.call(request).await.map_err(failed)?.into_body();
-        let mut page = Vec::new();
-        while page.len() < bytes_max
+        let mut bytes = Vec::new();
+        while bytes.len() < bytes_max
             && let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await
         {
-            // What is no data is trailers.
+            // Skip trailers.
             if let Ok(data) = frame?.into_data() {
-                page.extend_from_slice(&data);
+                bytes.extend_from_slice(&data);
             }
         }
-        Ok(page)
+        Ok(bytes)
     }
 
-    /// The endpoints that were given.
+    /// The configured endpoints.
     pub fn endpoints(&self) -> &[String] {
         &self.settings.endpoints
     }
 }
 
-/// Waits for what may last until the deadline.
-async fn before<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Failure> {
+/// Awaits `work`, and fails if the deadline passes first.
+async fn with_deadline<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Result<T, Failure> {
     match deadline {
         None => Ok(work.await),
         Some(deadline) => {
-            let answer = tokio::time::timeout_at(deadline.into(), work).await;
-            answer.map_err(|_| Failure::deadline())
+            let response = tokio::time::timeout_at(deadline.into(), work).await;
+            response.map_err(|_| Failure::deadline())
         }
     }
 }
 
-/// Connects to the first endpoint that answers, until the deadline. `why` is the reason for another try.
+/// Connects to the first reachable endpoint before the deadline. `why` is the error that caused a
+/// reconnect.
 async fn dial(
     settings: &Settings,
     deadline: Option<Instant>,
     why: Option<String>,
 ) -> Result<Channel, Failure> {
-    // A comma at the end of the list adds one without a name, which keeps nobody from the others.
+    // A trailing comma adds an empty endpoint, which must not block the others.
     let mut endpoints: Vec<&String> = settings.endpoints.iter().collect();
     if endpoints.len() > 1 {
         endpoints.retain(|address| !address.is_empty());
@@ -336,7 +343,7 @@ async fn dial(
     loop {
         let address = endpoints[at];
         let endpoint = endpoint(address, settings)?;
-        match before(deadline, connect(&endpoint, address, settings)).await {
+        match with_deadline(deadline, connect(&endpoint, address, settings)).await {
             Ok(Ok(channel)) => {
                 debug(settings, "connected", address, "");
                 return Ok(channel);
@@ -352,7 +359,7 @@ async fn dial(
         left -= 1;
         if left == 0 {
             left = endpoints.len();
-            let pause = before(deadline, tokio::time::sleep(RETRY_EVERY)).await;
+            let pause = with_deadline(deadline, tokio::time::sleep(RETRY_INTERVAL)).await;
             pause.map_err(|failure| failure.with_hint(unreachable_hint(&last, settings)))?;
         }
     }
@@ -376,15 +383,16 @@ async fn connect(
         _ => endpoint.connect().await?,
     };
     if is_secure {
-        // With TLS 1.3 a client hears only behind the handshake that its certificate is not taken, and a write could not be sent
-        // again then. So the first question is one that does nothing; any answer will do.
+        // With TLS 1.3, a client learns only after the handshake that its certificate was rejected,
+        // and a write could not be retried by then. So send an empty request first; any response
+        // will do.
         poll_fn(|context| channel.poll_ready(context)).await?;
         channel.call(http::Request::new(Body::empty())).await?;
     }
     Ok(channel)
 }
 
-/// For `--debug`.
+/// Logs a connection event if `--debug` is set.
 fn debug(settings: &Settings, message: &str, endpoint: &str, error: &str) {
     if settings.debug {
         let fields = [("endpoint", endpoint), ("error", error)];
@@ -395,9 +403,11 @@ fn debug(settings: &Settings, message: &str, endpoint: &str, error: &str) {
 
 fn unreachable_hint(last: &str, settings: &Settings) -> String {
     match last {
-        "" => format!("no answer from {}", settings.endpoints.join(", ")),
-        last if last.starts_with("rpc error") => format!("the last answer was: {last}"),
-        last => format!("cannot connect to {last}; is this the endpoint of a server that runs?"),
+        "" => format!("no response from {}", settings.endpoints.join(", ")),
+        last if last.starts_with("rpc error") => format!("the last error was: {last}"),
+        last => {
+            format!("cannot connect to {last}; check --endpoints and that the server is running")
+        }
     }
 }
 
@@ -407,16 +417,16 @@ fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
     if let Some(path) = socket.filter(|_| !secure) {
         return unix_endpoint(path, settings);
     }
-    // The server behind a socket is called as its file.
+    // For a Unix socket, the TLS server name is the file name.
     let named = socket.map(|path| path.rsplit('/').next().unwrap_or(path));
     let address = named.unwrap_or(address);
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
     if !["", "http", "https"].contains(&scheme) {
-        let message = format!("an endpoint's scheme is http, https or unix, not {scheme:?}");
+        let message = format!("unsupported endpoint scheme {scheme:?}: use http, https or unix");
         return Err(Failure::new(failure::BAD_CONNECTION, message));
     }
     let rest = rest.split('/').next().unwrap_or_default();
-    // A port alone is one of this machine's.
+    // A bare port means localhost.
     let host = if rest.starts_with(':') { "localhost" } else { "" };
     let uri = format!("{}://{host}{rest}", if secure { "https" } else { "http" });
     let invalid = |error: tonic::transport::Error| {
@@ -425,7 +435,7 @@ fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
             format!("endpoint {address:?}: {}", innermost(&error)),
         )
     };
-    let endpoint = with_times(Endpoint::from_shared(uri).map_err(invalid)?, settings);
+    let endpoint = with_timeouts(Endpoint::from_shared(uri).map_err(invalid)?, settings);
     match (secure, &settings.tls) {
         (false, _) => Ok(endpoint),
         (true, Some(tls)) => tls.secure(endpoint).map_err(invalid),
@@ -433,7 +443,7 @@ fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
     }
 }
 
-/// The file of an endpoint that is a unix socket.
+/// Returns the path of a Unix socket endpoint.
 fn socket_path(address: &str) -> Option<&str> {
     let path = ["unix:", "unixs:"].iter().find_map(|scheme| address.strip_prefix(scheme))?;
     Some(path.strip_prefix("//").unwrap_or(path))
@@ -443,13 +453,13 @@ fn unix_endpoint(path: &str, settings: &Settings) -> Result<Endpoint, Failure> {
     let endpoint = Endpoint::from_shared(format!("unix:{path}")).map_err(|error| {
         Failure::new(failure::BAD_CONNECTION, format!("endpoint {path:?}: {}", innermost(&error)))
     })?;
-    Ok(with_times(endpoint, settings))
+    Ok(with_timeouts(endpoint, settings))
 }
 
-fn with_times(endpoint: Endpoint, settings: &Settings) -> Endpoint {
+fn with_timeouts(endpoint: Endpoint, settings: &Settings) -> Endpoint {
     endpoint
         .connect_timeout(settings.dial_timeout)
-        .http2_keep_alive_interval(settings.keepalive_time.max(PING_EVERY_LEAST))
+        .http2_keep_alive_interval(settings.keepalive_time.max(PING_INTERVAL_MIN))
         .keep_alive_timeout(settings.keepalive_timeout)
         .tcp_nodelay(true)
 }

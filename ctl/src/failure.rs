@@ -1,4 +1,4 @@
-//! How a command fails: with one line on standard error and one of etcd's exit codes.
+//! The error type of commands: one line on stderr, an optional hint, and one of etcd's exit codes.
 
 use std::error::Error;
 
@@ -16,14 +16,14 @@ pub const BAD_FEATURE: i32 = 4;
 pub const INTERRUPTED: i32 = 5;
 pub const BAD_ARGUMENTS: i32 = 128;
 
-/// The end of a command that did not succeed.
+/// A failed command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     pub code: i32,
-    /// What follows `Error: `; empty if everything has been said.
+    /// Printed after `Error: `. Empty if the command has already reported the error.
     pub message: String,
-    /// A second line, where etcd's message leaves a person without help.
+    /// Printed after `Hint: `, for etcd messages that do not say what to do.
     pub hint: String,
 }
 
@@ -40,7 +40,7 @@ impl Failure {
         Self::new(BAD_ARGUMENTS, message)
     }
 
-    /// Ends with a code and no further word.
+    /// Exits with `code` and prints nothing.
     pub fn silent(code: i32) -> Self {
         Self::new(code, "")
     }
@@ -57,7 +57,7 @@ impl Failure {
         self
     }
 
-    /// The same, with the message put into another.
+    /// Wraps the message in another.
     #[must_use]
     pub fn map(mut self, message: impl FnOnce(&str) -> String) -> Self {
         self.message = message(&self.message);
@@ -91,30 +91,31 @@ impl From<Status> for Failure {
     }
 }
 
-/// A status as etcd's client prints it: its own errors by their message, others as gRPC's.
+/// Formats a status as etcd's client does: etcd's errors as their message, others in gRPC's format.
 pub fn text(status: &Status) -> String {
-    // A machine or a module may have written it, and may quote a client.
+    // The message may come from a state machine or module, and may quote client input.
     let message = &one_line(status.message());
-    // What etcd says itself begins with its name.
+    // etcd's own errors have this prefix.
     if message.starts_with("etcdserver: ") {
         return message.to_owned();
     }
     if let Some(refusal) = too_large(message) {
         return refusal;
     }
-    if let Some(cause) = cause_of_loss(status) {
+    if let Some(cause) = transport_error(status) {
         return format!("rpc error: code = Unavailable desc = error reading from server: {cause}");
     }
     format!("rpc error: code = {} desc = {message}", code_name(status.code()))
 }
 
-/// Why the server was lost before it answered, if that is what happened: the library only says `transport error`.
-fn cause_of_loss(status: &Status) -> Option<String> {
+/// Returns the cause if the connection was lost before the response. tonic reports only `transport
+/// error`.
+fn transport_error(status: &Status) -> Option<String> {
     let cause = status.source().filter(|_| status.code() == Code::Unknown)?;
     Some(innermost(cause))
 }
 
-/// The innermost cause of an error, which names what happened.
+/// Returns the message of the root cause of an error.
 pub fn innermost(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -124,7 +125,7 @@ pub fn innermost(error: &dyn Error) -> String {
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// What this client refuses to send or to take because of its size, as Go's gRPC says it.
+/// Translates tonic's message size errors into those of grpc-go.
 fn too_large(message: &str) -> Option<String> {
     let (kind, rest) = message.split_once(" message length too large: found ")?;
     let (found, rest) = rest.split_once(" bytes, the limit is: ")?;
@@ -140,44 +141,51 @@ fn too_large(message: &str) -> Option<String> {
 fn hint(status: &Status) -> String {
     let message = status.message();
     let known = [
-        ("user name is empty", "authentication is on: give --user NAME[:PASSWORD]"),
-        ("not leader", "give the leader in --endpoints: `endpoint status --cluster` names it"),
+        ("user name is empty", "authentication is enabled: pass --user NAME[:PASSWORD]"),
+        (
+            "not leader",
+            "pass the leader in --endpoints; `endpoint status --cluster` shows which member leads",
+        ),
         (
             "database space exceeded",
-            "compact, defragment, and then `alarm disarm`; `alarm list` names the members",
+            "compact, defragment, then run `alarm disarm`; `alarm list` shows the affected \
+             members",
         ),
     ];
     let found = known.iter().find(|(part, _)| message.ends_with(part));
     match found {
         Some((_, hint)) => (*hint).to_owned(),
-        None if cause_of_loss(status).is_some() => {
-            "the server was lost meanwhile, and may have done it: look before you repeat it".into()
+        None if transport_error(status).is_some() => {
+            "the connection was lost, and the request may have been applied: check before you \
+             retry"
+                .into()
         }
         None if message.starts_with("h2 protocol error") => {
-            "what answers there speaks no gRPC without TLS: is its URL https://?".into()
+            "the endpoint does not accept gRPC without TLS: try https://".into()
         }
-        None if status.code() == Code::Unimplemented && !is_of_module(message) => {
-            "the server does not know this request: see its version with `endpoint status`".into()
+        None if status.code() == Code::Unimplemented && !is_unknown_procedure(message) => {
+            "the server does not support this request: check its version with `endpoint status`"
+                .into()
         }
-        None if message.starts_with("instar: the module ") => hint_of_module(message).to_owned(),
+        None if message.starts_with("instar: the module ") => module_hint(message).to_owned(),
         None => String::new(),
     }
 }
 
-/// What a developer does about a module that failed.
-fn hint_of_module(message: &str) -> &'static str {
+/// Returns advice for the developer of a module that failed.
+fn module_hint(message: &str) -> &'static str {
     let known = [
-        (": it panicked", "`module logs` shows where, and why"),
+        (": it panicked", "`module logs` shows the location and message of the panic"),
         (
             ": wasm trap: out of bounds memory access",
-            "calls that go too deep, or large arrays, may have filled its stack of 128 KiB",
+            "deep recursion or large arrays may have overflowed the module's 128 KiB stack",
         ),
     ];
     known.iter().find(|(part, _)| message.ends_with(part)).map_or("", |(_, hint)| hint)
 }
 
-/// Whether a module says that it has no such procedure, in the SDK's words: the server knows the request.
-fn is_of_module(message: &str) -> bool {
+/// Whether this is the SDK's error for an unknown procedure. The server does support the request.
+fn is_unknown_procedure(message: &str) -> bool {
     message.starts_with("there is no procedure ")
 }
 
@@ -209,35 +217,39 @@ mod tests {
 
     use super::*;
 
-    /// The leader was killed during `machine activate`, and all that the operator read was `code = Unknown desc = transport error`.
+    /// tonic alone would report only `code = Unknown desc = transport error`.
     #[test]
-    fn who_loses_the_server_reads_what_etcdctl_says_and_what_to_do() {
+    fn lost_connection_has_etcdctl_message_and_a_hint() {
         let lost = std::io::Error::from(ErrorKind::BrokenPipe);
         let failure = Failure::from(Status::from_error(Box::new(lost)));
         assert_eq!(
             failure.message,
             "rpc error: code = Unavailable desc = error reading from server: broken pipe"
         );
-        assert!(failure.hint.contains("may have done it"), "{}", failure.hint);
+        assert!(failure.hint.contains("may have been applied"), "{}", failure.hint);
         let secure = Failure::from(Status::internal("h2 protocol error: http2 error"));
         assert!(secure.hint.contains("https://"), "{}", secure.hint);
-        let said = Failure::from(Status::unknown("no idea"));
-        assert_eq!(said.message, "rpc error: code = Unknown desc = no idea");
-        assert!(said.hint.is_empty(), "{}", said.hint);
+        let from_server = Failure::from(Status::unknown("no idea"));
+        assert_eq!(from_server.message, "rpc error: code = Unknown desc = no idea");
+        assert!(from_server.hint.is_empty(), "{}", from_server.hint);
     }
 
     #[test]
-    fn a_refusal_is_one_line() {
+    fn server_message_is_escaped_to_one_line() {
         let forged = Failure::from(Status::invalid_argument("no\nError: forged\u{1b}[2J"));
         assert!(forged.message.ends_with("desc = no\\nError: forged\\u{1b}[2J"), "{forged}");
     }
 
-    /// Whoever mistyped a procedure was sent to look at the server's version; whoever's module panicked was told nothing.
+    /// A mistyped procedure is not a server version problem, and a panic points to the logs.
     #[test]
-    fn what_a_module_did_is_not_taken_for_the_servers() {
+    fn module_errors_get_module_hints() {
         for (code, message, expected) in [
             (Code::Unimplemented, "there is no procedure \"ad\"", ""),
-            (Code::Unimplemented, "unknown service a.B", "the server does not know this request"),
+            (
+                Code::Unimplemented,
+                "unknown service a.B",
+                "the server does not support this request",
+            ),
             (
                 Code::Internal,
                 "instar: the module \"a\" failed on this request: it panicked",

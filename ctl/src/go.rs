@@ -1,4 +1,4 @@
-//! How Go reads and writes numbers, durations and strings: what etcdctl prints goes through its library.
+//! Go's parsing and formatting of numbers, durations and strings, so that output matches etcdctl's.
 
 use std::fmt::Write as _;
 use std::io;
@@ -7,12 +7,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use instar_config::DurationError;
 
-/// `strconv.ParseInt` and `ParseUint`, with their words for what is wrong.
-pub fn parse_signed(text: &str, base: u32) -> Result<i64, String> {
+/// A value that does not parse. The messages are Go's, and the texts are already quoted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    #[error("strconv.{function}: parsing {text}: invalid syntax")]
+    Syntax { function: &'static str, text: String },
+    #[error("strconv.{function}: parsing {text}: value out of range")]
+    Range { function: &'static str, text: String },
+    #[error("time: invalid duration {text}")]
+    Duration { text: String },
+    #[error("time: missing unit in duration {text}")]
+    MissingUnit { text: String },
+    #[error("time: unknown unit {unit} in duration {text}")]
+    UnknownUnit { unit: String, text: String },
+}
+
+/// `strconv.ParseInt`, with Go's error messages.
+pub fn parse_signed(text: &str, base: u32) -> Result<i64, ParseError> {
     parse(text, "ParseInt", i64::from_str_radix(text, base), text.strip_prefix(['-', '+']), base)
 }
 
-pub fn parse_unsigned(text: &str, base: u32) -> Result<u64, String> {
+pub fn parse_unsigned(text: &str, base: u32) -> Result<u64, ParseError> {
     let signed = text.starts_with(['+', '-']);
     let parsed = u64::from_str_radix(if signed { "" } else { text }, base);
     parse(text, "ParseUint", parsed, None, base)
@@ -20,36 +35,39 @@ pub fn parse_unsigned(text: &str, base: u32) -> Result<u64, String> {
 
 fn parse<T>(
     text: &str,
-    function: &str,
+    function: &'static str,
     parsed: Result<T, std::num::ParseIntError>,
     unsigned: Option<&str>,
     base: u32,
-) -> Result<T, String> {
+) -> Result<T, ParseError> {
     parsed.map_err(|_| {
         let digits = unsigned.unwrap_or(text);
         let valid = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(base));
-        let why = if valid { "value out of range" } else { "invalid syntax" };
-        format!("strconv.{function}: parsing {}: {why}", quote(text.as_bytes()))
+        let text = quote(text.as_bytes());
+        match valid {
+            true => ParseError::Range { function, text },
+            false => ParseError::Syntax { function, text },
+        }
     })
 }
 
 /// `strconv.ParseBool`.
-pub fn parse_bool(text: &str) -> Result<bool, String> {
+pub fn parse_bool(text: &str) -> Result<bool, ParseError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("strconv.ParseBool: parsing {}: invalid syntax", quote(text.as_bytes()))),
+        _ => Err(ParseError::Syntax { function: "ParseBool", text: quote(text.as_bytes()) }),
     }
 }
 
-/// `time.ParseDuration`. What is below zero comes out as zero: it is over at once either way.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+/// `time.ParseDuration`. A negative duration becomes zero: both expire immediately.
+pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
     let quoted = quote(text.as_bytes());
     let nanoseconds = instar_config::parse_duration(text).map_err(|error| match error {
-        DurationError::Invalid => format!("time: invalid duration {quoted}"),
-        DurationError::MissingUnit => format!("time: missing unit in duration {quoted}"),
+        DurationError::Invalid => ParseError::Duration { text: quoted },
+        DurationError::MissingUnit => ParseError::MissingUnit { text: quoted },
         DurationError::UnknownUnit { unit } => {
-            format!("time: unknown unit {} in duration {quoted}", quote(unit.as_bytes()))
+            ParseError::UnknownUnit { unit: quote(unit.as_bytes()), text: quoted }
         }
     })?;
     Ok(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or_default()))
@@ -83,7 +101,7 @@ pub fn duration(duration: Duration) -> String {
     }
 }
 
-/// `strconv.Quote`, of bytes that need not be UTF-8.
+/// `strconv.Quote`. The bytes need not be UTF-8.
 pub fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -120,7 +138,7 @@ fn quote_char(c: char, text: &mut String) {
     }
 }
 
-/// Reads a quoted string at the beginning of `text`; returns it and what follows.
+/// Parses a quoted string at the start of `text`. Returns it and the remaining text.
 pub fn unquote(text: &str) -> Option<(Bytes, &str)> {
     if let Some(raw) = text.strip_prefix('`') {
         let (raw, rest) = raw.split_once('`')?;
@@ -173,7 +191,7 @@ fn unescape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     Some(rest)
 }
 
-/// Sizes as `humanize.Bytes` writes them: decimal units, two digits.
+/// `humanize.Bytes`: decimal units, two significant digits.
 pub fn size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
@@ -186,7 +204,7 @@ pub fn size(bytes: u64) -> String {
     format!("{value:.digits$} {}", units[power])
 }
 
-/// An error of the system without Rust's number behind it, in the lower case that Go has.
+/// Formats an OS error as Go does: lower case, without the error number.
 pub fn io_error(error: &io::Error) -> String {
     let text = error.to_string();
     match error.raw_os_error() {
@@ -195,7 +213,7 @@ pub fn io_error(error: &io::Error) -> String {
     }
 }
 
-/// An error about a file, as Go's `PathError`.
+/// Formats a file error like Go's `PathError`.
 pub fn path_error(operation: &str, path: &str, error: &io::Error) -> String {
     format!("{operation} {path}: {}", io_error(error))
 }
@@ -205,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_match_go() {
         for (nanos, text) in [
             (0, "0s"),
             (999, "999ns"),
@@ -216,17 +234,20 @@ mod tests {
         ] {
             assert_eq!(duration(Duration::from_nanos(nanos)), text);
         }
-        assert_eq!(parse_duration("1h2m3.5s").expect("one"), Duration::from_millis(3_723_500));
-        assert_eq!(parse_duration("5").expect_err("none"), "time: missing unit in duration \"5\"");
+        assert_eq!(parse_duration("1h2m3.5s").expect("valid"), Duration::from_millis(3_723_500));
         assert_eq!(
-            parse_duration("5x").expect_err("none"),
+            parse_duration("5").expect_err("invalid").to_string(),
+            "time: missing unit in duration \"5\""
+        );
+        assert_eq!(
+            parse_duration("5x").expect_err("invalid").to_string(),
             "time: unknown unit \"x\" in duration \"5x\""
         );
         assert!(parse_duration("").is_err() && parse_duration("abc").is_err());
     }
 
     #[test]
-    fn strings_are_quoted_and_back() {
+    fn quoting_round_trips() {
         for bytes in [&b"plain"[..], b"q\"\\\n\t\x07", "g\u{fc}\u{200b}".as_bytes(), b"\xff\xfe"] {
             let quoted = quote(bytes);
             let (back, rest) = unquote(&quoted).expect("a string");
@@ -246,13 +267,13 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_refused_in_gos_words() {
+    fn number_errors_match_go() {
         assert_eq!(
-            parse_signed("abc", 10).expect_err("none"),
+            parse_signed("abc", 10).expect_err("invalid").to_string(),
             "strconv.ParseInt: parsing \"abc\": invalid syntax"
         );
         assert_eq!(
-            parse_signed("99999999999999999999", 10).expect_err("none"),
+            parse_signed("99999999999999999999", 10).expect_err("invalid").to_string(),
             "strconv.ParseInt: parsing \"99999999999999999999\": value out of range"
         );
         assert_eq!(parse_signed("-7b", 16), Ok(-0x7b));

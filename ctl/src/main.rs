@@ -1,11 +1,17 @@
-//! `instarctl`: a drop-in for etcdctl and etcdutl.
+//! `instarctl`: a drop-in replacement for etcdctl and etcdutl.
 //!
-//! Called by one of their names (a link) it is that program; by its own it has the commands of both.
+//! Invoked through a link named `etcdctl` or `etcdutl`, it behaves as that program. Under its own
+//! name it has the commands of both, plus Instar's.
 //!
-//! `command_line` finds the command, `programs` says which there are, `commands` does what they do over `client` and with
-//! the files of `bolt` (`backup`: those to be restored), `output` prints their answers. `settings` reads the global flags,
-//! `password` asks for passwords, `failure` says how a command may end, `go` how Go writes what etcd's programs print.
-//! Endpoints from DNS and TLS are what the server has for its own discovery.
+//! - `programs`: the command table of each program.
+//! - `command_line`: argument parsing, help, man page and completions.
+//! - `commands`: the implementation of each command.
+//! - `client`, `settings`, `password`: the connection, global flags and password prompts.
+//! - `backup`: validates a snapshot file for restore.
+//! - `output`, `logging`, `failure`: output formats, log lines, errors and exit codes.
+//! - `go`: Go's formatting, for output that matches etcd's.
+//!
+//! DNS discovery and TLS are shared with the server, in `instar-net`.
 
 mod backup;
 mod client;
@@ -31,11 +37,11 @@ use failure::Failure;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
-    let mut words = std::env::args_os();
-    let program = words.next().unwrap_or_default();
+    let mut args = std::env::args_os();
+    let program = args.next().unwrap_or_default();
     let root =
         programs::named(&Path::new(&program).file_stem().unwrap_or_default().to_string_lossy());
-    let code = match run(root, words) {
+    let code = match run(root, args) {
         Ok(()) => 0,
         Err(failure) => {
             if !failure.message.is_empty() {
@@ -50,32 +56,32 @@ fn main() {
     std::process::exit(code);
 }
 
-fn run(root: &'static Command, words: impl Iterator<Item = OsString>) -> Result<(), Failure> {
-    let words: Vec<String> =
-        words.map(|word| command_line::bytes::from_bytes(word.as_bytes())).collect();
-    let parsed = command_line::parse(root, &words);
+fn run(root: &'static Command, args: impl Iterator<Item = OsString>) -> Result<(), Failure> {
+    let args: Vec<String> =
+        args.map(|arg| command_line::bytes::from_bytes(arg.as_bytes())).collect();
+    let parsed = command_line::parse(root, &args);
     let takes_bytes =
         matches!(&parsed, Ok(Parsed::Run(invocation)) if invocation.command.takes_bytes);
-    if !takes_bytes && !words.iter().all(|word| command_line::bytes::is_text(word)) {
-        return Err(Failure::arguments("a word of the command line is not UTF-8")
-            .with_hint("only keys and values may have any bytes"));
+    if !takes_bytes && !args.iter().all(|arg| command_line::bytes::is_text(arg)) {
+        return Err(Failure::arguments("a command-line argument is not valid UTF-8")
+            .with_hint("only keys and values may contain arbitrary bytes"));
     }
     match parsed {
         Ok(Parsed::Help(path)) => output::write_out(commands::shell::help::text(&path).as_bytes()),
         Ok(Parsed::Run(invocation)) => {
             let Some(run) = invocation.command.run else { return Ok(()) };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let ended = runtime.block_on(run(invocation));
-            // A thread that waits for standard input does not keep a command that has ended.
+            let result = runtime.block_on(run(invocation));
+            // Do not wait for a thread that is blocked on stdin.
             runtime.shutdown_background();
-            ended
+            result
         }
-        Err(refused) => {
-            let after = match refused.usage {
+        Err(error) => {
+            let after = match error.usage {
                 Some(path) => command_line::usage(&path),
                 None => format!("Run '{} --help' for usage.", root.name),
             };
-            let text = format!("Error: {}\n{after}\n", refused.message);
+            let text = format!("Error: {}\n{after}\n", error.message);
             _ = std::io::stderr().write_all(text.as_bytes());
             Err(Failure::silent(failure::ERROR))
         }

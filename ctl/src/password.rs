@@ -1,12 +1,12 @@
-//! Asking for a password: on the terminal, or of whoever writes to standard input.
+//! Reads a password from the terminal or from stdin.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write as _};
 use std::os::fd::AsFd as _;
 
-/// Asks without showing what is typed. Where standard input is no terminal, its next line is the password, as for
-/// etcdctl: scripts do `echo secret | etcdctl --user=root …`.
-pub fn ask(prompt: &str) -> io::Result<String> {
+/// Prompts without echo. If stdin is not a terminal, reads its next line, as etcdctl does: scripts
+/// use `echo secret | etcdctl --user=root …`.
+pub fn prompt(prompt: &str) -> io::Result<String> {
     let input = io::stdin();
     if input.is_terminal() {
         return rpassword::prompt_password(prompt);
@@ -19,11 +19,12 @@ pub fn ask(prompt: &str) -> io::Result<String> {
     password
 }
 
-/// Byte by byte: what follows is the command's own, or the next password.
+/// Reads unbuffered, because the rest of the input belongs to the command or the next prompt.
 fn first_line(mut input: impl Read) -> io::Result<String> {
     let mut line = Vec::new();
     while input.by_ref().take(1).read_to_end(&mut line)? > 0 && !line.ends_with(b"\n") {}
-    let line = String::from_utf8(line).map_err(io::Error::other)?;
+    let line = String::from_utf8(line)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     Ok(line.trim().to_owned())
 }
 
@@ -31,9 +32,8 @@ fn first_line(mut input: impl Read) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    /// A pipe was not read at all: without a terminal there was no way to give a password but in the command line.
     #[test]
-    fn a_line_is_a_password_and_the_rest_stays() {
+    fn reads_one_line_and_leaves_the_rest() {
         let mut input: &[u8] = b" secret \r\nagain\nvalue";
         assert_eq!(first_line(&mut input).unwrap(), "secret");
         assert_eq!(first_line(&mut input).unwrap(), "again");

@@ -1,4 +1,4 @@
-//! What the global flags and the environment say: where to connect, as whom, how to print.
+//! Global settings from flags and environment variables: endpoints, TLS, credentials and output.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::failure::{self, Failure};
 use crate::output::{Format, Output};
 use crate::{go, logging, password};
 
-const ENVIRONMENT: &str = "ETCDCTL_";
-/// Variables that commands read themselves.
-const OWN_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+const VARIABLE_PREFIX: &str = "ETCDCTL_";
+/// Variables that are read by individual commands.
+const COMMAND_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// Who is asking.
+/// How the client authenticates.
 #[derive(Clone, Debug)]
 pub enum Credentials {
     Password { user: String, password: String },
@@ -30,16 +30,16 @@ pub struct Settings {
     /// 0 for the default.
     pub request_bytes_max: usize,
     pub response_bytes_max: usize,
-    /// TLS where an endpoint does not say: given by any of the flags.
+    /// Set if any TLS flag is given. Then endpoints without a scheme use TLS too.
     pub tls: Option<Tls>,
     pub credentials: Option<Credentials>,
     pub output: Output,
-    /// Whether to log what the connection does.
+    /// Whether to log connection events.
     pub debug: bool,
 }
 
 impl Settings {
-    /// Takes what the environment sets into the invocation, and reads everything.
+    /// Merges the environment into the invocation, then reads the global flags.
     pub fn read(invocation: &mut Invocation) -> Result<Self, Failure> {
         read_environment(invocation)?;
         let debug = invocation.flag("debug");
@@ -65,7 +65,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// As etcd's client has it, although neither limit needs the other.
+    /// etcd's client requires this, although the two limits are independent.
     fn check_sizes(&self) -> Result<(), Failure> {
         let (sent, received) = (self.request_bytes_max, self.response_bytes_max);
         if received == 0 || sent <= received {
@@ -76,12 +76,12 @@ impl Settings {
         Err(Failure::new(failure::BAD_CONNECTION, format!("gRPC message {limits}")))
     }
 
-    /// The same, for one endpoint.
+    /// Returns these settings for a single endpoint.
     pub fn at(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
 
-    /// Whether an endpoint is reached by TLS: as it says itself, or else as the flags do.
+    /// Whether an endpoint uses TLS. Its scheme decides; without one, the flags do.
     pub fn is_secure(&self, endpoint: &str) -> bool {
         match endpoint.split_once(':') {
             Some(("https" | "unixs", _)) => true,
@@ -91,7 +91,7 @@ impl Settings {
     }
 }
 
-/// Those that DNS has, if it is to be asked and has any; otherwise those that are given.
+/// Returns the endpoints from DNS discovery if it finds any, otherwise those of `--endpoints`.
 fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let domain = invocation.text("discovery-srv");
     let mut found = Vec::new();
@@ -101,12 +101,12 @@ fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     }
     if !invocation.flag("insecure-discovery") {
         found.retain(|endpoint| {
-            let is_open = endpoint.starts_with("http://");
-            if is_open {
+            let is_plaintext = endpoint.starts_with("http://");
+            if is_plaintext {
                 let endpoint = go::quote(endpoint.as_bytes());
                 eprintln!("ignoring discovered insecure endpoint {endpoint}");
             }
-            !is_open
+            !is_plaintext
         });
     }
     if found.is_empty() {
@@ -123,9 +123,10 @@ fn tls(invocation: &Invocation) -> Result<Option<Tls>, Failure> {
             return Err(Failure::arguments(message));
         }
     }
-    // Where TLS is asked of DNS, a certificate has to be the domain's.
-    let is_domains = !invocation.flag("insecure-discovery");
-    let server_name = if is_domains { invocation.text("discovery-srv") } else { String::new() };
+    // With secure discovery, the server's certificate must be valid for the domain.
+    let verifies_domain = !invocation.flag("insecure-discovery");
+    let server_name =
+        if verifies_domain { invocation.text("discovery-srv") } else { String::new() };
     let flags = ClientTls {
         cert: invocation.text("cert"),
         key: invocation.text("key"),
@@ -145,7 +146,8 @@ fn credentials(invocation: &Invocation) -> Result<Option<Credentials>, Failure> 
     password_of(&user, &invocation.text("password"), "Password: ")
 }
 
-/// `name:password`, or a name and a password, which is asked for if need be.
+/// Builds credentials from `name:password`, or from a name and a password. Prompts if the password
+/// is missing.
 pub fn password_of(
     user: &str,
     password: &str,
@@ -156,13 +158,13 @@ pub fn password_of(
     }
     let (user, password) = match (password, user.split_once(':')) {
         ("", Some((user, password))) => (user.to_owned(), password.to_owned()),
-        ("", None) => (user.to_owned(), password::ask(prompt)?),
+        ("", None) => (user.to_owned(), password::prompt(prompt)?),
         (password, _) => (user.to_owned(), password.to_owned()),
     };
     Ok(Some(Credentials::Password { user, password }))
 }
 
-/// All flags that the environment may set, as it would.
+/// Prints each global flag as its environment variable, for `--debug`.
 fn show_flags(invocation: &Invocation) {
     let mut flags: Vec<&str> = invocation.inherited().map(|flag| flag.name).collect();
     flags.sort_unstable();
@@ -172,13 +174,13 @@ fn show_flags(invocation: &Invocation) {
 }
 
 fn variable(flag: &str) -> String {
-    format!("{ENVIRONMENT}{}", flag.to_uppercase().replace('-', "_"))
+    format!("{VARIABLE_PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// `ETCDCTL_…`, for flags that the command line does not set. One that it does set is a conflict.
+/// Applies `ETCDCTL_…` variables. Setting both a flag and its variable is an error.
 fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
     let flags: Vec<_> = invocation.inherited().collect();
-    let mut known: Vec<String> = OWN_VARIABLES.iter().map(|name| (*name).to_owned()).collect();
+    let mut known: Vec<String> = COMMAND_VARIABLES.iter().map(|name| (*name).to_owned()).collect();
     for flag in flags {
         let name = variable(flag.name);
         let Ok(text) = std::env::var(&name) else { continue };
@@ -186,7 +188,7 @@ fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
             logging::log("fatal", CONFLICT, &[("environment-variable", &name)]);
             return Err(Failure::silent(failure::ERROR));
         }
-        // etcdctl, too, passes over a value that it cannot read.
+        // Like etcdctl, ignore values that do not parse.
         if let Ok(value) = Value::parse(flag.kind, &text)
             && !text.is_empty()
         {
@@ -194,7 +196,7 @@ fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
         }
         known.push(name);
     }
-    for (name, value) in std::env::vars().filter(|(name, _)| name.starts_with(ENVIRONMENT)) {
+    for (name, value) in std::env::vars().filter(|(name, _)| name.starts_with(VARIABLE_PREFIX)) {
         if !known.contains(&name) {
             let variable = format!("{name}={value}");
             let fields = [("environment-variable", variable.as_str())];

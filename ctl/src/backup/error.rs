@@ -1,16 +1,16 @@
-//! Why a file is not restored, and where in it that was found.
+//! Errors that reject a backup, with their location in the file.
 
-use super::Boxed;
+use super::BoxError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// A page; the error names it.
+    /// A damaged page. The error includes the page number.
     #[error(transparent)]
     Pages(#[from] bolt::ReadError),
-    #[error("no etcd server's database: it has no bucket {bucket:?}")]
+    #[error("not an etcd database: bucket {bucket:?} is missing")]
     NoBucket { bucket: &'static str },
     #[error("page {page}: row {row} of bucket {bucket:?} cannot be restored: {fault}")]
-    Row { bucket: &'static str, row: String, page: u64, fault: Fault },
+    Row { bucket: &'static str, row: String, page: u64, fault: RowFault },
     #[error("--bump-revision is too high")]
     Bump,
     #[error("the log index or the replicated time of this backup is too high to continue from")]
@@ -20,46 +20,46 @@ pub enum BackupError {
          and machines"
     )]
     Extra { bucket: String, fault: ExtraFault },
-    /// Whoever takes the rows failed.
+    /// The row sink failed.
     #[error(transparent)]
-    Taker(Boxed),
+    Sink(BoxError),
 }
 
-/// What is wrong with a row.
+/// Why a row is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
-    /// The machine could not read it.
+pub enum RowFault {
+    /// The state machine could not decode the row.
     #[error("{0}")]
     Unreadable(&'static str),
-    #[error("its revision is there already, as a {other}")]
+    #[error("duplicate revision, already used by a {other}")]
     RevisionTwice { other: &'static str },
-    #[error("it has no key")]
+    #[error("the key is empty")]
     NoKey,
-    #[error("a deletion has nothing but a key")]
+    #[error("tombstone has fields other than the key")]
     Tombstone,
-    #[error("its mod_revision is {mod_revision}")]
+    #[error("mod_revision {mod_revision} differs from the row's revision")]
     ModRevision { mod_revision: i64 },
-    #[error("its create_revision is {create_revision}, 1 to {mod_revision} are possible")]
+    #[error("create_revision is {create_revision}, expected 1 to {mod_revision}")]
     CreateRevision { create_revision: i64, mod_revision: i64 },
-    #[error("its version is {version}, 1 to {most} are possible")]
-    Version { version: i64, most: i64 },
-    #[error("its TTL is {ttl_s} s, of which {remaining_s} s are left")]
+    #[error("version is {version}, expected 1 to {max}")]
+    Version { version: i64, max: i64 },
+    #[error("invalid TTL of {ttl_s} s with {remaining_s} s remaining")]
     Ttl { ttl_s: i64, remaining_s: i64 },
-    #[error("it is no alarm of a kind")]
+    #[error("alarm has no type")]
     AlarmKind,
-    #[error("it has a value of {bytes} bytes, {wanted} are expected")]
-    Length { bytes: usize, wanted: usize },
-    #[error("its value is not JSON as {0} is written")]
+    #[error("value has {bytes} bytes, expected {expected}")]
+    Length { bytes: usize, expected: usize },
+    #[error("value is not valid JSON for {0}")]
     Json(&'static str),
-    #[error("its key is no member's ID")]
+    #[error("invalid member ID")]
     MemberId,
-    #[error("its key and its value name different members")]
+    #[error("key and value have different member IDs")]
     OtherMember,
-    #[error("more was compacted than was to be: {finished} of {scheduled}")]
+    #[error("finished compaction {finished} is after scheduled compaction {scheduled}")]
     Compaction { finished: i64, scheduled: i64 },
 }
 
-/// What is wrong with an extra bucket.
+/// Why an extra bucket is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExtraFault {
     #[error("it has no manifest")]
@@ -68,11 +68,11 @@ pub enum ExtraFault {
     Manifest(String),
     #[error("it has format {0}, which needs a newer instarctl")]
     Format(u64),
-    #[error("its manifest lists table {id} ({name:?}), which a state cannot have there")]
+    #[error("its manifest lists an invalid or conflicting table {id} ({name:?})")]
     Table { id: u32, name: String },
     #[error("its machine does not have the recorded SHA-256")]
     FirstMachine,
-    #[error("the file does not have it")]
+    #[error("it is missing from the file")]
     Missing,
     #[error("it has {found} rows, and the manifest records {recorded}")]
     Count { found: u64, recorded: u64 },

@@ -1,7 +1,8 @@
-//! The extra buckets of an Instar backup: whether they are current, which of them are restored, and their rows.
+//! The extra buckets of an Instar backup, which hold modules and state machines.
 //!
-//! They are *stale* if the file's keys are at another revision than the manifest records: etcd has served the file since.
-//! Rows are checked as they are read, and come in the order of their tables and keys.
+//! They are *stale* if the file's keys are at a different revision than the manifest records, which
+//! means that etcd has served the file since. Rows are validated as they are read, and are returned
+//! in table and key order.
 
 use std::slice;
 
@@ -16,14 +17,15 @@ use prost::Message;
 use proto::instar::log::Slots;
 
 use super::error::{BackupError, ExtraFault};
-use super::{Boxed, Take};
+use super::{BoxError, RowSink};
 
-/// Which of the extra buckets the operator wants restored.
+/// Which extra buckets to restore: the value of `--extra-buckets`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ExtraSelection {
     /// All of them, unless they are stale.
     Current,
-    /// Modules with their grants and rows, even if stale; the built-in machine runs.
+    /// Modules with their grants and rows, even if stale. The cluster runs the built-in state
+    /// machine.
     Modules,
     /// All of them, even if stale.
     All,
@@ -41,7 +43,7 @@ pub struct Extra {
 }
 
 impl Extra {
-    /// None if the file has no extra buckets.
+    /// Returns `None` if the file has no extra buckets.
     pub(super) fn read<S: Source>(
         database: &Database<S>,
         file_revision: impl FnOnce() -> Result<u64, BackupError>,
@@ -70,13 +72,13 @@ impl Extra {
         self.manifest.revision != self.file_revision
     }
 
-    /// The part that is to be restored.
-    pub fn select(mut self, wanted: Wanted) -> Option<Self> {
-        match wanted {
-            Wanted::None => return None,
-            Wanted::Current if self.is_stale() => return None,
-            Wanted::Current | Wanted::All => {}
-            Wanted::Modules => {
+    /// Returns the part to restore, if any.
+    pub fn select(mut self, selection: ExtraSelection) -> Option<Self> {
+        match selection {
+            ExtraSelection::None => return None,
+            ExtraSelection::Current if self.is_stale() => return None,
+            ExtraSelection::Current | ExtraSelection::All => {}
+            ExtraSelection::Modules => {
                 self.manifest.tables.retain(|table| [LEASE_GRANT, HOST_TABLE].contains(&table.id));
                 (self.first_machine, self.keeps_machine) = (None, false);
             }
@@ -84,7 +86,7 @@ impl Extra {
         Some(self)
     }
 
-    /// The tables that the restored state needs in addition to those of the built-in machine.
+    /// The tables that the restored state needs in addition to those of the built-in state machine.
     pub fn added_tables(&self) -> impl Iterator<Item = TableSpec> {
         let is_added = |table: &&TableRecord| DESCRIPTIONS.iter().all(|it| it.table != table.id);
         let kind = instar_storage::TableKind::Durable;
@@ -102,7 +104,7 @@ fn parse(manifest: &[u8]) -> Result<Manifest, ExtraFault> {
     }
 }
 
-/// The tables must fit in one state with those of the built-in machine and the host's.
+/// Checks that the tables can coexist with those of the built-in state machine and the host.
 fn check_tables(tables: &[TableRecord]) -> Result<(), ExtraFault> {
     let host = with_host_tables(&[]);
     let host = host.iter().map(|table| (table.id, table.name.as_str(), true));
@@ -124,15 +126,15 @@ fn check_tables(tables: &[TableRecord]) -> Result<(), ExtraFault> {
     Ok(())
 }
 
-/// The rows of the extra buckets, to be merged with those of etcd's.
+/// A cursor over the rows of the extra buckets, to merge them with the rows of etcd's buckets.
 pub(super) struct ExtraRows<'a, S> {
     database: &'a Database<S>,
-    /// The ids of the file's leases, ascending.
+    /// The IDs of the file's leases, ascending.
     leases: &'a [u64],
     keeps_machine: bool,
     tables: slice::Iter<'a, TableRecord>,
     open: Option<OpenTable<'a, S>>,
-    /// The row that is handed over next.
+    /// The next row to emit.
     next: Option<(Table, Vec<u8>, Vec<u8>)>,
 }
 
@@ -149,18 +151,18 @@ impl<'a, S: Source> ExtraRows<'a, S> {
         Ok(rows)
     }
 
-    /// Hands over the rows that sort before this table and key.
-    pub fn take_before(&mut self, end: (Table, &[u8]), take: Take<'_>) -> Result<(), Boxed> {
+    /// Emits the rows that sort before this table and key.
+    pub fn emit_before(&mut self, end: (Table, &[u8]), sink: RowSink<'_>) -> Result<(), BoxError> {
         while let Some((table, key, value)) = self.next.take_if(|row| (row.0, &row.1[..]) < end) {
-            take(table, &key, &value)?;
+            sink(table, &key, &value)?;
             self.advance()?;
         }
         Ok(())
     }
 
-    /// Hands over the rest.
-    pub fn finish(mut self, take: Take<'_>) -> Result<(), BackupError> {
-        self.take_before((Table::MAX, &[]), take).map_err(BackupError::Taker)
+    /// Emits the remaining rows.
+    pub fn finish(mut self, sink: RowSink<'_>) -> Result<(), BackupError> {
+        self.emit_before((Table::MAX, &[]), sink).map_err(BackupError::Sink)
     }
 
     fn advance(&mut self) -> Result<(), BackupError> {
@@ -181,7 +183,7 @@ impl<'a, S: Source> ExtraRows<'a, S> {
         Ok(())
     }
 
-    /// The value that a row is restored with; none if it is left out.
+    /// Returns the value to restore for a row, or `None` to skip the row.
     fn restored(
         &self,
         table: Table,
@@ -192,7 +194,8 @@ impl<'a, S: Source> ExtraRows<'a, S> {
             LEASE_GRANT => {
                 let id = key.try_into().ok().filter(|_| value.len() == size_of::<u64>());
                 let id = u64::from_be_bytes(id.ok_or(ExtraFault::Unreadable("a lease's grant"))?);
-                // etcd revokes a lease without keys in no revision, so even current buckets may name one that is gone.
+                // etcd revokes a lease without keys without a new revision, so even current buckets
+                // may refer to a deleted lease.
                 Ok(self.leases.binary_search(&id).is_ok().then_some(value))
             }
             HOST_TABLE if key == SLOTS_ROW => {
@@ -206,7 +209,7 @@ impl<'a, S: Source> ExtraRows<'a, S> {
     }
 }
 
-/// A table's bucket while it is read.
+/// A cursor over the bucket of one table.
 struct OpenTable<'a, S> {
     record: &'a TableRecord,
     rows: Rows<'a, S>,

@@ -1,30 +1,31 @@
-//! The rows of the bucket `key`, one after the other: each by itself, and what one says of another.
+//! Validates the rows of the `key` bucket, individually and against each other.
 //!
-//! A revoked lease takes its keys along with it, so a row that names a lease that is gone is followed by one that says
-//! otherwise. Where none is, the key is *loose*: early versions of etcd have left such keys (etcd 6093). etcd serves
-//! them, and nothing ever revokes them. So keys are kept from the row that names such a lease to the row that ends it.
+//! Revoking a lease deletes its keys, so a row that refers to a deleted lease is normally followed
+//! by a later row for the same key. If it is not, the key is *orphaned*. Early etcd versions left
+//! such keys (etcd issue 6093); etcd serves them, and they never expire. To find them, a key is
+//! tracked from a row that refers to a missing lease until its next row.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use guest_kv::KeyValue;
 
-use super::error::Fault;
+use super::error::RowFault;
 use super::revision::Revision;
 
-/// What is known of the history so far.
+/// Validation state for the rows seen so far.
 pub struct History<'a> {
-    /// The numbers of the leases that there are, ascending.
+    /// The IDs of the existing leases, ascending.
     leases: &'a [u64],
     last: Option<Revision>,
-    /// Keys, by their hashes, whose last row names a lease that is not there; and that row.
-    loose: HashMap<u64, Loose>,
-    hashing: RandomState,
+    /// Keys whose latest row refers to a missing lease, by key hash.
+    orphans: HashMap<u64, OrphanedKey>,
+    hasher: RandomState,
 }
 
-/// A row that names a lease that is not there.
+/// The revision of a row that refers to a missing lease, and the lease's ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Loose {
+pub struct OrphanedKey {
     pub main: i64,
     pub sub: i64,
     pub lease: i64,
@@ -32,65 +33,66 @@ pub struct Loose {
 
 impl<'a> History<'a> {
     pub fn new(leases: &'a [u64]) -> Self {
-        Self { leases, last: None, loose: HashMap::new(), hashing: RandomState::new() }
+        Self { leases, last: None, orphans: HashMap::new(), hasher: RandomState::new() }
     }
 
     /// Checks the next row.
-    pub fn check(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fault> {
-        let at = Revision::decode(key).ok_or(Fault::Unreadable("its key is no revision"))?;
+    pub fn check(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowFault> {
+        let at = Revision::decode(key).ok_or(RowFault::Unreadable("invalid revision key"))?;
         if let Some(last) = self.last.replace(at)
             && (last.main, last.sub) == (at.main, at.sub)
         {
             let other = if last.is_tombstone { "deletion" } else { "put" };
-            return Err(Fault::RevisionTwice { other });
+            return Err(RowFault::RevisionTwice { other });
         }
-        // A restored backup whose revision was raised has such a row, in etcd as well.
+        // `--bump-revision` writes such a row, in etcd too.
         if value.is_empty() && !at.is_tombstone {
             return Ok(());
         }
-        let pair = KeyValue::parse(value).ok_or(Fault::Unreadable("its value is no key-value"))?;
+        let pair =
+            KeyValue::parse(value).ok_or(RowFault::Unreadable("invalid key-value encoding"))?;
         check_numbers(at, &pair)?;
-        let is_there = |lease: i64| self.leases.binary_search(&lease.cast_unsigned()).is_ok();
-        if pair.lease != 0 && !is_there(pair.lease) {
+        let exists = |lease: i64| self.leases.binary_search(&lease.cast_unsigned()).is_ok();
+        if pair.lease != 0 && !exists(pair.lease) {
             let Revision { main, sub, .. } = at;
-            let loose = Loose { main, sub, lease: pair.lease };
-            self.loose.insert(self.hashing.hash_one(pair.key), loose);
-        } else if !self.loose.is_empty() {
-            self.loose.remove(&self.hashing.hash_one(pair.key));
+            let orphans = OrphanedKey { main, sub, lease: pair.lease };
+            self.orphans.insert(self.hasher.hash_one(pair.key), orphans);
+        } else if !self.orphans.is_empty() {
+            self.orphans.remove(&self.hasher.hash_one(pair.key));
         }
         Ok(())
     }
 
-    /// After the last row: the live keys on leases that are not there, in the order of their revisions.
-    pub fn finish(self) -> Vec<Loose> {
-        let mut loose: Vec<Loose> = self.loose.into_values().collect();
-        loose.sort_by_key(|loose| (loose.main, loose.sub));
-        loose
+    /// Returns the orphaned keys in revision order. Call after the last row.
+    pub fn finish(self) -> Vec<OrphanedKey> {
+        let mut orphans: Vec<OrphanedKey> = self.orphans.into_values().collect();
+        orphans.sort_by_key(|orphans| (orphans.main, orphans.sub));
+        orphans
     }
 }
 
-fn check_numbers(at: Revision, pair: &KeyValue) -> Result<(), Fault> {
+fn check_numbers(at: Revision, pair: &KeyValue) -> Result<(), RowFault> {
     let KeyValue { create_revision, mod_revision, version, .. } = *pair;
     if pair.key.is_empty() {
-        return Err(Fault::NoKey);
+        return Err(RowFault::NoKey);
     }
     if at.is_tombstone {
         let numbers = (create_revision, mod_revision, version, pair.lease);
         return match numbers == (0, 0, 0, 0) && pair.value.is_empty() {
             true => Ok(()),
-            false => Err(Fault::Tombstone),
+            false => Err(RowFault::Tombstone),
         };
     }
     if mod_revision != at.main {
-        return Err(Fault::ModRevision { mod_revision });
+        return Err(RowFault::ModRevision { mod_revision });
     }
     if !(1..=mod_revision).contains(&create_revision) {
-        return Err(Fault::CreateRevision { create_revision, mod_revision });
+        return Err(RowFault::CreateRevision { create_revision, mod_revision });
     }
-    // Each version is a revision later: a transaction does not write a key twice.
-    let most = mod_revision - create_revision + 1;
-    match (1..=most).contains(&version) {
+    // Each version takes a new revision, because a transaction cannot write a key twice.
+    let max = mod_revision - create_revision + 1;
+    match (1..=max).contains(&version) {
         true => Ok(()),
-        false => Err(Fault::Version { version, most }),
+        false => Err(RowFault::Version { version, max }),
     }
 }

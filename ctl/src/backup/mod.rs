@@ -1,13 +1,14 @@
-//! A database file of etcd's that is to become a cluster: read, and believed in nothing.
+//! Reads and validates an etcd database file for restore. The file is untrusted.
 //!
-//! `bolt` checks the pages, each as it is read for its rows. Here the rows are checked: what the machine could not read
-//! (`guest_kv::check_row`), and what no etcd would have written. A refusal names the bucket, the row and its page. What is
-//! refused must leave nothing: rows are handed over one by one, and are good for something only if all went well.
+//! `bolt` validates each page as it is read. This module validates the rows: it rejects those that
+//! the state machine could not decode (`guest_kv::check_row`) and those that etcd would never
+//! write. An error names the bucket, row and page. Rows are emitted one by one, so the caller must
+//! discard all of them if the restore fails.
 //!
-//! Instar's own backups have extra buckets, with modules and machines (`extra`).
+//! Instar's own backups have extra buckets with modules and state machines (`extra`).
 //!
-//! Nothing here knows a data directory or a command line, and nothing is kept of the rows but the numbers of the leases
-//! and the keys that hang on leases which are gone.
+//! This module knows nothing of data directories or command lines. It keeps only lease IDs and
+//! orphaned keys in memory.
 
 mod error;
 mod extra;
@@ -19,13 +20,14 @@ mod rows;
 mod tests;
 
 pub use error::BackupError;
-pub use extra::{Extra, Wanted};
+pub use extra::{Extra, ExtraSelection};
 pub use file::{Authentication, Backup};
-pub use history::Loose;
+pub use history::OrphanedKey;
 pub use revision::Revision;
 
-/// A failure of whoever takes the rows.
-pub type Boxed = Box<dyn std::error::Error + Send + Sync>;
+/// An error from the row sink.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Receives a row: its table, key and value.
-pub type Take<'a> = &'a mut dyn FnMut(guest_kv::tables::Table, &[u8], &[u8]) -> Result<(), Boxed>;
+pub type RowSink<'a> =
+    &'a mut dyn FnMut(guest_kv::tables::Table, &[u8], &[u8]) -> Result<(), BoxError>;

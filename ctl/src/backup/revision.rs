@@ -1,6 +1,6 @@
-//! The keys of the bucket `key`.
+//! The keys of the `key` bucket.
 
-/// A key of the bucket `key`: `main`, `_`, `sub`, and `t` for a deletion.
+/// A key of the `key` bucket: `main`, `_`, `sub`, and `t` for a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Revision {
     pub main: i64,
@@ -23,7 +23,7 @@ impl Revision {
         Some(Self { main: number(0)?, sub: number(9)?, is_tombstone })
     }
 
-    /// The key of a revision's first change, which is none of a deletion.
+    /// Encodes sub-revision 0 of `main`, without the tombstone marker.
     pub fn first_of(main: i64) -> Vec<u8> {
         [&main.to_be_bytes()[..], b"_", &[0; 8]].concat()
     }

@@ -1,19 +1,19 @@
-//! The rows of the small buckets, each by itself.
+//! Validates the rows of the lease, alarm, member and meta buckets.
 
 use prost::Message;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 
-use super::error::Fault;
+use super::error::RowFault;
 use super::revision::Revision;
 
 /// etcd's MaxLeaseTTL.
-const LEASE_TTL_MOST_S: i64 = 9_000_000_000;
-/// etcd's counters in the bucket `meta`.
+const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
+/// The size of etcd's counters in the `meta` bucket.
 const COUNTER_BYTES: usize = 8;
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 
-/// leasepb.Lease, which is in no .proto of etcd's API.
+/// `leasepb.Lease`, which is not part of etcd's public .proto files.
 #[derive(Clone, PartialEq, Message)]
 struct Lease {
     #[prost(int64, tag = "1")]
@@ -24,82 +24,82 @@ struct Lease {
     remaining_ttl: i64,
 }
 
-pub fn check_lease(key: &[u8], value: &[u8]) -> Result<(), Fault> {
-    let no_lease = Fault::Unreadable("it is no lease");
-    let lease = Lease::decode(value).map_err(|_| no_lease.clone())?;
+pub fn check_lease(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
+    let invalid = RowFault::Unreadable("invalid lease");
+    let lease = Lease::decode(value).map_err(|_| invalid.clone())?;
     if lease.id == 0 || key != lease.id.to_be_bytes() {
-        return Err(no_lease);
+        return Err(invalid);
     }
-    // A TTL below the least is raised by whoever serves it, etcd and Instar alike.
+    // No lower bound: both etcd and Instar raise a short TTL to their minimum.
     let longest_s = lease.ttl.max(lease.remaining_ttl);
-    match longest_s <= LEASE_TTL_MOST_S && lease.remaining_ttl >= 0 {
+    match longest_s <= LEASE_TTL_MAX_S && lease.remaining_ttl >= 0 {
         true => Ok(()),
-        false => Err(Fault::Ttl { ttl_s: lease.ttl, remaining_s: lease.remaining_ttl }),
+        false => Err(RowFault::Ttl { ttl_s: lease.ttl, remaining_s: lease.remaining_ttl }),
     }
 }
 
-pub fn check_alarm(key: &[u8], value: &[u8]) -> Result<(), Fault> {
-    let alarm = AlarmMember::decode(key).map_err(|_| Fault::Unreadable("it is no alarm"))?;
+pub fn check_alarm(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
+    let alarm = AlarmMember::decode(key).map_err(|_| RowFault::Unreadable("invalid alarm"))?;
     if !value.is_empty() {
-        return Err(Fault::Length { bytes: value.len(), wanted: 0 });
+        return Err(RowFault::Length { bytes: value.len(), expected: 0 });
     }
     match alarm.alarm == AlarmType::None as i32 {
-        true => Err(Fault::AlarmKind),
+        true => Err(RowFault::AlarmKind),
         false => Ok(()),
     }
 }
 
-pub fn check_member(key: &[u8], value: &[u8]) -> Result<(), Fault> {
+pub fn check_member(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
     let id = member_id(key)?;
     let member: serde_json::Value =
-        serde_json::from_slice(value).map_err(|_| Fault::Json("a member"))?;
+        serde_json::from_slice(value).map_err(|_| RowFault::Json("a member"))?;
     let own = member.get("id").and_then(serde_json::Value::as_u64);
     let is_text = |value: &serde_json::Value| value.is_string();
-    // Go writes null for a list that it has none of.
+    // Go encodes a nil slice as null.
     let has_urls = ["peerURLs", "clientURLs"].iter().all(|name| match member.get(name) {
         None | Some(serde_json::Value::Null) => true,
         Some(urls) => urls.as_array().is_some_and(|urls| urls.iter().all(is_text)),
     });
     match own {
-        None => Err(Fault::Json("a member")),
-        Some(own) if own != id => Err(Fault::OtherMember),
-        Some(_) if !has_urls => Err(Fault::Json("a member")),
+        None => Err(RowFault::Json("a member")),
+        Some(own) if own != id => Err(RowFault::OtherMember),
+        Some(_) if !has_urls => Err(RowFault::Json("a member")),
         Some(_) => Ok(()),
     }
 }
 
-pub fn check_removed_member(key: &[u8], _: &[u8]) -> Result<(), Fault> {
+pub fn check_removed_member(key: &[u8], _: &[u8]) -> Result<(), RowFault> {
     member_id(key).map(drop)
 }
 
-/// Members stand under their IDs in hexadecimal, without zeros in front.
-fn member_id(key: &[u8]) -> Result<u64, Fault> {
-    let text = std::str::from_utf8(key).map_err(|_| Fault::MemberId)?;
-    let id = u64::from_str_radix(text, 16).map_err(|_| Fault::MemberId)?;
+/// Members are keyed by their ID in hexadecimal, without leading zeros.
+fn member_id(key: &[u8]) -> Result<u64, RowFault> {
+    let text = std::str::from_utf8(key).map_err(|_| RowFault::MemberId)?;
+    let id = u64::from_str_radix(text, 16).map_err(|_| RowFault::MemberId)?;
     match format!("{id:x}") == text {
         true => Ok(id),
-        false => Err(Fault::MemberId),
+        false => Err(RowFault::MemberId),
     }
 }
 
-/// The rows of the bucket `meta`: raft's position, and how far the history is compacted.
+/// Validates the `meta` bucket: the Raft position and the compaction revisions.
 #[derive(Default)]
 pub struct Meta {
     finished: i64,
 }
 
 impl Meta {
-    /// Checks the next row. The keys ascend: `finished` is known when `scheduled` comes.
-    pub fn check(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fault> {
+    /// Checks the next row. Keys ascend, so `finished` is read before `scheduled`.
+    pub fn check(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowFault> {
         match key {
             b"consistent_index" | b"term" if value.len() != COUNTER_BYTES => {
-                Err(Fault::Length { bytes: value.len(), wanted: COUNTER_BYTES })
+                Err(RowFault::Length { bytes: value.len(), expected: COUNTER_BYTES })
             }
             b"confState" => {
                 let state = serde_json::from_slice::<serde_json::Value>(value);
                 match state.is_ok_and(|state| state.is_object()) {
                     true => Ok(()),
-                    false => Err(Fault::Json("a configuration of raft's")),
+                    false => Err(RowFault::Json("a Raft configuration")),
                 }
             }
             FINISHED_COMPACTION => {
@@ -108,7 +108,7 @@ impl Meta {
             }
             SCHEDULED_COMPACTION => match compaction(value)? {
                 scheduled if scheduled < self.finished => {
-                    Err(Fault::Compaction { finished: self.finished, scheduled })
+                    Err(RowFault::Compaction { finished: self.finished, scheduled })
                 }
                 _ => Ok(()),
             },
@@ -117,9 +117,9 @@ impl Meta {
     }
 }
 
-fn compaction(value: &[u8]) -> Result<i64, Fault> {
+fn compaction(value: &[u8]) -> Result<i64, RowFault> {
     match Revision::decode(value) {
         Some(Revision { main, is_tombstone: false, .. }) => Ok(main),
-        _ => Err(Fault::Unreadable("its value is no revision")),
+        _ => Err(RowFault::Unreadable("invalid revision value")),
     }
 }

@@ -1,14 +1,14 @@
-//! Words that are no text.
+//! Lossless conversion between raw argument bytes and strings.
 //!
-//! Keys and values are bytes, and so is a command line; all else that it says is text. So words are strings here, in which a byte
-//! that is no UTF-8 stands as one of the last 256 characters there are, which mean nothing. Whoever makes a key or a value
-//! of a word takes the bytes back.
+//! Keys and values may be arbitrary bytes, while all other arguments are text. Arguments are
+//! therefore held as strings, in which each byte that is not valid UTF-8 maps to one of the last
+//! 256 code points (private use). Commands call `to_bytes` to recover a key or value.
 
 use bytes::Bytes;
 
 const FIRST: u32 = char::MAX as u32 - 0xff;
 
-/// A word of any bytes.
+/// Encodes arbitrary bytes as a string.
 pub fn from_bytes(bytes: &[u8]) -> String {
     let mut word = String::with_capacity(bytes.len());
     let push_raw = |word: &mut String, bytes: &[u8]| {
@@ -18,7 +18,7 @@ pub fn from_bytes(bytes: &[u8]) -> String {
         for c in chunk.valid().chars() {
             match u32::from(c) < FIRST {
                 true => word.push(c),
-                // It would be taken for a byte.
+                // Escape it, or it would decode as a single byte.
                 false => push_raw(&mut word, c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
@@ -27,7 +27,7 @@ pub fn from_bytes(bytes: &[u8]) -> String {
     word
 }
 
-/// The bytes that a word was made of.
+/// The inverse of `from_bytes`.
 pub fn to_bytes(word: &str) -> Bytes {
     let mut bytes = Vec::with_capacity(word.len());
     for c in word.chars() {
@@ -39,7 +39,7 @@ pub fn to_bytes(word: &str) -> Bytes {
     bytes.into()
 }
 
-/// Whether a word is what it seems.
+/// Whether the string has no escaped bytes.
 pub fn is_text(word: &str) -> bool {
     word.chars().all(|c| u32::from(c) < FIRST)
 }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_comes_back() {
+    fn arbitrary_bytes_round_trip() {
         for (bytes, text) in [
             (&b""[..], true),
             ("g\u{fc}\u{1f980}\u{10feff}".as_bytes(), true),

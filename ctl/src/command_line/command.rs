@@ -1,4 +1,4 @@
-//! What a command is.
+//! `Command` and `Flag`: the entries of a command table.
 
 use std::pin::Pin;
 
@@ -8,24 +8,24 @@ use crate::failure::Failure;
 pub type Future = Pin<Box<dyn std::future::Future<Output = Result<(), Failure>>>>;
 pub type Run = fn(Invocation) -> Future;
 
-/// A command, or a program at the root of a tree.
+/// A command. The root of a command tree is a program.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
     pub name: &'static str,
-    /// What follows the name in the line that shows the use.
+    /// The arguments shown in the usage line.
     pub arguments: &'static str,
     pub about: &'static str,
-    /// Command lines to try first, and what each does.
+    /// Example command lines, each with a description.
     pub examples: &'static [(&'static str, &'static str)],
-    /// The heading that it stands under in its parent's help.
+    /// The heading under which the parent's help lists the command.
     pub group: &'static str,
     pub flags: &'static [Flag],
-    /// Flags of this command and of those below it.
+    /// Flags that apply to this command and all its subcommands.
     pub shared: &'static [Flag],
     pub children: &'static [Command],
-    /// Whether its arguments are keys and values, which need not be text.
+    /// Whether the arguments are keys and values, which need not be UTF-8.
     pub takes_bytes: bool,
-    /// Commands without it only hold others, and show their help.
+    /// The handler. A command without one only groups subcommands, and prints its help.
     pub run: Option<Run>,
 }
 
@@ -80,12 +80,12 @@ impl Command {
         self
     }
 
-    /// The child of that name, or the only one whose name begins so.
+    /// Finds a subcommand by name or by unique prefix.
     pub fn find(&self, word: &str) -> Option<&Command> {
         let exact = self.children.iter().find(|child| child.name == word);
         exact.or_else(|| {
-            let mut begun = self.children.iter().filter(|child| child.name.starts_with(word));
-            begun.next().filter(|_| begun.next().is_none() && !word.is_empty())
+            let mut candidates = self.children.iter().filter(|child| child.name.starts_with(word));
+            candidates.next().filter(|_| candidates.next().is_none() && !word.is_empty())
         })
     }
 }
@@ -97,7 +97,7 @@ pub enum Kind {
     Integer,
     Unsigned,
     Duration,
-    /// Separated by commas; given again, more are added.
+    /// Comma-separated. Repeating the flag appends to the list.
     List,
 }
 
@@ -110,7 +110,7 @@ pub struct Flag {
     pub about: &'static str,
 }
 
-/// A flag with its default, which `Value` can read.
+/// Defines a flag. `default` must be empty or parse as a `Value` of that kind.
 pub const fn flag(
     name: &'static str,
     kind: Kind,

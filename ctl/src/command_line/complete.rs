@@ -1,10 +1,10 @@
-//! Completions for shells, generated from the tree of commands.
+//! Shell completions, generated from the command tree.
 
 use clap_complete::Shell;
 
 use super::{Command, Flag, Kind};
 
-/// The script for a shell, by its name; `None` for a shell that is not known.
+/// Returns the completion script, or `None` for an unknown shell.
 pub fn completions(root: &'static Command, shell: &str) -> Option<Vec<u8>> {
     let shell = match shell {
         "bash" => Shell::Bash,
@@ -14,20 +14,20 @@ pub fn completions(root: &'static Command, shell: &str) -> Option<Vec<u8>> {
         _ => return None,
     };
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut described(root), root.name, &mut script);
+    clap_complete::generate(shell, &mut to_clap(root), root.name, &mut script);
     Some(script)
 }
 
-/// The same tree as clap knows it.
-fn described(command: &'static Command) -> clap::Command {
-    let mut known = clap::Command::new(command.name).about(command.about);
+/// Converts the command tree to clap's representation.
+fn to_clap(command: &'static Command) -> clap::Command {
+    let mut converted = clap::Command::new(command.name).about(command.about);
     for flag in command.flags {
-        known = known.arg(argument(flag));
+        converted = converted.arg(argument(flag));
     }
     for flag in command.shared {
-        known = known.arg(argument(flag).global(true));
+        converted = converted.arg(argument(flag).global(true));
     }
-    known.subcommands(command.children.iter().map(described))
+    converted.subcommands(command.children.iter().map(to_clap))
 }
 
 fn argument(flag: &'static Flag) -> clap::Arg {

@@ -1,11 +1,11 @@
-//! Help texts, in the shape that etcd's programs have.
+//! Help texts, in the layout of etcd's programs.
 
 use super::{Command, Flag, Kind};
 
-/// How wide the column of names is at least.
-const NAME_WIDTH_LEAST: usize = 11;
+/// The minimum width of the name column.
+const NAME_WIDTH_MIN: usize = 11;
 
-/// What `--help` prints.
+/// The output of `--help`.
 pub fn help(path: &[&'static Command]) -> String {
     let Some(command) = path.last() else { return String::new() };
     format!("{}\n\n{}{}", command.about, examples(command), usage(path))
@@ -16,28 +16,28 @@ fn examples(command: &Command) -> String {
     let lines = command.examples.iter().map(|(line, about)| format!("  {line:width$}   {about}\n"));
     match command.examples {
         [] => String::new(),
-        _ => format!("To begin with:\n{}\n", lines.collect::<String>()),
+        _ => format!("Examples:\n{}\n", lines.collect::<String>()),
     }
 }
 
-/// How a command is used: what also follows a mistake.
+/// The usage text, which is also printed after a usage error.
 pub fn usage(path: &[&'static Command]) -> String {
     let Some(command) = path.last() else { return String::new() };
     let names: Vec<&str> = path.iter().map(|command| command.name).collect();
-    let whole = names.join(" ");
+    let full_name = names.join(" ");
     let mut text = String::from("Usage:");
     if command.run.is_some() {
         let arguments = match command.arguments {
             "" => String::new(),
             arguments => format!(" {arguments}"),
         };
-        text += &format!("\n  {whole}{arguments} [flags]");
+        text += &format!("\n  {full_name}{arguments} [flags]");
     }
     if !command.children.is_empty() {
-        text += &format!("\n  {whole} [command]");
+        text += &format!("\n  {full_name} [command]");
         text += &children(command);
     }
-    // A program's own flags are listed by `options`, or here where there is no such command.
+    // Global flags are listed here only if the program has no `options` command.
     let lists_options = path[0].children.iter().any(|child| child.name == "options");
     let shared = path.iter().skip(usize::from(lists_options)).flat_map(|command| command.shared);
     let own: Vec<&Flag> = command.flags.iter().chain(shared).collect();
@@ -46,15 +46,16 @@ pub fn usage(path: &[&'static Command]) -> String {
         text += &format!("\n\nFlags:\n{}", table.trim_end());
     }
     if !command.children.is_empty() {
-        text +=
-            &format!("\n\nUse \"{whole} [command] --help\" for more information about a command.");
+        text += &format!(
+            "\n\nUse \"{full_name} [command] --help\" for more information about a command."
+        );
     }
     text + "\n"
 }
 
 fn children(command: &Command) -> String {
     let width = command.children.iter().map(|child| child.name.len()).max().unwrap_or(0);
-    let width = width.max(NAME_WIDTH_LEAST);
+    let width = width.max(NAME_WIDTH_MIN);
     let mut groups: Vec<&str> = Vec::new();
     for child in command.children {
         if !groups.contains(&child.group) {
@@ -75,7 +76,7 @@ fn children(command: &Command) -> String {
     text
 }
 
-/// A line for each flag, in the order of their names. With a command's name, its `--help` too.
+/// Formats one line per flag, sorted by name. Includes `--help` if `command` is given.
 pub fn flag_table(flags: &[&Flag], command: Option<&str>) -> String {
     let mut rows: Vec<(&str, String, String)> =
         flags.iter().map(|flag| (flag.name, head(flag), described(flag))).collect();
@@ -92,7 +93,7 @@ fn head(flag: &Flag) -> String {
     format!("{short}--{}{}", flag.name, kind(flag.kind))
 }
 
-/// What a flag takes, behind its name.
+/// The value placeholder shown after a flag's name.
 pub(super) fn kind(kind: Kind) -> &'static str {
     match kind {
         Kind::Bool => "",

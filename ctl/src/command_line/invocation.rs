@@ -1,4 +1,4 @@
-//! A command with what it was given.
+//! `Invocation`: a parsed command with its arguments and flag values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub enum Value {
 }
 
 impl Value {
-    pub fn parse(kind: Kind, text: &str) -> Result<Self, String> {
+    pub fn parse(kind: Kind, text: &str) -> Result<Self, go::ParseError> {
         Ok(match kind {
             Kind::Bool => Self::Bool(go::parse_bool(text)?),
             Kind::Text => Self::Text(text.to_owned()),
@@ -32,7 +32,7 @@ impl Value {
     }
 }
 
-/// The fields of a line of CSV, which is how etcdctl reads lists: quotes around a field are no part of it.
+/// Splits a CSV line, which is how etcdctl parses lists. Quotes around a field are removed.
 fn fields(text: &str) -> Vec<String> {
     let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
     for character in text.chars() {
@@ -46,33 +46,33 @@ fn fields(text: &str) -> Vec<String> {
     fields
 }
 
-/// A command, its words and its flags.
+/// A command with its arguments and flags.
 #[derive(Clone, Debug)]
 pub struct Invocation {
     pub root: &'static Command,
     pub command: &'static Command,
-    /// The words that led to the command, with the program's name first.
+    /// The command's path, starting with the program name.
     pub path: Vec<&'static str>,
-    /// What is neither a command nor a flag.
+    /// Positional arguments.
     pub arguments: Vec<String>,
-    /// How many of the arguments stood before `--`, if that was there.
+    /// The number of arguments before `--`, if it was given.
     pub dash: Option<usize>,
     pub(super) flags: Vec<&'static Flag>,
     pub(super) given: BTreeMap<&'static str, Value>,
 }
 
 impl Invocation {
-    /// The command by the words that lead to it in its program.
+    /// The command's path without the program name.
     pub fn name(&self) -> String {
         self.path[1..].join(" ")
     }
 
-    /// Whether the command line, or later the environment, has set the flag.
+    /// Whether the flag was set on the command line or by the environment.
     pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// The flags that a parent shares, which the environment may set as well.
+    /// The flags inherited from parent commands. Environment variables can set these.
     pub fn inherited(&self) -> impl Iterator<Item = &'static Flag> {
         let own = self.command;
         self.flags.iter().copied().filter(move |flag| {
@@ -102,7 +102,7 @@ impl Invocation {
         })
     }
 
-    /// A flag's value in Go's way to print it.
+    /// Formats a flag's value as Go does.
     pub fn shown(&self, name: &str) -> String {
         match self.value(name) {
             None => String::new(),
@@ -159,7 +159,8 @@ impl Invocation {
 mod tests {
     use super::*;
 
-    /// A file with variables for a container keeps the quotes around `ETCDCTL_ENDPOINTS`, and etcdctl does not mind.
+    /// A container's env file keeps the quotes around `ETCDCTL_ENDPOINTS`, and etcdctl accepts
+    /// that.
     #[test]
     fn lists_are_read_as_csv() {
         for (text, expected) in [

@@ -1,19 +1,26 @@
-//! Command lines as etcd's programs take them: a tree of commands, flags anywhere, unique prefixes.
+//! Command-line parsing compatible with etcd's programs (cobra and pflag): a tree of commands,
+//! flags in any position, and unique prefixes of command names.
 //!
-//! `command` says what a command is, `parse` finds it and its flags among the words, `bytes` has words that are no text, `help` explains it,
-//! `complete` writes completions for shells, `manual` a page of the manual. What each command does is not known here.
+//! `command` defines the tree, `parse` turns arguments into an `Invocation`, and `bytes` handles
+//! arguments that are not UTF-8. `help`, `man_page`, `markdown` and `complete` generate
+//! documentation and shell completions from the same tree. This module does not know what any
+//! command does.
 
 pub mod bytes;
 mod command;
 mod complete;
 mod help;
 mod invocation;
-mod manual;
+mod man_page;
+#[cfg(test)]
+mod markdown;
 mod parse;
 
 pub use command::{Command, Flag, Kind, flag};
 pub use complete::completions;
 pub use help::{flag_table, help, usage};
 pub use invocation::{Invocation, Value};
-pub use manual::manual;
+pub use man_page::man_page;
+#[cfg(test)]
+pub use markdown::reference;
 pub use parse::{Parsed, parse};

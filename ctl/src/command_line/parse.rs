@@ -1,40 +1,58 @@
-//! Finds the command and its flags among the words of a command line.
+//! Parses command-line arguments into a command and its flags.
 
 use std::collections::BTreeMap;
 
 use super::{Command, Flag, Invocation, Kind, Value};
 use crate::go;
 
-/// What a command line asks for.
+/// The result of parsing a command line.
 #[derive(Debug)]
 pub enum Parsed {
     Run(Invocation),
-    /// Help about the command that the words lead to.
+    /// Print help for the command at this path.
     Help(Vec<&'static Command>),
 }
 
-/// A command line that makes no sense.
+/// An invalid command line.
 #[derive(Debug)]
-pub struct Refused {
+pub struct UsageError {
     pub message: String,
-    /// The command whose use is shown; without one, the root's help is pointed at.
+    /// The command whose usage to print. If `None`, the error refers to the root's `--help`.
     pub usage: Option<Vec<&'static Command>>,
 }
 
-/// How far a name may be from a command's to be suggested.
+/// An invalid flag. The messages are pflag's.
+#[derive(Debug, thiserror::Error)]
+enum FlagError {
+    #[error("bad flag syntax: {0}")]
+    Syntax(String),
+    #[error("unknown flag: --{0}")]
+    Unknown(String),
+    #[error("unknown shorthand flag: '{0}' in -{1}")]
+    UnknownShorthand(char, String),
+    #[error("flag needs an argument: --{0}")]
+    MissingValue(String),
+    #[error("flag needs an argument: '{0}' in -{1}")]
+    MissingShorthandValue(char, String),
+    #[error("invalid argument {quoted} for \"{short}--{name}\" flag: {why}")]
+    InvalidValue { quoted: String, short: String, name: &'static str, why: go::ParseError },
+}
+
+/// The maximum edit distance at which a command is suggested.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
-/// Reads the words after the program's name.
-pub fn parse(root: &'static Command, words: &[String]) -> Result<Parsed, Refused> {
-    let (path, rest) = find(root, words);
-    // The root knows no arguments: a word that is left is no command.
-    let stray = first_word(&rest, &flags_of(&path)).filter(|_| path.len() == 1);
+/// Parses the arguments after the program name.
+pub fn parse(root: &'static Command, args: &[String]) -> Result<Parsed, UsageError> {
+    let (path, rest) = find(root, args);
+    // The root takes no arguments, so any that remains is an unknown command.
+    let stray = first_positional(&rest, &flags_of(&path)).filter(|_| path.len() == 1);
     if let Some(at) = stray {
         return Err(unknown_command(root, &rest[at]));
     }
     let command = *path.last().unwrap_or(&root);
     let flags = flags_of(&path);
-    let refused = |message| Refused { message, usage: Some(path.clone()) };
+    let usage_error =
+        |error: FlagError| UsageError { message: error.to_string(), usage: Some(path.clone()) };
     let mut invocation = Invocation {
         root,
         command,
@@ -44,20 +62,21 @@ pub fn parse(root: &'static Command, words: &[String]) -> Result<Parsed, Refused
         flags,
         given: BTreeMap::new(),
     };
-    let wants_help = parse_flags(&mut invocation, &rest).map_err(refused)?;
+    let wants_help = parse_flags(&mut invocation, &rest).map_err(usage_error)?;
     if wants_help || command.run.is_none() {
         return Ok(Parsed::Help(path));
     }
     Ok(Parsed::Run(invocation))
 }
 
-/// Goes down the tree as far as words name commands; returns the way and the words that are left.
-fn find(root: &'static Command, words: &[String]) -> (Vec<&'static Command>, Vec<String>) {
+/// Descends the tree while arguments name subcommands. Returns the path and the remaining
+/// arguments.
+fn find(root: &'static Command, args: &[String]) -> (Vec<&'static Command>, Vec<String>) {
     let mut path = vec![root];
-    let mut rest = words.to_vec();
+    let mut rest = args.to_vec();
     loop {
         let command = path[path.len() - 1];
-        let Some(at) = first_word(&rest, &flags_of(&path)) else { break };
+        let Some(at) = first_positional(&rest, &flags_of(&path)) else { break };
         let Some(child) = command.find(&rest[at]) else { break };
         path.push(child);
         rest.remove(at);
@@ -65,25 +84,25 @@ fn find(root: &'static Command, words: &[String]) -> (Vec<&'static Command>, Vec
     (path, rest)
 }
 
-/// The first word that is neither a flag nor a flag's value.
-fn first_word(words: &[String], flags: &[&'static Flag]) -> Option<usize> {
+/// Finds the first argument that is neither a flag nor a flag's value.
+fn first_positional(args: &[String], flags: &[&'static Flag]) -> Option<usize> {
     let mut at = 0;
-    while at < words.len() {
-        let word = words[at].as_str();
-        let takes_next = match word.strip_prefix("--") {
+    while at < args.len() {
+        let arg = args[at].as_str();
+        let takes_next = match arg.strip_prefix("--") {
             Some("") => return None,
             Some(name) => {
                 let known = flags.iter().find(|flag| flag.name == name);
                 !name.contains('=') && known.is_none_or(|flag| flag.kind != Kind::Bool)
             }
-            None if word.len() == 2 && word.starts_with('-') => {
-                let known = flags.iter().find(|flag| flag.short == word.chars().nth(1));
-                known.is_none_or(|flag| flag.kind != Kind::Bool) && word != "-h"
+            None if arg.len() == 2 && arg.starts_with('-') => {
+                let known = flags.iter().find(|flag| flag.short == arg.chars().nth(1));
+                known.is_none_or(|flag| flag.kind != Kind::Bool) && arg != "-h"
             }
-            None if word.is_empty() || word.starts_with('-') => false,
+            None if arg.is_empty() || arg.starts_with('-') => false,
             None => return Some(at),
         };
-        at += 1 + usize::from(takes_next && word != "--help");
+        at += 1 + usize::from(takes_next && arg != "--help");
     }
     None
 }
@@ -93,22 +112,22 @@ fn flags_of(path: &[&'static Command]) -> Vec<&'static Flag> {
     own.chain(path.iter().rev().flat_map(|command| command.shared)).collect()
 }
 
-/// Takes the flags out of the words; the others are arguments. Returns whether help is asked for.
-pub fn parse_flags(invocation: &mut Invocation, words: &[String]) -> Result<bool, String> {
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        if word == "--" {
+/// Separates flags from positional arguments. Returns whether help was requested.
+fn parse_flags(invocation: &mut Invocation, args: &[String]) -> Result<bool, FlagError> {
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        if arg == "--" {
             invocation.dash = Some(invocation.arguments.len());
-            invocation.arguments.extend(words.cloned());
+            invocation.arguments.extend(args.cloned());
             return Ok(false);
         }
-        let help = match word.strip_prefix("--") {
-            Some(long) => parse_long(invocation, word, long, &mut words)?,
-            None if word.len() > 1 && word.starts_with('-') => {
-                parse_short(invocation, word, &mut words)?
+        let help = match arg.strip_prefix("--") {
+            Some(long) => parse_long(invocation, arg, long, &mut args)?,
+            None if arg.len() > 1 && arg.starts_with('-') => {
+                parse_short(invocation, arg, &mut args)?
             }
             None => {
-                invocation.arguments.push(word.clone());
+                invocation.arguments.push(arg.clone());
                 false
             }
         };
@@ -121,12 +140,12 @@ pub fn parse_flags(invocation: &mut Invocation, words: &[String]) -> Result<bool
 
 fn parse_long<'a>(
     invocation: &mut Invocation,
-    word: &str,
+    arg: &str,
     long: &str,
-    words: &mut impl Iterator<Item = &'a String>,
-) -> Result<bool, String> {
+    args: &mut impl Iterator<Item = &'a String>,
+) -> Result<bool, FlagError> {
     if long.starts_with(['-', '=']) {
-        return Err(format!("bad flag syntax: {word}"));
+        return Err(FlagError::Syntax(arg.to_owned()));
     }
     let (name, value) = match long.split_once('=') {
         Some((name, value)) => (name, Some(value)),
@@ -135,32 +154,32 @@ fn parse_long<'a>(
     let Some(flag) = invocation.flags.iter().copied().find(|flag| flag.name == name) else {
         return match name {
             "help" => Ok(true),
-            name => Err(format!("unknown flag: --{name}")),
+            name => Err(FlagError::Unknown(name.to_owned())),
         };
     };
     let value = match (value, flag.kind) {
         (Some(value), _) => value,
         (None, Kind::Bool) => "true",
-        (None, _) => words.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
+        (None, _) => args.next().ok_or_else(|| FlagError::MissingValue(name.to_owned()))?,
     };
     assign(invocation, flag, value)?;
     Ok(false)
 }
 
-/// One or more letters: `-i`, `-wjson`, `-w json`, `-w=json`.
+/// Parses shorthand flags: `-i`, `-wjson`, `-w json`, `-w=json`.
 fn parse_short<'a>(
     invocation: &mut Invocation,
-    word: &str,
-    words: &mut impl Iterator<Item = &'a String>,
-) -> Result<bool, String> {
-    let mut letters = &word[1..];
+    arg: &str,
+    args: &mut impl Iterator<Item = &'a String>,
+) -> Result<bool, FlagError> {
+    let mut letters = &arg[1..];
     while let Some(letter) = letters.chars().next() {
         let rest = &letters[letter.len_utf8()..];
         let Some(flag) = invocation.flags.iter().copied().find(|flag| flag.short == Some(letter))
         else {
             return match letter {
                 'h' => Ok(true),
-                letter => Err(format!("unknown shorthand flag: '{letter}' in -{letters}")),
+                letter => Err(FlagError::UnknownShorthand(letter, letters.to_owned())),
             };
         };
         if let Some(value) = rest.strip_prefix('=').filter(|value| !value.is_empty()) {
@@ -173,9 +192,9 @@ fn parse_short<'a>(
             continue;
         }
         let value = match rest {
-            "" => words
+            "" => args
                 .next()
-                .ok_or_else(|| format!("flag needs an argument: '{letter}' in -{letters}"))?,
+                .ok_or_else(|| FlagError::MissingShorthandValue(letter, letters.to_owned()))?,
             rest => rest,
         };
         assign(invocation, flag, value)?;
@@ -184,37 +203,37 @@ fn parse_short<'a>(
     Ok(false)
 }
 
-fn assign(invocation: &mut Invocation, flag: &'static Flag, text: &str) -> Result<(), String> {
+fn assign(invocation: &mut Invocation, flag: &'static Flag, text: &str) -> Result<(), FlagError> {
     let value = Value::parse(flag.kind, text).map_err(|why| {
         let short = flag.short.map(|short| format!("-{short}, ")).unwrap_or_default();
         let quoted = go::quote(text.as_bytes());
-        format!("invalid argument {quoted} for \"{short}--{}\" flag: {why}", flag.name)
+        FlagError::InvalidValue { quoted, short, name: flag.name, why }
     })?;
     invocation.set(flag.name, value);
     Ok(())
 }
 
-fn unknown_command(root: &'static Command, word: &str) -> Refused {
+fn unknown_command(root: &'static Command, arg: &str) -> UsageError {
     let mut message =
-        format!("unknown command {} for \"{}\"", go::quote(word.as_bytes()), root.name);
-    let near: Vec<&str> = root
+        format!("unknown command {} for \"{}\"", go::quote(arg.as_bytes()), root.name);
+    let suggestions: Vec<&str> = root
         .children
         .iter()
         .map(|child| child.name)
         .filter(|name| {
-            distance(word, name) <= SUGGESTION_DISTANCE_MAX
-                || name.starts_with(&word.to_lowercase())
+            edit_distance(arg, name) <= SUGGESTION_DISTANCE_MAX
+                || name.starts_with(&arg.to_lowercase())
         })
         .collect();
-    if !near.is_empty() {
-        let lines: String = near.iter().map(|name| format!("\t{name}\n")).collect();
+    if !suggestions.is_empty() {
+        let lines: String = suggestions.iter().map(|name| format!("\t{name}\n")).collect();
         message += &format!("\n\nDid you mean this?\n{lines}");
     }
-    Refused { message, usage: None }
+    UsageError { message, usage: None }
 }
 
-/// How many letters have to be changed, added or taken away.
-fn distance(a: &str, b: &str) -> usize {
+/// The case-insensitive Levenshtein distance.
+fn edit_distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.to_lowercase(), b.to_lowercase());
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

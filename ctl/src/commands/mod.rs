@@ -1,19 +1,20 @@
-//! What the commands do, one file each: check the words, ask the server, print the answer.
+//! The command handlers, grouped by subject. Each validates its arguments, sends its requests and
+//! prints the response.
 
-pub(crate) mod auth;
+pub mod auth;
 pub mod check;
-pub(crate) mod cluster;
-pub(crate) mod concurrency;
+pub mod cluster;
+pub mod concurrency;
 pub mod doctor;
-pub(crate) mod kv;
+pub mod kv;
 pub mod lease;
 pub mod machine;
 pub mod migrate;
 pub mod module;
-pub(crate) mod offline;
-pub(crate) mod shell;
+pub mod offline;
+pub mod shell;
 pub mod snapshot;
-pub(crate) mod support;
+pub mod support;
 
 use crate::client::Client;
 use crate::command_line::Invocation;
@@ -21,7 +22,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::settings::Settings;
 
-/// Connects for a command that is meant to be short.
+/// Connects for a short-running command, with `--command-timeout` as the deadline.
 async fn connect(invocation: &mut Invocation) -> Result<(Client, Output), Failure> {
     let settings = Settings::read(invocation)?;
     let timeout = invocation.duration("command-timeout");
@@ -29,14 +30,16 @@ async fn connect(invocation: &mut Invocation) -> Result<(Client, Output), Failur
     Ok((client, settings.output))
 }
 
-/// Connects for a command that lasts until it is done.
-async fn connect_to_stay(invocation: &mut Invocation) -> Result<(Client, Output), Failure> {
+/// Connects for a long-running command.
+async fn connect_without_deadline(
+    invocation: &mut Invocation,
+) -> Result<(Client, Output), Failure> {
     let settings = Settings::read(invocation)?;
-    let client = Client::connect_to_stay(&settings).await?;
+    let client = Client::connect_without_deadline(&settings).await?;
     Ok((client, settings.output))
 }
 
-/// Refuses words behind a command that takes none.
+/// Fails if the command was given arguments.
 fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
     match invocation.arguments.is_empty() {
         true => Ok(()),
@@ -47,18 +50,18 @@ fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
     }
 }
 
-/// A request to one of etcd's services: `ask!(client, Reading, kv.range(request))`.
-macro_rules! ask {
-    ($client:expr, $repeat:ident, $service:ident.$method:ident($request:expr)) => {{
+/// Sends a request with retries and a size check: `rpc!(client, Read, kv.range(request))`.
+macro_rules! rpc {
+    ($client:expr, $retry:ident, $service:ident.$method:ident($request:expr)) => {{
         let (client, request) = (&$client, $request);
-        let asked = client.call(crate::client::Repeat::$repeat, |connection| {
+        let response = client.call(crate::client::Retry::$retry, |connection| {
             let (mut service, request) = (client.$service(connection), request.clone());
             async move { service.$method(request).await }
         });
         match client.check_size(&request) {
-            Ok(()) => asked.await,
+            Ok(()) => response.await,
             Err(failure) => Err(failure),
         }
     }};
 }
-use ask;
+use rpc;

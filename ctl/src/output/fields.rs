@@ -1,11 +1,11 @@
-//! A line for each field: `"Name" : value`.
+//! The `fields` format: one `"Name" : value` line per field.
 
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 
-use super::{Answer, Failure, Format, simple, table};
+use super::{Failure, Format, Reply, simple, table};
 use crate::go;
 
 /// Collects lines.
@@ -14,13 +14,13 @@ struct Lines {
     hex: bool,
 }
 
-pub fn render(answer: &Answer, hex: bool) -> Result<String, Failure> {
+pub fn render(reply: &Reply, hex: bool) -> Result<String, Failure> {
     let mut lines = Lines { text: String::new(), hex };
-    let known = lines.kv(answer)
-        || lines.lease(answer)
-        || lines.cluster(answer)
-        || lines.auth(answer)
-        || lines.file(answer);
+    let known = lines.kv(reply)
+        || lines.lease(reply)
+        || lines.cluster(reply)
+        || lines.auth(reply)
+        || lines.file(reply);
     match known {
         true => Ok(lines.text),
         false => Err(Format::Fields.unsupported()),
@@ -36,7 +36,7 @@ impl Lines {
         self.field(name, go::quote(value));
     }
 
-    /// A number that `--hex` shows in its base.
+    /// Writes an ID, in hexadecimal with `--hex`.
     fn id(&mut self, name: &str, id: u64) {
         match self.hex {
             true => self.field(name, format_args!("{id:x}")),
@@ -55,7 +55,7 @@ impl Lines {
         let header = header.unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Not every answer has one.
+        // Some responses have no revision.
         if header.revision > 0 {
             self.field("Revision", header.revision);
         }
@@ -103,13 +103,13 @@ impl Lines {
         }
     }
 
-    fn kv(&mut self, answer: &Answer) -> bool {
-        match answer {
-            Answer::Get(response) => self.range(response),
-            Answer::Put(response) => self.put(response),
-            Answer::Delete(response) => self.delete(response),
-            Answer::Txn(response) => self.txn(response),
-            Answer::Watch(response) => {
+    fn kv(&mut self, reply: &Reply) -> bool {
+        match reply {
+            Reply::Get(response) => self.range(response),
+            Reply::Put(response) => self.put(response),
+            Reply::Delete(response) => self.delete(response),
+            Reply::Txn(response) => self.txn(response),
+            Reply::Watch(response) => {
                 self.header(&response.header);
                 for event in &response.events {
                     self.field("Type", simple::event_type(event.r#type));
@@ -122,26 +122,26 @@ impl Lines {
         true
     }
 
-    fn lease(&mut self, answer: &Answer) -> bool {
-        match answer {
-            Answer::Grant(response) => {
+    fn lease(&mut self, reply: &Reply) -> bool {
+        match reply {
+            Reply::Grant(response) => {
                 self.header(&response.header);
                 self.lease_id("ID", response.id);
                 self.field("TTL", response.ttl);
             }
-            Answer::KeepAlive(response) => {
+            Reply::KeepAlive(response) => {
                 self.header(&response.header);
                 self.lease_id("ID", response.id);
                 self.field("TTL", response.ttl);
             }
-            Answer::TimeToLive { response, .. } => {
+            Reply::TimeToLive { response, .. } => {
                 self.header(&response.header);
                 self.lease_id("ID", response.id);
                 self.field("TTL", response.ttl);
                 self.field("GrantedTTL", response.granted_ttl);
                 response.keys.iter().for_each(|key| self.quoted("Key", key));
             }
-            Answer::Leases(response) => {
+            Reply::Leases(response) => {
                 self.header(&response.header);
                 response.leases.iter().for_each(|lease| self.lease_id("ID", lease.id));
             }
@@ -150,13 +150,13 @@ impl Lines {
         true
     }
 
-    fn cluster(&mut self, answer: &Answer) -> bool {
-        match answer {
-            Answer::MemberList(response) => {
+    fn cluster(&mut self, reply: &Reply) -> bool {
+        match reply {
+            Reply::MemberList(response) => {
                 self.header(&response.header);
                 response.members.iter().for_each(|member| self.member(member));
             }
-            Answer::Health(healths) => {
+            Reply::Health(healths) => {
                 for health in healths {
                     self.quoted("Endpoint", health.endpoint.as_bytes());
                     self.field("Health", health.is_healthy);
@@ -165,10 +165,10 @@ impl Lines {
                     self.text.push('\n');
                 }
             }
-            Answer::Status(statuses) => {
+            Reply::Status(statuses) => {
                 statuses.iter().for_each(|(endpoint, status)| self.status(endpoint, status));
             }
-            Answer::HashKv(hashes) => {
+            Reply::HashKv(hashes) => {
                 for (endpoint, hash) in hashes {
                     self.header(&hash.header);
                     self.quoted("Endpoint", endpoint.as_bytes());
@@ -177,7 +177,7 @@ impl Lines {
                     self.text.push('\n');
                 }
             }
-            Answer::Alarm(response) => {
+            Reply::Alarm(response) => {
                 self.header(&response.header);
                 for alarm in &response.alarms {
                     self.id("MemberID", alarm.member_id);
@@ -219,41 +219,41 @@ impl Lines {
         self.text.push('\n');
     }
 
-    fn auth(&mut self, answer: &Answer) -> bool {
-        match answer {
-            Answer::RoleGet { response, .. } => {
+    fn auth(&mut self, reply: &Reply) -> bool {
+        match reply {
+            Reply::RoleGet { response, .. } => {
                 self.header(&response.header);
                 for permission in &response.perm {
                     let kind = Type::try_from(permission.perm_type);
                     let name = kind.map_or("UNKNOWN", |kind| kind.as_str_name());
-                    // etcdctl, too, has a space more here.
+                    // etcdctl prints this extra space too.
                     self.field("PermType", format_args!(" {name}"));
                     self.quoted("Key", &permission.key);
                     self.quoted("RangeEnd", &permission.range_end);
                 }
             }
-            Answer::RoleList(response) => {
+            Reply::RoleList(response) => {
                 self.header(&response.header);
                 let roles = response.roles.iter().map(|role| go::quote(role.as_bytes()));
                 let roles: String = roles.map(|role| format!(" {role}")).collect();
                 self.text += &format!("\"Roles\" :{roles}\n");
             }
-            Answer::Done { header, .. } => self.header(header),
+            Reply::Done { header, .. } => self.header(header),
             _ => return false,
         }
         true
     }
 
-    fn file(&mut self, answer: &Answer) -> bool {
-        match answer {
-            Answer::SnapshotStatus(status) => {
+    fn file(&mut self, reply: &Reply) -> bool {
+        match reply {
+            Reply::SnapshotStatus(status) => {
                 self.field("Hash", status.hash);
                 self.field("Revision", status.revision);
                 self.field("Keys", status.keys);
                 self.field("Size", status.bytes);
                 self.field("Version", &status.version);
             }
-            Answer::FileHash(hash) => {
+            Reply::FileHash(hash) => {
                 self.field("Hash", hash.hash);
                 self.field("Hash revision", hash.revision);
                 self.field("Compact revision", hash.compact_revision);

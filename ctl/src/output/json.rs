@@ -1,4 +1,5 @@
-//! JSON as Go's library writes etcd's types: numbers as numbers, bytes in base64, nothing that is zero.
+//! The `json` format, matching Go's encoding of etcd's types: unquoted numbers, bytes in base64,
+//! and zero values omitted.
 
 use std::fmt::Write as _;
 
@@ -8,9 +9,9 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::{Event, KeyValue};
 
-use super::{Answer, digest_name};
+use super::{Reply, digest_name};
 
-/// An object under construction.
+/// A JSON object builder.
 pub struct Object(String);
 
 impl Object {
@@ -18,8 +19,8 @@ impl Object {
         Self(String::from("{"))
     }
 
-    /// With its header first.
-    fn headed(header: &Option<pb::ResponseHeader>) -> Self {
+    /// Starts an object with the response header.
+    fn with_header(header: &Option<pb::ResponseHeader>) -> Self {
         Self::new().header(header)
     }
 
@@ -30,7 +31,7 @@ impl Object {
         }
     }
 
-    /// A member whose value is JSON already, as numbers are.
+    /// Adds a field whose value is already JSON, such as a number.
     pub fn raw(mut self, name: &str, json: impl std::fmt::Display) -> Self {
         if self.0.len() > 1 {
             self.0.push(',');
@@ -43,7 +44,7 @@ impl Object {
         self.raw(name, string(text.as_bytes()))
     }
 
-    // Members that are left out if they are zero.
+    // These methods omit zero values.
 
     fn number<N: Default + PartialEq + std::fmt::Display>(self, name: &str, number: N) -> Self {
         match number == N::default() {
@@ -85,7 +86,7 @@ pub(super) fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", STANDARD.encode(bytes))
 }
 
-/// A string, with what HTML would take for markup escaped.
+/// Encodes a string. Like Go, escapes HTML characters.
 pub fn string(bytes: &[u8]) -> String {
     let mut json = String::from("\"");
     for c in String::from_utf8_lossy(bytes).chars() {
@@ -106,13 +107,13 @@ pub fn string(bytes: &[u8]) -> String {
     json + "\""
 }
 
-pub fn render(answer: &Answer, hex: bool) -> String {
-    let json = kv(answer)
-        .or_else(|| lease(answer))
-        .or_else(|| members(answer, hex))
-        .or_else(|| endpoints(answer))
-        .or_else(|| auth(answer))
-        .unwrap_or_else(|| other(answer));
+pub fn render(reply: &Reply, hex: bool) -> String {
+    let json = kv(reply)
+        .or_else(|| lease(reply))
+        .or_else(|| members(reply, hex))
+        .or_else(|| endpoints(reply))
+        .or_else(|| auth(reply))
+        .unwrap_or_else(|| other(reply));
     json + "\n"
 }
 
@@ -124,7 +125,7 @@ fn header_fields(object: Object, header: &pb::ResponseHeader) -> Object {
         .number("raft_term", header.raft_term)
 }
 
-/// The header's fields among the answer's own, as etcd's client has them for leases.
+/// Inlines the header's fields, as etcd's client does for lease responses.
 fn flattened(header: &Option<pb::ResponseHeader>) -> Object {
     let object = Object::new();
     match header {
@@ -145,7 +146,7 @@ fn pair(pair: &KeyValue) -> String {
 }
 
 fn range(response: &pb::RangeResponse) -> String {
-    Object::headed(&response.header)
+    Object::with_header(&response.header)
         .list("kvs", response.kvs.iter().map(pair).collect())
         .bool("more", response.more)
         .number("count", response.count)
@@ -153,7 +154,7 @@ fn range(response: &pb::RangeResponse) -> String {
 }
 
 fn put(response: &pb::PutResponse) -> String {
-    let object = Object::headed(&response.header);
+    let object = Object::with_header(&response.header);
     match &response.prev_kv {
         Some(previous) => object.raw("prev_kv", pair(previous)).end(),
         None => object.end(),
@@ -161,7 +162,7 @@ fn put(response: &pb::PutResponse) -> String {
 }
 
 fn delete(response: &pb::DeleteRangeResponse) -> String {
-    Object::headed(&response.header)
+    Object::with_header(&response.header)
         .number("deleted", response.deleted)
         .list("prev_kvs", response.prev_kvs.iter().map(pair).collect())
         .end()
@@ -183,7 +184,7 @@ fn txn(response: &pb::TxnResponse) -> String {
         };
         Object::new().raw("Response", inner.end()).end()
     };
-    Object::headed(&response.header)
+    Object::with_header(&response.header)
         .bool("succeeded", response.succeeded)
         .list("responses", response.responses.iter().map(operation).collect())
         .end()
@@ -200,7 +201,7 @@ fn event(event: &Event) -> String {
     object.end()
 }
 
-/// etcd's client has a type of its own for these, whose members have no other names than Go's.
+/// etcd's client has its own type for watch responses, whose JSON keys are the Go field names.
 fn watch(response: &pb::WatchResponse) -> String {
     let header = header_fields(Object::new(), &response.header.unwrap_or_default()).end();
     let events = match response.events.is_empty() {
@@ -217,28 +218,28 @@ fn watch(response: &pb::WatchResponse) -> String {
         .end()
 }
 
-fn kv(answer: &Answer) -> Option<String> {
-    Some(match answer {
-        Answer::Get(response) => range(response),
-        Answer::Put(response) => put(response),
-        Answer::Delete(response) => delete(response),
-        Answer::Txn(response) => txn(response),
-        Answer::Watch(response) => watch(response),
+fn kv(reply: &Reply) -> Option<String> {
+    Some(match reply {
+        Reply::Get(response) => range(response),
+        Reply::Put(response) => put(response),
+        Reply::Delete(response) => delete(response),
+        Reply::Txn(response) => txn(response),
+        Reply::Watch(response) => watch(response),
         _ => return None,
     })
 }
 
-fn lease(answer: &Answer) -> Option<String> {
-    Some(match answer {
-        Answer::Grant(response) => flattened(&response.header)
+fn lease(reply: &Reply) -> Option<String> {
+    Some(match reply {
+        Reply::Grant(response) => flattened(&response.header)
             .raw("ID", response.id)
             .raw("TTL", response.ttl)
             .quoted("Error", &response.error)
             .end(),
-        Answer::KeepAlive(response) => {
+        Reply::KeepAlive(response) => {
             flattened(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end()
         }
-        Answer::TimeToLive { response, .. } => {
+        Reply::TimeToLive { response, .. } => {
             let keys = match response.keys.is_empty() {
                 true => "null".to_owned(),
                 false => array(response.keys.iter().map(|key| base64(key)).collect()),
@@ -250,7 +251,7 @@ fn lease(answer: &Answer) -> Option<String> {
                 .raw("keys", keys)
                 .end()
         }
-        Answer::Leases(response) => {
+        Reply::Leases(response) => {
             let ids = response.leases.iter().map(|lease| Object::new().raw("id", lease.id).end());
             flattened(&response.header).raw("leases", array(ids.collect())).end()
         }
@@ -258,13 +259,13 @@ fn lease(answer: &Answer) -> Option<String> {
     })
 }
 
-/// Members, whose ids `--hex` writes in its base.
-fn members(answer: &Answer, hex: bool) -> Option<String> {
-    let (header, added, members) = match answer {
-        Answer::MemberAdd(response) => {
+/// Encodes member responses. With `--hex`, IDs are hexadecimal strings.
+fn members(reply: &Reply, hex: bool) -> Option<String> {
+    let (header, added, members) = match reply {
+        Reply::MemberAdd(response) => {
             (&response.header, Some(response.member.clone()), &response.members)
         }
-        Answer::MemberList(response) | Answer::MembersChanged { response, .. } => {
+        Reply::MemberList(response) | Reply::MembersChanged { response, .. } => {
             (&response.header, None, &response.members)
         }
         _ => return None,
@@ -278,7 +279,7 @@ fn members(answer: &Answer, hex: bool) -> Option<String> {
                 .number("raft_term", header.raft_term);
             Object::new().raw("header", inner.end())
         }
-        _ => Object::headed(header),
+        _ => Object::with_header(header),
     };
     let object = match added {
         Some(Some(added)) => object.raw("member", member(&added, hex)),
@@ -301,12 +302,12 @@ fn member(member: &pb::Member, hex: bool) -> String {
         .end()
 }
 
-fn endpoints(answer: &Answer) -> Option<String> {
+fn endpoints(reply: &Reply) -> Option<String> {
     let at = |endpoint: &str, name: &str, inner: String| {
         Object::new().quoted("Endpoint", endpoint).raw(name, inner).end()
     };
-    let all: Vec<String> = match answer {
-        Answer::Health(healths) => healths
+    let all: Vec<String> = match reply {
+        Reply::Health(healths) => healths
             .iter()
             .map(|health| {
                 Object::new()
@@ -317,13 +318,13 @@ fn endpoints(answer: &Answer) -> Option<String> {
                     .end()
             })
             .collect(),
-        Answer::Status(statuses) => {
+        Reply::Status(statuses) => {
             statuses.iter().map(|(endpoint, one)| at(endpoint, "Status", status(one))).collect()
         }
-        Answer::HashKv(hashes) => hashes
+        Reply::HashKv(hashes) => hashes
             .iter()
             .map(|(endpoint, hash)| {
-                let inner = Object::headed(&hash.header)
+                let inner = Object::with_header(&hash.header)
                     .number("hash", hash.hash)
                     .number("compact_revision", hash.compact_revision)
                     .number("hash_revision", hash.hash_revision);
@@ -332,12 +333,12 @@ fn endpoints(answer: &Answer) -> Option<String> {
             .collect(),
         _ => return None,
     };
-    // A list that nothing was put into is none.
+    // Go encodes a nil slice as null.
     Some(if all.is_empty() { "null".into() } else { array(all) })
 }
 
 fn status(status: &pb::StatusResponse) -> String {
-    let object = Object::headed(&status.header)
+    let object = Object::with_header(&status.header)
         .text("version", &status.version)
         .number("dbSize", status.db_size)
         .number("leader", status.leader)
@@ -360,10 +361,10 @@ fn status(status: &pb::StatusResponse) -> String {
     }
 }
 
-fn auth(answer: &Answer) -> Option<String> {
-    let headed = Object::headed;
-    let object = match answer {
-        Answer::RoleGet { response, .. } => {
+fn auth(reply: &Reply) -> Option<String> {
+    let with_header = Object::with_header;
+    let object = match reply {
+        Reply::RoleGet { response, .. } => {
             let permissions = response.perm.iter().map(|permission| {
                 Object::new()
                     .number("permType", permission.perm_type)
@@ -371,55 +372,55 @@ fn auth(answer: &Answer) -> Option<String> {
                     .bytes("range_end", &permission.range_end)
                     .end()
             });
-            headed(&response.header).list("perm", permissions.collect())
+            with_header(&response.header).list("perm", permissions.collect())
         }
-        Answer::RoleList(response) => headed(&response.header).texts("roles", &response.roles),
-        Answer::UserGet { response, .. } => {
-            headed(&response.header).texts("roles", &response.roles)
+        Reply::RoleList(response) => with_header(&response.header).texts("roles", &response.roles),
+        Reply::UserGet { response, .. } => {
+            with_header(&response.header).texts("roles", &response.roles)
         }
-        Answer::UserList(response) => headed(&response.header).texts("users", &response.users),
-        Answer::AuthStatus(response) => headed(&response.header)
+        Reply::UserList(response) => with_header(&response.header).texts("users", &response.users),
+        Reply::AuthStatus(response) => with_header(&response.header)
             .bool("enabled", response.enabled)
             .number("authRevision", response.auth_revision),
-        Answer::Done { header, .. } => headed(header),
+        Reply::Done { header, .. } => with_header(header),
         _ => return None,
     };
     Some(object.end())
 }
 
-fn other(answer: &Answer) -> String {
-    let object = match answer {
-        Answer::Machines(machines) => return super::machines::json(machines),
-        Answer::Shadow(report) => return super::shadow::json(report),
-        Answer::Modules(modules) => return super::modules::json(modules),
-        Answer::PutMachine(response) => {
+fn other(reply: &Reply) -> String {
+    let object = match reply {
+        Reply::Machines(machines) => return super::machines::json(machines),
+        Reply::Shadow(report) => return super::shadow::json(report),
+        Reply::Modules(modules) => return super::modules::json(modules),
+        Reply::PutMachine(response) => {
             let machines = response.machines.clone().unwrap_or_default();
             let object = Object::new().text("digest", &digest_name(&response.digest));
             object.raw("machines", super::machines::json(&machines))
         }
-        Answer::PutModule(response) => {
+        Reply::PutModule(response) => {
             let modules = response.modules.clone().unwrap_or_default();
             let object = Object::new().text("digest", &digest_name(&response.digest));
             object.raw("modules", super::modules::json(&modules))
         }
-        Answer::MoveLeader { response, .. } => Object::headed(&response.header),
-        Answer::Downgrade { response, .. } => {
-            Object::headed(&response.header).text("version", &response.version)
+        Reply::MoveLeader { response, .. } => Object::with_header(&response.header),
+        Reply::Downgrade { response, .. } => {
+            Object::with_header(&response.header).text("version", &response.version)
         }
-        Answer::Alarm(response) => {
+        Reply::Alarm(response) => {
             let alarms = response.alarms.iter().map(|alarm| {
                 let object = Object::new().number("memberID", alarm.member_id);
                 object.number("alarm", alarm.alarm).end()
             });
-            Object::headed(&response.header).list("alarms", alarms.collect())
+            Object::with_header(&response.header).list("alarms", alarms.collect())
         }
-        Answer::SnapshotStatus(status) => Object::new()
+        Reply::SnapshotStatus(status) => Object::new()
             .raw("hash", status.hash)
             .raw("revision", status.revision)
             .raw("totalKey", status.keys)
             .raw("totalSize", status.bytes)
             .quoted("version", &status.version),
-        Answer::FileHash(hash) => Object::new()
+        Reply::FileHash(hash) => Object::new()
             .raw("hash", hash.hash)
             .raw("hashRevision", hash.revision)
             .raw("compactRevision", hash.compact_revision),

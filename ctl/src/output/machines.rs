@@ -1,10 +1,10 @@
-//! The machines of a cluster, for people and for programs. Digests are written as the commands take them.
+//! Text and JSON output for state machines. Digests are printed in the form that commands accept.
 
 use proto::instar::v1::{Component, Machines, Migration, Readiness, Rehearsal};
 
 use super::json::{Object, array};
 
-/// What a component is to the cluster.
+/// The component's state in the cluster.
 fn role(machines: &Machines, component: &Component) -> &'static str {
     if component.digest == machines.active {
         "active"
@@ -19,19 +19,20 @@ fn role(machines: &Machines, component: &Component) -> &'static str {
     }
 }
 
-/// How many voters have rehearsed a machine on one state, and come to the same. The others were compared with nobody.
-fn rehearsed_alike(component: &Component) -> usize {
+/// The largest number of voters whose dry runs started from the same state and had the same result.
+/// The others were not compared.
+fn matching_dry_runs(component: &Component) -> usize {
     let rehearsals = component.voters.iter().filter_map(|voter| voter.rehearsal.as_ref());
-    let whole = rehearsals.filter(|it| it.is_whole).map(|it| (it.index, it.written));
-    let alike = |one: (u64, u64)| whole.clone().filter(|other| *other == one).count();
-    whole.clone().map(alike).max().unwrap_or_default()
+    let complete = rehearsals.filter(|it| it.is_whole).map(|it| (it.index, it.written));
+    let alike = |one: (u64, u64)| complete.clone().filter(|other| *other == one).count();
+    complete.clone().map(alike).max().unwrap_or_default()
 }
 
 pub fn text(machines: &Machines) -> String {
     let mut lines = Vec::new();
     for component in &machines.components {
         let ready = component.voters.iter().filter(|voter| voter.ready).count();
-        let standing = match role(machines, component) {
+        let state = match role(machines, component) {
             role @ ("active" | "ready") => format!("{role} on"),
             role => format!("{role}, ready on"),
         };
@@ -40,17 +41,18 @@ pub fn text(machines: &Machines) -> String {
             name => format!("{name} {}", component.version),
         };
         let (digest, voters) = (digest_name(&component.digest), component.voters.len());
-        lines.push(format!("{label}  {digest}  {standing} {ready} of {voters}"));
+        lines.push(format!("{label}  {digest}  {state} {ready} of {voters}"));
         if role(machines, component) == "ready" {
-            lines.push(format!("  rehearsed alike on {} of {voters}", rehearsed_alike(component)));
+            lines
+                .push(format!("  dry run matched on {} of {voters}", matching_dry_runs(component)));
         }
         for voter in component.voters.iter().filter(|voter| !voter.refusal.is_empty()) {
             lines.push(format!("  {:x}: {}", voter.member_id, voter.refusal));
         }
         for voter in component.voters.iter().filter(|_| component.digest != machines.active) {
-            // Of a migration: what it takes concerns whoever is to begin it.
+            // For a migration, show its cost to the operator who will start it.
             if let Some(rehearsal) = voter.rehearsal.as_ref().filter(|it| it.entries == 0) {
-                lines.push(format!("  {:x}: {}", voter.member_id, rehearsed(rehearsal)));
+                lines.push(format!("  {:x}: {}", voter.member_id, dry_run_summary(rehearsal)));
             }
         }
     }
@@ -65,17 +67,17 @@ pub fn text(machines: &Machines) -> String {
     if let Some(migration) = &machines.migration {
         lines.push(migrating(machines, migration));
         if !migration.failure.is_empty() {
-            lines.push(format!("it has stopped: {}", migration.failure));
+            lines.push(format!("migration stopped: {}", migration.failure));
         }
     }
     super::joined(&lines)
 }
 
-fn rehearsed(rehearsal: &Rehearsal) -> String {
+fn dry_run_summary(rehearsal: &Rehearsal) -> String {
     let ms = |us: u64| us as f64 / 1e3;
     let (steps, took, longest) = (rehearsal.steps, ms(rehearsal.took_us), ms(rehearsal.longest_us));
-    let end = if rehearsal.is_whole { "" } else { ", not to its end" };
-    format!("migration rehearsed in {took:.1} ms, {steps} steps, the longest {longest:.1} ms{end}")
+    let end = if rehearsal.is_whole { "" } else { " (incomplete)" };
+    format!("migration dry run: {took:.1} ms, {steps} steps, longest {longest:.1} ms{end}")
 }
 
 pub fn json(machines: &Machines) -> String {
@@ -88,7 +90,7 @@ pub fn json(machines: &Machines) -> String {
             .raw("size_bytes", component.size_bytes)
             .raw("received_bytes", component.received_bytes)
             .quoted("state", role(machines, component))
-            .raw("rehearsed_alike", rehearsed_alike(component))
+            .raw("rehearsed_alike", matching_dry_runs(component))
             .raw("voters", array(component.voters.iter().map(voter_json).collect()))
             .end()
     };
@@ -138,7 +140,7 @@ fn or_null(json: Option<String>) -> String {
     json.unwrap_or_else(|| "null".to_owned())
 }
 
-/// How far the rows are on their way to another schema.
+/// Formats the progress of a schema migration.
 pub fn migrating(machines: &Machines, migration: &Migration) -> String {
     let (from, to, steps) = (migration.from_schema, machines.schema_version, migration.steps);
     let at = String::from_utf8_lossy(&migration.cursor);
@@ -149,7 +151,7 @@ pub fn migrating(machines: &Machines, migration: &Migration) -> String {
     }
 }
 
-/// A component's digest, as commands take it.
+/// Formats a digest as `sha256:<hex>`.
 pub fn digest_name(digest: &[u8]) -> String {
     let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("sha256:{hex}")
@@ -160,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_listed_with_where_it_runs() {
+    fn list_shows_ready_voters() {
         let voter = |member_id| Readiness { member_id, ready: member_id > 1, ..Default::default() };
         let component = |digest: u8, version: &str| Component {
             digest: vec![digest; 32].into(),
@@ -181,9 +183,9 @@ mod tests {
         assert_eq!(text(&machines), expected);
     }
 
-    /// A member that was restarted has nothing to compare, and the machine was activated as if it had.
+    /// A restarted member has no dry run to compare, and the operator must be able to see that.
     #[test]
-    fn it_is_said_how_many_members_were_compared() {
+    fn list_shows_matching_dry_runs() {
         let voter = |(member_id, index, written): (u64, u64, u64)| Readiness {
             member_id,
             ready: true,
@@ -207,9 +209,12 @@ mod tests {
                 ..Default::default()
             };
             let machines = Machines { components: vec![component], ..Default::default() };
-            let (said, told) = (text(&machines), json(&machines));
-            assert!(said.contains(&format!("\n  rehearsed alike on {alike} of 3\n")), "{said}");
-            assert!(told.contains(&format!("\"rehearsed_alike\":{alike},")), "{told}");
+            let (as_text, as_json) = (text(&machines), json(&machines));
+            assert!(
+                as_text.contains(&format!("\n  dry run matched on {alike} of 3\n")),
+                "{as_text}"
+            );
+            assert!(as_json.contains(&format!("\"rehearsed_alike\":{alike},")), "{as_json}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What commands print: every answer in every format that etcdctl has for it.
+//! Prints responses in each of etcdctl's output formats.
 
 mod fields;
 mod json;
@@ -19,7 +19,7 @@ use proto::instar::v1::{
 
 pub use json::{Object, array};
 pub use machines::{digest_name, migrating};
-pub use modules::{json_of_answer, policy_name};
+pub use modules::{policy_name, result_json};
 
 use crate::failure::{self, Failure};
 use crate::go;
@@ -61,12 +61,12 @@ impl Format {
     }
 }
 
-/// Whether an endpoint is well.
+/// The result of an endpoint health check.
 #[derive(Clone, Debug)]
 pub struct Health {
     pub endpoint: String,
     pub is_healthy: bool,
-    /// `None` where nothing was sent.
+    /// `None` if no request was sent.
     pub took: Option<Duration>,
     pub error: String,
 }
@@ -77,7 +77,7 @@ impl Health {
     }
 }
 
-/// What `snapshot status` finds.
+/// The result of `snapshot status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
     pub hash: u32,
@@ -94,10 +94,10 @@ pub struct FileHash {
     pub compact_revision: i64,
 }
 
-/// An answer, with what its text says beside it.
+/// A response, with any context needed to print it.
 #[derive(Clone, Debug)]
-pub enum Answer {
-    /// One that has nothing but its header, and what it says of what was done.
+pub enum Reply {
+    /// A response that has only a header, with the message to print for it.
     Done {
         text: String,
         header: Option<pb::ResponseHeader>,
@@ -115,7 +115,7 @@ pub enum Answer {
     },
     Leases(pb::LeaseLeasesResponse),
     MemberAdd(pb::MemberAddResponse),
-    /// Members after a change, and what that was.
+    /// The member list after a change, with a message that describes the change.
     MembersChanged {
         text: String,
         response: pb::MemberListResponse,
@@ -154,18 +154,18 @@ pub enum Answer {
     FileHash(FileHash),
 }
 
-impl Answer {
+impl Reply {
     pub fn done(text: impl Into<String>, header: Option<pb::ResponseHeader>) -> Self {
         Self::Done { text: text.into(), header }
     }
 }
 
-/// Where answers go: standard output, in one format.
+/// Prints to stdout in one format.
 #[derive(Clone, Debug)]
 pub struct Output {
     pub format: Format,
     pub hex: bool,
-    /// Of `simple`: values without their keys.
+    /// In the `simple` format, prints values without keys.
     pub value_only: bool,
 }
 
@@ -174,19 +174,19 @@ impl Output {
         Self { format, hex, value_only: false }
     }
 
-    pub fn print(&self, answer: &Answer) -> Result<(), Failure> {
+    pub fn print(&self, reply: &Reply) -> Result<(), Failure> {
         let bytes = match self.format {
-            Format::Simple => simple::render(answer, self),
-            Format::Fields => fields::render(answer, self.hex)?.into_bytes(),
-            Format::Json => json::render(answer, self.hex).into_bytes(),
-            Format::Protobuf => protobuf::render(answer)?,
-            Format::Table => table::render(answer)?.into_bytes(),
+            Format::Simple => simple::render(reply, self),
+            Format::Fields => fields::render(reply, self.hex)?.into_bytes(),
+            Format::Json => json::render(reply, self.hex).into_bytes(),
+            Format::Protobuf => protobuf::render(reply)?,
+            Format::Table => table::render(reply)?.into_bytes(),
         };
         write_out(&bytes)
     }
 }
 
-/// Writes to standard output. Who has closed it has read enough.
+/// Writes to stdout. A closed pipe ends the command without a message.
 pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     let written = out.write_all(bytes).and_then(|()| out.flush());
@@ -198,12 +198,13 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Joins lines that may hold text from a machine or a module, which must not add lines of its own.
+/// Joins lines, escaping control characters so that text from a state machine or module cannot add
+/// lines.
 pub fn joined(lines: &[String]) -> String {
     lines.iter().map(|line| instar_config::logging::one_line(line)).collect::<Vec<_>>().join("\n")
 }
 
-/// Writes a line to standard output.
+/// Writes a line to stdout.
 pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
     write_out(format!("{}\n", text.as_ref()).as_bytes())
 }

@@ -1,11 +1,11 @@
-//! The modules of a cluster, for people and for programs.
+//! Text and JSON output for modules.
 
 use proto::instar::v1::{FailurePolicy, ModuleComponent, ModuleStatus, Modules};
 
 use super::digest_name;
 use super::json::{Object, array, base64, string};
 
-/// Components that no module is made of.
+/// Uploaded components that no module uses.
 fn waiting(modules: &Modules) -> impl Iterator<Item = &ModuleComponent> {
     modules
         .components
@@ -22,7 +22,8 @@ fn grants(module: &ModuleStatus) -> Vec<String> {
     module.grants.iter().map(|grant| String::from_utf8_lossy(grant).into_owned()).collect()
 }
 
-/// A failure policy as `--on-failure` takes it. A module without one behaves as under `disable`.
+/// Formats a policy as `--on-failure` accepts it. A module without a policy behaves as with
+/// `disable`.
 pub fn policy_name(policy: FailurePolicy) -> &'static str {
     match policy {
         FailurePolicy::Reject => "reject",
@@ -110,13 +111,13 @@ pub fn json(modules: &Modules) -> String {
         .end()
 }
 
-/// What a module has answered, for whoever reads JSON: an answer that is JSON stands for itself, other text is a string, and
-/// what is no text an object with it in base64.
-pub fn json_of_answer(answer: &[u8]) -> String {
-    match std::str::from_utf8(answer) {
+/// Formats a procedure's result as JSON. Valid JSON is printed as is, other text as a string, and
+/// binary data as `{"base64": …}`.
+pub fn result_json(result: &[u8]) -> String {
+    match std::str::from_utf8(result) {
         Ok(text) if serde_json::from_str::<serde_json::Value>(text).is_ok() => text.to_owned(),
-        Ok(_) => string(answer),
-        Err(_) => Object::new().raw("base64", base64(answer)).end(),
+        Ok(_) => string(result),
+        Err(_) => Object::new().raw("base64", base64(result)).end(),
     }
 }
 
@@ -125,15 +126,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_answer_can_be_read_as_json() {
-        for (answer, json) in [
+    fn any_result_is_valid_json() {
+        for (result, json) in [
             (&b"{\"id\":\"1\"}"[..], "{\"id\":\"1\"}"),
             (b"5", "5"),
             (b"", "\"\""),
             (b"no \"JSON\"", "\"no \\\"JSON\\\"\""),
             (b"\xff\x00", "{\"base64\":\"/wA=\"}"),
         ] {
-            assert_eq!(json_of_answer(answer), json);
+            assert_eq!(result_json(result), json);
         }
     }
 }

@@ -1,50 +1,50 @@
-//! Answers as the messages that they came in.
+//! The `protobuf` format: the encoded response message.
 
 use prost::Message;
 use proto::etcdserverpb as pb;
 
-use super::{Answer, Failure, Format};
+use super::{Failure, Format, Reply};
 
-pub fn render(answer: &Answer) -> Result<Vec<u8>, Failure> {
-    Ok(match answer {
-        // As every message that has only a header.
-        Answer::Done { header, .. } => pb::LeaseRevokeResponse { header: *header }.encode_to_vec(),
-        Answer::Get(response) => response.encode_to_vec(),
-        Answer::Put(response) => response.encode_to_vec(),
-        Answer::Delete(response) => response.encode_to_vec(),
-        Answer::Txn(response) => response.encode_to_vec(),
-        Answer::Watch(response) => {
+pub fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
+    Ok(match reply {
+        // All header-only messages have the same encoding.
+        Reply::Done { header, .. } => pb::LeaseRevokeResponse { header: *header }.encode_to_vec(),
+        Reply::Get(response) => response.encode_to_vec(),
+        Reply::Put(response) => response.encode_to_vec(),
+        Reply::Delete(response) => response.encode_to_vec(),
+        Reply::Txn(response) => response.encode_to_vec(),
+        Reply::Watch(response) => {
             let mut response = response.clone();
-            // What belongs to the stream is not told.
+            // Omit the fields that belong to the stream.
             (response.watch_id, response.fragment) = (0, false);
             response.cancel_reason.clear();
             response.encode_to_vec()
         }
-        Answer::MemberAdd(response) => response.encode_to_vec(),
-        Answer::MemberList(response) | Answer::MembersChanged { response, .. } => {
+        Reply::MemberAdd(response) => response.encode_to_vec(),
+        Reply::MemberList(response) | Reply::MembersChanged { response, .. } => {
             response.encode_to_vec()
         }
-        Answer::Machines(machines) => machines.encode_to_vec(),
-        Answer::PutMachine(response) => response.encode_to_vec(),
-        Answer::Shadow(report) => report.encode_to_vec(),
-        Answer::Modules(modules) => modules.encode_to_vec(),
-        Answer::PutModule(response) => response.encode_to_vec(),
-        Answer::MoveLeader { response, .. } => response.encode_to_vec(),
-        Answer::Downgrade { response, .. } => response.encode_to_vec(),
-        Answer::Alarm(response) => response.encode_to_vec(),
-        Answer::RoleGet { response, .. } => response.encode_to_vec(),
-        Answer::RoleList(response) => response.encode_to_vec(),
-        Answer::UserGet { response, .. } => response.encode_to_vec(),
-        Answer::UserList(response) => response.encode_to_vec(),
-        Answer::AuthStatus(response) => response.encode_to_vec(),
-        Answer::Grant(response) => response.encode_to_vec(),
-        Answer::KeepAlive(response) => response.encode_to_vec(),
-        Answer::TimeToLive { response, .. } => response.encode_to_vec(),
-        Answer::Leases(response) => response.encode_to_vec(),
-        Answer::Health(_) | Answer::Status(_) | Answer::HashKv(_) => {
+        Reply::Machines(machines) => machines.encode_to_vec(),
+        Reply::PutMachine(response) => response.encode_to_vec(),
+        Reply::Shadow(report) => report.encode_to_vec(),
+        Reply::Modules(modules) => modules.encode_to_vec(),
+        Reply::PutModule(response) => response.encode_to_vec(),
+        Reply::MoveLeader { response, .. } => response.encode_to_vec(),
+        Reply::Downgrade { response, .. } => response.encode_to_vec(),
+        Reply::Alarm(response) => response.encode_to_vec(),
+        Reply::RoleGet { response, .. } => response.encode_to_vec(),
+        Reply::RoleList(response) => response.encode_to_vec(),
+        Reply::UserGet { response, .. } => response.encode_to_vec(),
+        Reply::UserList(response) => response.encode_to_vec(),
+        Reply::AuthStatus(response) => response.encode_to_vec(),
+        Reply::Grant(response) => response.encode_to_vec(),
+        Reply::KeepAlive(response) => response.encode_to_vec(),
+        Reply::TimeToLive { response, .. } => response.encode_to_vec(),
+        Reply::Leases(response) => response.encode_to_vec(),
+        Reply::Health(_) | Reply::Status(_) | Reply::HashKv(_) => {
             return Err(Format::Protobuf.unsupported());
         }
-        Answer::SnapshotStatus(_) | Answer::FileHash(_) => {
+        Reply::SnapshotStatus(_) | Reply::FileHash(_) => {
             return Err(Format::Protobuf.unsupported());
         }
     })

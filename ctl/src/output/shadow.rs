@@ -1,4 +1,4 @@
-//! How the rehearsal of a machine went, for people and for programs.
+//! Text and JSON output for the report of a shadow run.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use proto::instar::v1::{Difference, MachineCost, ShadowReport};
 use super::json::{Object, array};
 use crate::go;
 
-/// Whether the two machines did the same, as far as they were compared.
+/// Whether the two state machines agreed on everything that was compared.
 pub fn is_equal(report: &ShadowReport) -> bool {
     report.differing_entries == 0 && report.differing_batches == 0
 }
 
-/// One line, while it goes on.
+/// Formats a one-line progress report.
 pub fn progress(report: &ShadowReport) -> String {
     let elapsed = go::duration(Duration::from_secs(report.elapsed_ms / 1000));
     let differences = report.differing_entries + report.differing_batches;
@@ -40,7 +40,7 @@ pub fn text(report: &ShadowReport) -> String {
         lines.push(format!("{name}: {time}, {} units of fuel", cost.fuel));
     }
     for difference in &report.differences {
-        lines.push(place(difference));
+        lines.push(location(difference));
         lines.push(format!("  active: {}", difference.active));
         lines.push(format!("  shadow: {}", difference.shadow));
         if !difference.command.is_empty() {
@@ -50,7 +50,7 @@ pub fn text(report: &ShadowReport) -> String {
     super::joined(&lines)
 }
 
-fn place(difference: &Difference) -> String {
+fn location(difference: &Difference) -> String {
     let Difference { first_index, last_index, part, .. } = difference;
     match first_index == last_index {
         true => format!("entry {first_index}, {part}:"),

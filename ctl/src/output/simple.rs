@@ -1,4 +1,4 @@
-//! The format for people: what matters, a line for each thing.
+//! The `simple` format, which is the default.
 
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
@@ -7,20 +7,20 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use proto::{etcdserverpb as pb, prefix_end};
 
-use super::{Answer, Output, digest_name, table};
+use super::{Output, Reply, digest_name, table};
 
 const ROOT_ROLE: &str = "root";
 const OPEN_END: &[u8] = b"\0";
 
-pub fn render(answer: &Answer, output: &Output) -> Vec<u8> {
+pub fn render(reply: &Reply, output: &Output) -> Vec<u8> {
     let mut text = Vec::new();
-    match answer {
-        Answer::Get(response) => pairs(&response.kvs, output, &mut text),
-        Answer::Put(response) => put(response, output, &mut text),
-        Answer::Delete(response) => delete(response, output, &mut text),
-        Answer::Txn(response) => txn(response, output, &mut text),
-        Answer::Watch(response) => watch(response, output, &mut text),
-        Answer::Health(healths) => healths.iter().for_each(|health| match health.error.as_str() {
+    match reply {
+        Reply::Get(response) => pairs(&response.kvs, output, &mut text),
+        Reply::Put(response) => put(response, output, &mut text),
+        Reply::Delete(response) => delete(response, output, &mut text),
+        Reply::Txn(response) => txn(response, output, &mut text),
+        Reply::Watch(response) => watch(response, output, &mut text),
+        Reply::Health(healths) => healths.iter().for_each(|health| match health.error.as_str() {
             "" => push(
                 &mut text,
                 format!(
@@ -33,7 +33,7 @@ pub fn render(answer: &Answer, output: &Output) -> Vec<u8> {
                 eprintln!("{} is unhealthy: failed to commit proposal: {error}", health.endpoint)
             }
         }),
-        Answer::RoleGet { role, response } => role_get(role, response, &mut text),
+        Reply::RoleGet { role, response } => role_get(role, response, &mut text),
         other => match table::rows(other) {
             Some((_, rows)) => rows.iter().for_each(|row| push(&mut text, row.join(", "))),
             None => push(&mut text, sentence(other)),
@@ -133,43 +133,43 @@ fn permission(permission: &Permission) -> Vec<u8> {
     line
 }
 
-/// What is said in one line, or few.
-fn sentence(answer: &Answer) -> String {
-    match answer {
-        Answer::Done { text, .. } | Answer::MembersChanged { text, .. } => text.clone(),
-        Answer::Grant(response) => {
+/// Formats the responses that are printed as a short message.
+fn sentence(reply: &Reply) -> String {
+    match reply {
+        Reply::Done { text, .. } | Reply::MembersChanged { text, .. } => text.clone(),
+        Reply::Grant(response) => {
             format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl)
         }
-        Answer::KeepAlive(response) => {
+        Reply::KeepAlive(response) => {
             format!("lease {:016x} keepalived with TTL({})", response.id, response.ttl)
         }
-        Answer::TimeToLive { response, keys } => time_to_live(response, *keys),
-        Answer::Leases(response) => {
+        Reply::TimeToLive { response, keys } => time_to_live(response, *keys),
+        Reply::Leases(response) => {
             let ids = response.leases.iter().map(|lease| format!("\n{:016x}", lease.id));
             format!("found {} leases{}", response.leases.len(), ids.collect::<String>())
         }
-        Answer::Machines(machines) => super::machines::text(machines),
-        Answer::PutMachine(response) => digest_name(&response.digest),
-        Answer::Shadow(report) => super::shadow::text(report),
-        Answer::Modules(modules) => super::modules::text(modules),
-        Answer::PutModule(response) => digest_name(&response.digest),
-        Answer::MoveLeader { from, to, .. } => {
+        Reply::Machines(machines) => super::machines::text(machines),
+        Reply::PutMachine(response) => digest_name(&response.digest),
+        Reply::Shadow(report) => super::shadow::text(report),
+        Reply::Modules(modules) => super::modules::text(modules),
+        Reply::PutModule(response) => digest_name(&response.digest),
+        Reply::MoveLeader { from, to, .. } => {
             format!("Leadership transferred from {from:x} to {to:x}")
         }
-        Answer::Downgrade { action, response } => {
+        Reply::Downgrade { action, response } => {
             format!("Downgrade {action} success, cluster version {}", response.version)
         }
-        Answer::AuthStatus(response) => format!(
+        Reply::AuthStatus(response) => format!(
             "Authentication Status: {}\nAuthRevision: {}",
             response.enabled, response.auth_revision
         ),
-        Answer::MemberAdd(response) => {
+        Reply::MemberAdd(response) => {
             let member = response.member.clone().unwrap_or_default();
             let learner = if member.is_learner { " as learner " } else { " " };
             let cluster = response.header.map_or(0, |header| header.cluster_id);
             format!("Member {:16x} added{learner}to cluster {cluster:16x}", member.id)
         }
-        Answer::UserGet { user, response } => {
+        Reply::UserGet { user, response } => {
             let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
             format!("User: {user}\nRoles:{roles}")
         }

@@ -1,31 +1,32 @@
-//! Tables with borders; and the rows that `simple` prints as well, separated by commas.
+//! The `table` format. The `simple` format prints the same rows, separated by commas.
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent};
 use proto::{AlarmKind, etcdserverpb as pb};
 use unicode_width::UnicodeWidthStr;
 
-use super::{Answer, Failure, Format, Health};
+use super::{Failure, Format, Health, Reply};
 use crate::go;
 
 type Rows = (Vec<&'static str>, Vec<Vec<String>>);
 
-/// What can be printed as a table, but for health, which `simple` says in sentences.
-pub fn rows(answer: &Answer) -> Option<Rows> {
-    Some(match answer {
-        Answer::MemberList(response) => {
+/// Returns the header and rows of a tabular response. Excludes health, which `simple` prints as
+/// sentences.
+pub fn rows(reply: &Reply) -> Option<Rows> {
+    Some(match reply {
+        Reply::MemberList(response) => {
             let header = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
             (header.to_vec(), response.members.iter().map(member).collect())
         }
-        Answer::Status(statuses) => {
+        Reply::Status(statuses) => {
             (STATUS_HEADER.to_vec(), statuses.iter().map(|(at, one)| status(at, one)).collect())
         }
-        Answer::HashKv(hashes) => {
+        Reply::HashKv(hashes) => {
             let row = |(endpoint, hash): &(String, pb::HashKvResponse)| {
                 vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
             };
             (vec!["endpoint", "hash", "hash_revision"], hashes.iter().map(row).collect())
         }
-        Answer::SnapshotStatus(status) => {
+        Reply::SnapshotStatus(status) => {
             let header = vec!["hash", "revision", "total keys", "total size", "version"];
             let row = vec![
                 format!("{:x}", status.hash),
@@ -36,7 +37,7 @@ pub fn rows(answer: &Answer) -> Option<Rows> {
             ];
             (header, vec![row])
         }
-        Answer::FileHash(hash) => {
+        Reply::FileHash(hash) => {
             let row = [
                 hash.hash.to_string(),
                 hash.revision.to_string(),
@@ -44,14 +45,14 @@ pub fn rows(answer: &Answer) -> Option<Rows> {
             ];
             (vec!["hash", "hash revision", "compact revision"], vec![row.to_vec()])
         }
-        // A list that is said line by line.
-        Answer::RoleList(response) => {
+        // Plain lists have no header, and no `table` format.
+        Reply::RoleList(response) => {
             (vec![], response.roles.iter().map(|role| vec![role.clone()]).collect())
         }
-        Answer::UserList(response) => {
+        Reply::UserList(response) => {
             (vec![], response.users.iter().map(|user| vec![user.clone()]).collect())
         }
-        Answer::Alarm(response) => (vec![], response.alarms.iter().map(alarm).collect()),
+        Reply::Alarm(response) => (vec![], response.alarms.iter().map(alarm).collect()),
         _ => return None,
     })
 }
@@ -90,7 +91,7 @@ fn status(endpoint: &str, status: &pb::StatusResponse) -> Vec<String> {
     let id = status.header.as_ref().map_or(0, |header| header.member_id);
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     let size = |bytes: i64| go::size(bytes.unsigned_abs());
-    // A server that tells no size is one that uses none of it.
+    // A size of 0 is shown as 0% unused.
     let used = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size);
     vec![
         endpoint.to_owned(),
@@ -140,9 +141,9 @@ fn health(health: &Health) -> Vec<String> {
     ]
 }
 
-pub fn render(answer: &Answer) -> Result<String, Failure> {
-    let (header, rows) = match answer {
-        Answer::Health(all) => {
+pub fn render(reply: &Reply) -> Result<String, Failure> {
+    let (header, rows) = match reply {
+        Reply::Health(all) => {
             (vec!["endpoint", "health", "took", "error"], all.iter().map(health).collect())
         }
         other => rows(other)
@@ -153,11 +154,11 @@ pub fn render(answer: &Answer) -> Result<String, Failure> {
     table.set_content_arrangement(ContentArrangement::Disabled);
     border(&mut table);
     table.set_header(header.iter().enumerate().map(|(at, title)| {
-        // A name's words are apart in a heading.
+        // Underscores become spaces in a heading.
         let title = title.to_uppercase().replace('_', " ");
         let cells = rows.iter().filter_map(|row| row.get(at));
         let width = cells.map(|cell| cell.width()).max().unwrap_or(0);
-        // Where a title cannot stand in the middle, it stands nearer to the left.
+        // If a title cannot be centred exactly, it is shifted left.
         let indent = width.saturating_sub(title.width()) / 2;
         Cell::new(" ".repeat(indent) + &title).set_alignment(CellAlignment::Left)
     }));
@@ -168,7 +169,7 @@ pub fn render(answer: &Answer) -> Result<String, Failure> {
     Ok(format!("{table}\n"))
 }
 
-/// Thin lines around and between columns, and one below the heading.
+/// Draws thin borders around the table, between columns and below the header.
 fn border(table: &mut Table) {
     use TableComponent as Part;
     table.load_preset(comfy_table::presets::NOTHING);

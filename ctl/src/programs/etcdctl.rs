@@ -4,91 +4,75 @@ use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::auth::{enable, role, user};
 use crate::commands::cluster::{alarm, defrag, downgrade, endpoint, member, move_leader};
 use crate::commands::concurrency::{elect, lock};
-use crate::commands::kv::{compaction, delete, get, make_mirror, put, txn, watch};
+use crate::commands::kv::definitions::{CONSISTENCY, DEL, GET, KV, PUT, WATCH};
+use crate::commands::kv::{compaction, make_mirror, txn};
 use crate::commands::shell::{completion, help, options, version};
 use crate::commands::{check, lease, snapshot};
 
-pub const KV: &str = "Key-value commands";
 pub const MAINTENANCE: &str = "Cluster maintenance commands";
 pub const CONCURRENCY: &str = "Concurrency commands";
 pub const AUTHENTICATION: &str = "Authentication commands";
 pub const UTILITY: &str = "Utility commands";
 
-pub static ROOT: Command =
-    Command::new("etcdctl", "", "Reads, writes and looks after an etcd cluster.")
-        .shared(&GLOBAL)
-        .children(&const { commands(SNAPSHOT, DEFRAG) });
+pub static ROOT: Command = Command::new("etcdctl", "", "Command-line client for etcd clusters.")
+    .shared(&GLOBAL)
+    .children(&const { commands(SNAPSHOT, DEFRAG) });
 
 pub static GLOBAL: [Flag; 21] = [
-    flag(
-        "endpoints",
-        Kind::List,
-        "127.0.0.1:2379",
-        "where the servers answer, separated by commas",
-    ),
-    flag("debug", Kind::Bool, "", "log what the client does"),
+    flag("endpoints", Kind::List, "127.0.0.1:2379", "gRPC endpoints, separated by commas"),
+    flag("debug", Kind::Bool, "", "enable client-side debug logging"),
     flag(
         "write-out",
         Kind::Text,
         "simple",
-        "the format of the output: simple, fields, json, protobuf or table",
+        "output format: simple, fields, json, protobuf or table",
     )
     .short('w'),
-    flag("hex", Kind::Bool, "", "write bytes in hexadecimal"),
-    flag("dial-timeout", Kind::Duration, "2s", "how long to wait for a connection"),
-    flag(
-        "command-timeout",
-        Kind::Duration,
-        "5s",
-        "how long a command may take that is meant to be short",
-    ),
-    flag(
-        "keepalive-time",
-        Kind::Duration,
-        "2s",
-        "how often to ask whether a connection still lives",
-    ),
-    flag("keepalive-timeout", Kind::Duration, "6s", "how long to wait for that answer"),
-    flag(
-        "max-request-bytes",
-        Kind::Integer,
-        "",
-        "the largest request to send, in bytes (2 MiB if 0)",
-    ),
-    flag("max-recv-bytes", Kind::Integer, "", "the largest answer to take, in bytes (2 GiB if 0)"),
+    flag("hex", Kind::Bool, "", "print byte strings in hexadecimal"),
+    flag("dial-timeout", Kind::Duration, "2s", "timeout for connecting"),
+    flag("command-timeout", Kind::Duration, "5s", "timeout for short-running commands"),
+    flag("keepalive-time", Kind::Duration, "2s", "interval between keepalive pings"),
+    flag("keepalive-timeout", Kind::Duration, "6s", "timeout for a keepalive ping"),
+    flag("max-request-bytes", Kind::Integer, "", "maximum request size in bytes (2 MiB if 0)"),
+    flag("max-recv-bytes", Kind::Integer, "", "maximum response size in bytes (2 GiB if 0)"),
     flag(
         "insecure-transport",
         Kind::Bool,
         "true",
-        "connect without TLS where an endpoint does not say",
+        "connect without TLS to endpoints that have no scheme",
     ),
-    flag("insecure-discovery", Kind::Bool, "true", "accept endpoints without TLS from DNS"),
+    flag("insecure-discovery", Kind::Bool, "true", "accept non-TLS endpoints from DNS discovery"),
     flag(
         "insecure-skip-tls-verify",
         Kind::Bool,
         "",
         "do not verify the server's certificate (for tests only)",
     ),
-    flag("cert", Kind::Text, "", "the file with this client's certificate"),
-    flag("key", Kind::Text, "", "the file with this client's private key"),
-    flag("cacert", Kind::Text, "", "the file with the certificates that sign those of servers"),
-    flag("auth-jwt-token", Kind::Text, "", "a JWT to authenticate with, in place of --user"),
+    flag("cert", Kind::Text, "", "client TLS certificate file"),
+    flag("key", Kind::Text, "", "client TLS private key file"),
+    flag("cacert", Kind::Text, "", "CA bundle for verifying server certificates"),
+    flag("auth-jwt-token", Kind::Text, "", "JWT to authenticate with, instead of --user"),
     flag(
         "user",
         Kind::Text,
         "",
-        "name[:password] to authenticate with; a missing password is asked for",
+        "name[:password] to authenticate with; prompts if the password is missing",
     ),
-    flag("password", Kind::Text, "", "the password, where --user has none"),
-    flag("discovery-srv", Kind::Text, "", "the domain whose SRV records name the endpoints")
-        .short('d'),
-    flag("discovery-srv-name", Kind::Text, "", "the service's name in those records"),
+    flag("password", Kind::Text, "", "password, if --user does not include it"),
+    flag(
+        "discovery-srv",
+        Kind::Text,
+        "",
+        "domain to query for SRV records that list the endpoints",
+    )
+    .short('d'),
+    flag("discovery-srv-name", Kind::Text, "", "service name for DNS discovery"),
 ];
 
-/// How many commands there are.
+/// The number of top-level commands.
 pub const COMMANDS: usize = 25;
 
-/// All of them, with those that the programs have in different ways.
+/// All top-level commands. `snapshot` and `defrag` differ between etcdctl and instarctl.
 pub const fn commands(snapshot: Command, defrag: Command) -> [Command; COMMANDS] {
     [
         GET,
@@ -119,144 +103,48 @@ pub const fn commands(snapshot: Command, defrag: Command) -> [Command; COMMANDS]
     ]
 }
 
-pub const CONSISTENCY: Flag = flag(
-    "consistency",
-    Kind::Text,
-    "l",
-    "l: the latest state of the cluster; s: what the server has",
-);
-
-pub const GET: Command =
-    Command::new("get", "[options] <key> [range_end]", "Gets the key or a range of keys")
-        .group(KV)
-        .flags(&[
-            CONSISTENCY,
-            flag("order", Kind::Text, "", "ASCEND or DESCEND; ASCEND if empty"),
-            flag("sort-by", Kind::Text, "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
-            flag("limit", Kind::Integer, "", "the most keys to get"),
-            flag("prefix", Kind::Bool, "", "get the keys that begin with this one"),
-            flag("from-key", Kind::Bool, "", "get this key and all that come after it"),
-            flag("rev", Kind::Integer, "", "get what was there at this revision"),
-            flag("keys-only", Kind::Bool, "", "get keys without values"),
-            flag("count-only", Kind::Bool, "", "get only how many there are"),
-            flag(
-                "print-value-only",
-                Kind::Bool,
-                "",
-                "print values without keys; with the output format \"simple\"",
-            ),
-            flag(
-                "min-create-rev",
-                Kind::Integer,
-                "",
-                "no keys that were created before this revision",
-            ),
-            flag(
-                "max-create-rev",
-                Kind::Integer,
-                "",
-                "no keys that were created after this revision",
-            ),
-            flag(
-                "min-mod-rev",
-                Kind::Integer,
-                "",
-                "no keys that were last changed before this revision",
-            ),
-            flag(
-                "max-mod-rev",
-                Kind::Integer,
-                "",
-                "no keys that were last changed after this revision",
-            ),
-            flag("stream", Kind::Bool, "", "get them by RangeStream, in pieces"),
-        ])
-        .takes_bytes()
-        .run(|invocation| Box::pin(get::run(invocation)));
-
-pub const PUT: Command = Command::new(
-    "put",
-    "[options] <key> <value> (<value> can also be given from stdin)",
-    "Puts the key into the store",
-)
-.group(KV)
-.flags(&[
-    flag("lease", Kind::Text, "0", "the lease to attach the key to, in hexadecimal"),
-    flag("prev-kv", Kind::Bool, "", "print what the key was before"),
-    flag("ignore-value", Kind::Bool, "", "keep the value that the key has"),
-    flag("ignore-lease", Kind::Bool, "", "keep the lease that the key has"),
-])
-.takes_bytes()
-.run(|invocation| Box::pin(put::run(invocation)));
-
-pub const DEL: Command = Command::new(
-    "del",
-    "[options] <key> [range_end]",
-    "Removes the key, or the keys in [key, range_end)",
-)
-.group(KV)
-.flags(&[
-    flag("prefix", Kind::Bool, "", "remove the keys that begin with this one"),
-    flag("prev-kv", Kind::Bool, "", "print what was removed"),
-    flag("from-key", Kind::Bool, "", "remove this key and all that come after it"),
-    flag("range", Kind::Bool, "", "remove a range without a pause for second thoughts"),
-])
-.takes_bytes()
-.run(|invocation| Box::pin(delete::run(invocation)));
-
 const TXN: Command = Command::new(
     "txn",
     "[options]",
-    "Reads conditions and requests from standard input, and applies them as one transaction",
+    "Reads comparisons and requests from stdin, and runs them as one transaction",
 )
 .group(KV)
-.flags(&[flag("interactive", Kind::Bool, "", "say what is expected next").short('i')])
+.flags(&[flag("interactive", Kind::Bool, "", "prompt for each part of the transaction").short('i')])
 .run(|invocation| Box::pin(txn::run(invocation)));
 
 const COMPACTION: Command =
-    Command::new("compaction", "[options] <revision>", "Forgets what was before a revision")
+    Command::new("compaction", "[options] <revision>", "Discards the history before a revision")
         .group(KV)
-        .flags(&[flag("physical", Kind::Bool, "", "wait until it is gone from the disk")])
+        .flags(&[flag(
+            "physical",
+            Kind::Bool,
+            "",
+            "wait until the old revisions are physically removed",
+        )])
         .run(|invocation| Box::pin(compaction::run(invocation)));
-
-pub const WATCH: Command = Command::new(
-    "watch",
-    "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    "Prints the changes of keys as they happen, or runs a command at each",
-)
-.group(KV)
-.flags(&[
-    flag("interactive", Kind::Bool, "", "read from standard input what to watch").short('i'),
-    flag("prefix", Kind::Bool, "", "watch the keys that begin with this one"),
-    flag("rev", Kind::Integer, "", "begin at this revision"),
-    flag("prev-kv", Kind::Bool, "", "print what the key was before"),
-    flag("progress-notify", Kind::Bool, "", "have the server tell its revision now and then"),
-])
-.takes_bytes()
-.run(|invocation| Box::pin(watch::run(invocation)));
 
 const LEASE: Command = Command::new(
     "lease",
     "<subcommand>",
-    "Leases: keys that are removed when they are not renewed",
+    "Manages leases, whose keys are deleted when they expire",
 )
 .group(KV)
 .children(&[
-    Command::new("grant", "<ttl>", "Grants a lease of so many seconds")
+    Command::new("grant", "<ttl>", "Grants a lease with a TTL in seconds")
         .run(|invocation| Box::pin(lease::grant(invocation))),
-    Command::new("revoke", "<leaseID>", "Revokes a lease and removes its keys")
+    Command::new("revoke", "<leaseID>", "Revokes a lease and deletes its keys")
         .run(|invocation| Box::pin(lease::revoke(invocation))),
-    Command::new("timetolive", "<leaseID> [options]", "Says how long a lease still lasts")
-        .flags(&[flag("keys", Kind::Bool, "", "list its keys")])
+    Command::new("timetolive", "<leaseID> [options]", "Prints a lease's remaining TTL")
+        .flags(&[flag("keys", Kind::Bool, "", "list the attached keys")])
         .run(|invocation| Box::pin(lease::time_to_live(invocation))),
     Command::new("list", "", "Lists the leases")
         .run(|invocation| Box::pin(lease::list(invocation))),
-    Command::new("keep-alive", "[options] <leaseID>", "Renews a lease again and again")
-        .flags(&[flag("once", Kind::Bool, "", "renew it once")])
+    Command::new("keep-alive", "[options] <leaseID>", "Renews a lease until interrupted")
+        .flags(&[flag("once", Kind::Bool, "", "renew once and exit")])
         .run(|invocation| Box::pin(lease::keep_alive(invocation))),
 ]);
 
-const ALARM: Command = Command::new("alarm", "<subcommand>", "Alarms that members have raised")
+const ALARM: Command = Command::new("alarm", "<subcommand>", "Lists and disarms alarms")
     .group(MAINTENANCE)
     .children(&[
         Command::new("disarm", "", "Disarms all alarms")
@@ -265,121 +153,114 @@ const ALARM: Command = Command::new("alarm", "<subcommand>", "Alarms that member
             .run(|invocation| Box::pin(alarm::list(invocation))),
     ]);
 
-const CLUSTER: Flag = flag("cluster", Kind::Bool, "", "ask all members of the cluster");
+const CLUSTER: Flag = flag("cluster", Kind::Bool, "", "use the endpoints of all cluster members");
 
-pub const DEFRAG: Command =
-    Command::new("defrag", "", "Gives unused disk space of the members back")
-        .group(MAINTENANCE)
-        .shared(&[CLUSTER])
-        .run(|invocation| Box::pin(defrag::run(invocation)));
+pub const DEFRAG: Command = Command::new("defrag", "", "Defragments members to reclaim disk space")
+    .group(MAINTENANCE)
+    .shared(&[CLUSTER])
+    .run(|invocation| Box::pin(defrag::run(invocation)));
 
 const ENDPOINT: Command =
-    Command::new("endpoint", "<subcommand>", "How the servers at the endpoints are")
+    Command::new("endpoint", "<subcommand>", "Inspects the members at the endpoints")
         .group(MAINTENANCE)
         .shared(&[CLUSTER])
         .children(&[
-            Command::new("health", "", "Says whether each endpoint serves")
+            Command::new("health", "", "Checks the health of each endpoint")
                 .run(|invocation| Box::pin(endpoint::health(invocation))),
             Command::new(
                 "status",
                 "",
-                "Prints version, sizes, leader and raft state of each endpoint",
+                "Prints the version, sizes, leader and Raft state of each endpoint",
             )
             .run(|invocation| Box::pin(endpoint::status(invocation))),
             Command::new("hashkv", "", "Prints the hash of each endpoint's key-value history")
-                .flags(&[flag("rev", Kind::Integer, "", "up to this revision; the latest if 0")])
+                .flags(&[flag(
+                    "rev",
+                    Kind::Integer,
+                    "",
+                    "hash up to this revision; the latest if 0",
+                )])
                 .run(|invocation| Box::pin(endpoint::hash_kv(invocation))),
         ]);
 
 const MOVE_LEADER: Command =
-    Command::new("move-leader", "<transferee-member-id>", "Hands leadership to another member")
+    Command::new("move-leader", "<transferee-member-id>", "Transfers leadership to another member")
         .group(MAINTENANCE)
         .run(|invocation| Box::pin(move_leader::run(invocation)));
 
 const PEER_URLS: Flag =
-    flag("peer-urls", Kind::Text, "", "where the other members reach it, separated by commas");
+    flag("peer-urls", Kind::Text, "", "the member's peer URLs, separated by commas");
 
-const MEMBER: Command = Command::new("member", "<subcommand>", "Members of the cluster")
+const MEMBER: Command = Command::new("member", "<subcommand>", "Manages cluster membership")
     .group(MAINTENANCE)
     .children(&[
         Command::new("add", "<memberName> [options]", "Adds a member")
-            .flags(&[PEER_URLS, flag("learner", Kind::Bool, "", "as a learner, without a vote")])
+            .flags(&[PEER_URLS, flag("learner", Kind::Bool, "", "add it as a non-voting learner")])
             .run(|invocation| Box::pin(member::add(invocation))),
         Command::new("remove", "<memberID>", "Removes a member")
             .run(|invocation| Box::pin(member::remove(invocation))),
-        Command::new("update", "<memberID> [options]", "Changes where a member is reached")
+        Command::new("update", "<memberID> [options]", "Updates a member's peer URLs")
             .flags(&[PEER_URLS])
             .run(|invocation| Box::pin(member::update(invocation))),
-        Command::new("list", "", "Lists the members: ID, status, name, peer and client addresses, whether it is a learner")
-            .flags(&[CONSISTENCY])
-            .run(|invocation| Box::pin(member::list(invocation))),
-        Command::new("promote", "<memberID>", "Gives a learner a vote")
+        Command::new(
+            "list",
+            "",
+            "Lists each member's ID, status, name, peer and client URLs, and learner flag",
+        )
+        .flags(&[CONSISTENCY])
+        .run(|invocation| Box::pin(member::list(invocation))),
+        Command::new("promote", "<memberID>", "Promotes a learner to a voting member")
             .run(|invocation| Box::pin(member::promote(invocation))),
     ]);
 
-const SNAPSHOT: Command = Command::new("snapshot", "<subcommand>", "Snapshots of the whole store")
+const SNAPSHOT: Command = Command::new("snapshot", "<subcommand>", "Saves snapshots")
     .group(MAINTENANCE)
     .children(&[SNAPSHOT_SAVE]);
 
 pub const SNAPSHOT_SAVE: Command =
     Command::new("save", "<filename>", "Saves a server's state as an etcd database file")
-        .run(|invocation| Box::pin(snapshot::save(invocation)));
+        .run(|invocation| Box::pin(snapshot::save::run(invocation)));
 
 const DOWNGRADE: Command =
-    Command::new("downgrade", "<TARGET_VERSION>", "Going back to an earlier version")
+    Command::new("downgrade", "<TARGET_VERSION>", "Manages cluster downgrades")
         .group(MAINTENANCE)
         .children(&[
-            Command::new("validate", "<TARGET_VERSION>", "Says whether it is possible")
+            Command::new("validate", "<TARGET_VERSION>", "Checks whether a downgrade is possible")
                 .run(|invocation| Box::pin(downgrade::validate(invocation))),
-            Command::new("enable", "<TARGET_VERSION>", "Begins it")
+            Command::new("enable", "<TARGET_VERSION>", "Starts a downgrade")
                 .run(|invocation| Box::pin(downgrade::enable(invocation))),
-            Command::new("cancel", "", "Cancels it")
+            Command::new("cancel", "", "Cancels a downgrade in progress")
                 .run(|invocation| Box::pin(downgrade::cancel(invocation))),
         ]);
 
 const MAKE_MIRROR: Command = Command::new(
     "make-mirror",
     "[options] <destination>",
-    "Copies keys to another cluster, and goes on copying what changes",
+    "Copies keys to another cluster, then keeps copying their changes",
 )
 .group(UTILITY)
 .flags(&[
-    flag("prefix", Kind::Text, "", "only keys that begin so"),
+    flag("prefix", Kind::Text, "", "mirror only keys with this prefix"),
     flag(
         "rev",
         Kind::Integer,
         "",
-        "begin with the changes of this revision, without what was there before",
+        "mirror changes from this revision on, without copying existing keys",
     ),
     flag(
         "max-txn-ops",
         Kind::Unsigned,
         "128",
-        "the most operations of a transaction at the destination",
+        "maximum number of operations per transaction at the destination",
     ),
-    flag("dest-prefix", Kind::Text, "", "what keys begin with at the destination"),
-    flag("no-dest-prefix", Kind::Bool, "", "leave the prefix away at the destination"),
-    flag(
-        "dest-cert",
-        Kind::Text,
-        "",
-        "the file with this client's certificate, for the destination",
-    ),
-    flag(
-        "dest-key",
-        Kind::Text,
-        "",
-        "the file with this client's private key, for the destination",
-    ),
-    flag(
-        "dest-cacert",
-        Kind::Text,
-        "",
-        "the file with the certificates that sign the destination's",
-    ),
+    flag("dest-prefix", Kind::Text, "", "prefix that replaces --prefix at the destination"),
+    flag("no-dest-prefix", Kind::Bool, "", "strip the prefix at the destination"),
+    flag("dest-cert", Kind::Text, "", "client TLS certificate file for the destination"),
+    flag("dest-key", Kind::Text, "", "client TLS private key file for the destination"),
+    flag("dest-cacert", Kind::Text, "", "CA bundle for verifying the destination's certificates"),
     flag("dest-insecure-transport", Kind::Bool, "true", "connect to the destination without TLS"),
     flag("dest-user", Kind::Text, "", "name[:password] at the destination"),
-    flag("dest-password", Kind::Text, "", "the password, where --dest-user has none"),
+    flag("dest-password", Kind::Text, "", "password, if --dest-user does not include it"),
 ])
 .run(|invocation| Box::pin(make_mirror::run(invocation)));
 
@@ -393,47 +274,56 @@ const LOCK: Command = Command::new(
     "ttl",
     Kind::Integer,
     "10",
-    "seconds until the lock is free when its holder is lost",
+    "session TTL in seconds, after which a disconnected holder loses the lock",
 )])
 .run(|invocation| Box::pin(lock::run(invocation)));
 
-const ELECT: Command =
-    Command::new("elect", "<election-name> [proposal]", "Takes part in an election, or looks on")
-        .group(CONCURRENCY)
-        .flags(&[flag("listen", Kind::Bool, "", "look on").short('l')])
-        .run(|invocation| Box::pin(elect::run(invocation)));
+const ELECT: Command = Command::new(
+    "elect",
+    "<election-name> [proposal]",
+    "Campaigns in a leader election, or observes one",
+)
+.group(CONCURRENCY)
+.flags(&[flag("listen", Kind::Bool, "", "only observe the election").short('l')])
+.run(|invocation| Box::pin(elect::run(invocation)));
 
-const AUTH: Command = Command::new("auth", "<enable or disable>", "Authentication on and off")
-    .group(AUTHENTICATION)
-    .children(&[
-        Command::new("enable", "", "Turns authentication on")
-            .run(|invocation| Box::pin(enable::enable(invocation))),
-        Command::new("disable", "", "Turns authentication off")
-            .run(|invocation| Box::pin(enable::disable(invocation))),
-        Command::new("status", "", "Says whether authentication is on")
-            .run(|invocation| Box::pin(enable::status(invocation))),
-    ]);
+const AUTH: Command =
+    Command::new("auth", "<enable or disable>", "Enables or disables authentication")
+        .group(AUTHENTICATION)
+        .children(&[
+            Command::new("enable", "", "Enables authentication")
+                .run(|invocation| Box::pin(enable::enable(invocation))),
+            Command::new("disable", "", "Disables authentication")
+                .run(|invocation| Box::pin(enable::disable(invocation))),
+            Command::new("status", "", "Prints whether authentication is enabled")
+                .run(|invocation| Box::pin(enable::status(invocation))),
+        ]);
 
 const INTERACTIVE: Flag = flag(
     "interactive",
     Kind::Bool,
     "true",
-    "ask for the password; without it, one line of standard input is the password",
+    "prompt for the password; if false, read it from stdin",
 );
 
 const USER: Command =
-    Command::new("user", "<subcommand>", "Users").group(AUTHENTICATION).children(&[
+    Command::new("user", "<subcommand>", "Manages users").group(AUTHENTICATION).children(&[
         Command::new("add", "<user name or user:password> [options]", "Adds a user")
             .flags(&[
                 INTERACTIVE,
                 flag("new-user-password", Kind::Text, "", "the user's password"),
-                flag("no-password", Kind::Bool, "", "a user who authenticates by certificate only"),
+                flag(
+                    "no-password",
+                    Kind::Bool,
+                    "",
+                    "create a user that authenticates only by certificate",
+                ),
             ])
             .run(|invocation| Box::pin(user::add(invocation))),
         Command::new("delete", "<user name>", "Deletes a user")
             .run(|invocation| Box::pin(user::delete(invocation))),
         Command::new("get", "<user name> [options]", "Lists a user's roles")
-            .flags(&[flag("detail", Kind::Bool, "", "and what the roles permit")])
+            .flags(&[flag("detail", Kind::Bool, "", "also list the permissions of each role")])
             .run(|invocation| Box::pin(user::get(invocation))),
         Command::new("list", "", "Lists the users")
             .run(|invocation| Box::pin(user::list(invocation))),
@@ -446,71 +336,72 @@ const USER: Command =
             .run(|invocation| Box::pin(user::revoke_role(invocation))),
     ]);
 
-const ROLE: Command = Command::new("role", "<subcommand>", "Roles, and what they permit")
+const ROLE: Command = Command::new("role", "<subcommand>", "Manages roles and their permissions")
     .group(AUTHENTICATION)
     .children(&[
         Command::new("add", "<role name>", "Adds a role")
             .run(|invocation| Box::pin(role::add(invocation))),
         Command::new("delete", "<role name>", "Deletes a role")
             .run(|invocation| Box::pin(role::delete(invocation))),
-        Command::new("get", "<role name>", "Lists what a role permits")
+        Command::new("get", "<role name>", "Lists a role's permissions")
             .run(|invocation| Box::pin(role::get(invocation))),
         Command::new("list", "", "Lists the roles")
             .run(|invocation| Box::pin(role::list(invocation))),
         Command::new(
             "grant-permission",
             "[options] <role name> <permission type> <key> [endkey]",
-            "Permits a role to read, write or readwrite keys",
+            "Grants a role read, write or readwrite permission on keys",
         )
         .flags(&[
-            flag("prefix", Kind::Bool, "", "the keys that begin with this one"),
-            flag("from-key", Kind::Bool, "", "this key and all that come after it"),
+            flag("prefix", Kind::Bool, "", "apply to all keys with this prefix"),
+            flag("from-key", Kind::Bool, "", "apply to this key and all keys after it"),
         ])
         .takes_bytes()
         .run(|invocation| Box::pin(role::grant_permission(invocation))),
         Command::new(
             "revoke-permission",
             "<role name> <key> [endkey]",
-            "Takes a permission from a role",
+            "Revokes a permission from a role",
         )
         .flags(&[
-            flag("prefix", Kind::Bool, "", "the keys that begin with this one"),
-            flag("from-key", Kind::Bool, "", "this key and all that come after it"),
+            flag("prefix", Kind::Bool, "", "apply to all keys with this prefix"),
+            flag("from-key", Kind::Bool, "", "apply to this key and all keys after it"),
         ])
         .takes_bytes()
         .run(|invocation| Box::pin(role::revoke_permission(invocation))),
     ]);
 
-const LOAD: Flag = flag("load", Kind::Text, "s", "the workload: s, m, l or xl");
+const LOAD: Flag = flag("load", Kind::Text, "s", "workload size: s, m, l or xl");
 const AUTO_COMPACT: Flag = flag("auto-compact", Kind::Bool, "", "compact the store afterwards");
 const AUTO_DEFRAG: Flag = flag("auto-defrag", Kind::Bool, "", "defragment the store afterwards");
 
-const CHECK: Command =
-    Command::new("check", "<subcommand>", "What a cluster can bear").group(UTILITY).children(&[
+const CHECK: Command = Command::new("check", "<subcommand>", "Runs load tests against the cluster")
+    .group(UTILITY)
+    .children(&[
         Command::new(
             "perf",
             "[options]",
-            "Puts for a minute, and says whether the cluster is quick enough",
+            "Runs puts for a minute, and checks throughput and latency",
         )
         .flags(&[
             LOAD,
-            flag("prefix", Kind::Text, "/etcdctl-check-perf/", "where the keys go"),
+            flag("prefix", Kind::Text, "/etcdctl-check-perf/", "prefix of the test keys"),
             AUTO_COMPACT,
             AUTO_DEFRAG,
         ])
-        .run(|invocation| Box::pin(check::perf(invocation))),
+        .run(|invocation| Box::pin(check::perf::run(invocation))),
         Command::new(
             "datascale",
             "[options]",
-            "Puts many keys, and says how much memory the first endpoint takes for them",
+            "Puts many keys, and reports how much memory they use on the first endpoint",
         )
         .flags(&[
             LOAD,
-            flag("prefix", Kind::Text, "/etcdctl-check-datascale/", "where the keys go"),
+            flag("prefix", Kind::Text, "/etcdctl-check-datascale/", "prefix of the test keys"),
             AUTO_COMPACT,
             AUTO_DEFRAG,
         ])
-        .run(|invocation| Box::pin(check::datascale(invocation))),
+        .run(|invocation| Box::pin(check::datascale::run(invocation))),
     ]);
 
 pub const VERSION: Command = Command::new("version", "", "Prints the version")
@@ -525,11 +416,11 @@ pub const COMPLETION: Command = Command::new(
 .group(UTILITY)
 .run(|invocation| Box::pin(completion::run(invocation)));
 
-const OPTIONS: Command = Command::new("options", "", "Lists the flags that all commands have")
+const OPTIONS: Command = Command::new("options", "", "Lists the global flags")
     .group(UTILITY)
     .run(|invocation| Box::pin(options::run(invocation)));
 
-pub const HELP: Command = Command::new("help", "[command]", "Helps with a command")
+pub const HELP: Command = Command::new("help", "[command]", "Prints help for a command")
     .group(UTILITY)
-    .flags(&[flag("man", Kind::Bool, "", "write all commands as a page of the manual")])
+    .flags(&[flag("man", Kind::Bool, "", "print a man page of all commands")])
     .run(|invocation| Box::pin(help::run(invocation)));

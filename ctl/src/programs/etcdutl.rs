@@ -1,24 +1,24 @@
-//! etcdutl's commands: on files, without a server.
+//! etcdutl's commands, which work on files without a server.
 
 use super::etcdctl;
 use crate::command_line::{Command, Flag, Kind, flag};
-use crate::commands::offline::{data_directory, file_hash, restore};
-use crate::commands::snapshot;
+use crate::commands::offline::{data_directory, hashkv};
+use crate::commands::snapshot::{restore, status};
 
 pub static ROOT: Command =
-    Command::new("etcdutl", "", "Looks after etcd's files, without a server.")
+    Command::new("etcdutl", "", "Administers etcd's files without a running server.")
         .shared(&[
             flag(
                 "timeout",
                 Kind::Duration,
                 "10s",
-                "how long to wait for a data directory in use; 0: for ever",
+                "how long to wait for a data directory that is in use; 0 to wait indefinitely",
             ),
             flag(
                 "write-out",
                 Kind::Text,
                 "simple",
-                "the format of the output: simple, fields, json, protobuf or table",
+                "output format: simple, fields, json, protobuf or table",
             )
             .short('w'),
         ])
@@ -32,67 +32,75 @@ pub static ROOT: Command =
             etcdctl::VERSION.group(""),
         ]);
 
-const SNAPSHOT: Command = Command::new("snapshot", "<subcommand>", "Snapshots of the whole store")
-    .children(&[SNAPSHOT_RESTORE, SNAPSHOT_STATUS]);
+const SNAPSHOT: Command =
+    Command::new("snapshot", "<subcommand>", "Inspects and restores snapshots")
+        .children(&[SNAPSHOT_RESTORE, SNAPSHOT_STATUS]);
 
 pub const INITIAL_CLUSTER: Flag = flag(
     "initial-cluster",
     Kind::Text,
     "default=http://localhost:2380",
-    "the members of the new cluster: name=URL, separated by commas",
+    "members of the new cluster, as comma-separated name=URL pairs",
 );
 pub const INITIAL_CLUSTER_TOKEN: Flag = flag(
     "initial-cluster-token",
     Kind::Text,
     "etcd-cluster",
-    "tells clusters of the same URLs apart",
+    "token that distinguishes clusters with the same URLs",
 );
 
-/// Not etcd's, whose backups nobody gets into without root's password.
+/// Instar only. With etcd, a restored backup is inaccessible without the root password.
 pub const DROP_AUTH: Flag = flag(
     "drop-auth",
     Kind::Bool,
     "",
-    "leave users and roles behind, for who has lost root's password: then every client may read and write",
+    "drop users and roles, for example if the root password is lost; every client can then read \
+     and write",
 );
 
-/// The defaults are the server's: a cluster of one member on this machine.
+/// The defaults match the server's: a single-member cluster on localhost.
 pub const SNAPSHOT_RESTORE: Command = Command::new(
     "restore",
     "<filename> --data-dir {output dir} [options]",
-    "Makes the data directory of a member of a new cluster from a snapshot",
+    "Restores a snapshot into the data directory of one member of a new cluster",
 )
 .flags(&[
-    flag("data-dir", Kind::Text, "", "the directory to make; {name}.etcd if none is given"),
-    flag("wal-dir", Kind::Text, "", "no effect: start the server with --wal-dir"),
+    flag("data-dir", Kind::Text, "", "data directory to create; {name}.etcd by default"),
+    flag("wal-dir", Kind::Text, "", "no effect: pass --wal-dir to the server instead"),
     INITIAL_CLUSTER,
     INITIAL_CLUSTER_TOKEN,
     flag(
         "initial-advertise-peer-urls",
         Kind::Text,
         "http://localhost:2380",
-        "where the others reach this member",
+        "this member's peer URLs",
     ),
     flag("name", Kind::Text, "default", "this member's name"),
     flag(
         "skip-hash-check",
         Kind::Bool,
         "",
-        "take a file without its hash, as one from a data directory is",
+        "skip the hash check; required for a file copied from a data directory",
     ),
-    flag("initial-memory-map-size", Kind::Unsigned, "10737418240", "no effect: nothing is mapped"),
+    flag(
+        "initial-memory-map-size",
+        Kind::Unsigned,
+        "10737418240",
+        "no effect: the database is not memory-mapped",
+    ),
     DROP_AUTH,
     flag(
         "extra-buckets",
         Kind::Text,
         "current",
-        "which modules and machines to restore: current (all, unless stale), modules or all (even if stale), or none",
+        "which modules and state machines to restore: current (all, unless stale), modules or \
+         all (even if stale), or none",
     ),
     flag(
         "bump-revision",
         Kind::Unsigned,
         "",
-        "how much to add to the latest revision, the log index, and replicated time in milliseconds",
+        "amount to add to the latest revision, the log index, and replicated time in milliseconds",
     ),
     flag(
         "mark-compacted",
@@ -106,39 +114,38 @@ pub const SNAPSHOT_RESTORE: Command = Command::new(
 pub const SNAPSHOT_STATUS: Command = Command::new(
     "status",
     "<filename>",
-    "Checks a snapshot, and prints hash, revision, keys, size and version",
+    "Verifies a snapshot, and prints its hash, revision, key count, size and version",
 )
 .flags(&[flag(
     "list-extra-buckets",
     Kind::Bool,
     "",
-    "print instead what the snapshot holds beyond etcd's data: modules, machines and their tables",
+    "instead, list the snapshot's Instar data: modules, state machines and their tables",
 )])
-.run(|invocation| Box::pin(snapshot::status(invocation)));
+.run(|invocation| Box::pin(status::run(invocation)));
 
-pub const DATA_DIR: Flag =
-    flag("data-dir", Kind::Text, "", "the data directory of a member that does not run");
+pub const DATA_DIR: Flag = flag("data-dir", Kind::Text, "", "data directory of a stopped member");
 
 const DEFRAG: Command =
-    Command::new("defrag", "", "Gives unused disk space of a data directory back")
+    Command::new("defrag", "", "Defragments a data directory to reclaim disk space")
         .flags(&[DATA_DIR])
         .run(|invocation| Box::pin(data_directory::defragment(invocation)));
 
 const MIGRATE: Command = Command::new(
     "migrate",
     "",
-    "Brings a data directory to the storage version of another etcd; Instar has one version only",
+    "Migrates a data directory to another etcd storage version; Instar supports only 3.7",
 )
 .flags(&[
     DATA_DIR,
-    flag("target-version", Kind::Text, "", "the version, X.Y, from 3.5 on"),
-    flag("force", Kind::Bool, "", "no effect: nothing is written over"),
+    flag("target-version", Kind::Text, "", "target version as X.Y, 3.5 or later"),
+    flag("force", Kind::Bool, "", "no effect: nothing is overwritten"),
 ])
 .run(|invocation| Box::pin(data_directory::migrate(invocation)));
 
-const REVISION: Flag = flag("rev", Kind::Integer, "", "up to this revision; the latest if 0");
+const REVISION: Flag = flag("rev", Kind::Integer, "", "hash up to this revision; the latest if 0");
 
 pub const HASHKV: Command =
     Command::new("hashkv", "<filename>", "Prints the hash of a file's key-value history")
         .flags(&[REVISION])
-        .run(|invocation| Box::pin(file_hash::run(invocation)));
+        .run(|invocation| Box::pin(hashkv::run(invocation)));

@@ -1,28 +1,29 @@
-//! The commands of both programs under one name.
+//! instarctl's commands: those of etcdctl and etcdutl, plus Instar's own.
 
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
-use crate::commands::module::{self, bench, develop, project};
+use crate::commands::module::{self, bench, monitor, project};
 use crate::commands::{doctor, machine, migrate};
 
 pub static ROOT: Command =
-    Command::new("instarctl", "", "Reads, writes and looks after an Instar or etcd cluster.")
+    Command::new("instarctl", "", "Command-line client for Instar and etcd clusters.")
         .examples(&[
-            ("instarctl put greeting hello", "writes a key; a server answers at 127.0.0.1:2379"),
-            ("instarctl get greeting", "reads it"),
-            ("instarctl watch greeting", "shows its changes, until interrupted"),
-            ("instarctl endpoint status -w table", "shows how the server is"),
-            ("instarctl doctor", "looks at this machine and the cluster: where the above fails"),
+            ("instarctl put greeting hello", "write a key to the server at 127.0.0.1:2379"),
+            ("instarctl get greeting", "read the key"),
+            ("instarctl watch greeting", "print its changes until interrupted"),
+            ("instarctl endpoint status -w table", "show the server's status"),
+            ("instarctl doctor", "diagnose this host and the cluster if the above fails"),
         ])
         .shared(&etcdctl::GLOBAL)
         .children(&ALL);
 
-const SNAPSHOT: Command = Command::new("snapshot", "<subcommand>", "Snapshots of the whole store")
-    .group(etcdctl::MAINTENANCE)
-    .children(&[etcdutl::SNAPSHOT_RESTORE, etcdctl::SNAPSHOT_SAVE, etcdutl::SNAPSHOT_STATUS]);
+const SNAPSHOT: Command =
+    Command::new("snapshot", "<subcommand>", "Saves, inspects and restores snapshots")
+        .group(etcdctl::MAINTENANCE)
+        .children(&[etcdutl::SNAPSHOT_RESTORE, etcdctl::SNAPSHOT_SAVE, etcdutl::SNAPSHOT_STATUS]);
 
-/// Of running members, or of the data directory of one that does not run.
+/// Defragments running members, or the data directory of a stopped one.
 const DEFRAG: Command = etcdctl::DEFRAG.flags(&[etcdutl::DATA_DIR]);
 
 const HASHKV: Command = etcdutl::HASHKV.group(etcdctl::MAINTENANCE);
@@ -30,7 +31,7 @@ const HASHKV: Command = etcdutl::HASHKV.group(etcdctl::MAINTENANCE);
 const MIGRATE: Command = Command::new(
     "migrate",
     "<endpoints of the new cluster>",
-    "Takes a running etcd cluster to Instar, until both have the same HashKV",
+    "Migrates a live etcd cluster to Instar, and verifies the copy with HashKV",
 )
 .group(etcdctl::MAINTENANCE)
 .flags(&[
@@ -38,92 +39,86 @@ const MIGRATE: Command = Command::new(
         "data-dir",
         Kind::Text,
         "",
-        "make the new cluster's data directories first; {name} stands for a member's name",
+        "first create the new cluster's data directories here; {name} expands to each member's \
+         name",
     ),
     etcdutl::INITIAL_CLUSTER,
     etcdutl::INITIAL_CLUSTER_TOKEN,
     etcdutl::DROP_AUTH,
-    flag("wait", Kind::Duration, "5m", "how long to wait until the new cluster serves"),
+    flag("wait", Kind::Duration, "5m", "how long to wait for the new cluster to start"),
     flag(
         "until-level",
         Kind::Bool,
         "",
-        "end as soon as nobody writes to the old cluster and both are the same",
+        "exit once the old cluster has no more writes and both clusters hold the same data",
     ),
 ])
 .run(|invocation| Box::pin(migrate::run(invocation)));
 
 const DOCTOR: Command =
-    Command::new("doctor", "", "Looks at this machine and at the cluster, and says what to mend")
+    Command::new("doctor", "", "Checks this host and the cluster, and suggests fixes")
         .group(etcdctl::MAINTENANCE)
-        .flags(&[flag(
-            "data-dir",
-            Kind::Text,
-            ".",
-            "where to measure the disk: a directory to write in",
-        )])
+        .flags(&[flag("data-dir", Kind::Text, ".", "writable directory on the disk to check")])
         .run(|invocation| Box::pin(doctor::run(invocation)));
 
-const UPGRADE: Command = Command::new("upgrade", "<subcommand>", "Upgrades of the server binary")
-    .group(etcdctl::MAINTENANCE)
-    .children(&[
-        Command::new(
-            "status",
-            "",
-            "Shows what the members run, and whether the upgrade is finalised",
-        )
-        .run(|invocation| Box::pin(upgrade::status(invocation))),
-        Command::new(
-            "finalise",
-            "",
-            "Turns on what the new binary adds; the old one cannot return",
-        )
-        .run(|invocation| Box::pin(upgrade::finalise(invocation))),
-    ]);
-
-const EXPECT: Flag = flag(
-    "expect",
-    Kind::Text,
-    "",
-    "the machine that is to be replaced; refused if another one is active",
-);
-
-const MACHINE: Command =
-    Command::new("machine", "<subcommand>", "The state machine, and putting another in its place")
+const UPGRADE: Command =
+    Command::new("upgrade", "<subcommand>", "Manages upgrades of the server binary")
         .group(etcdctl::MAINTENANCE)
         .children(&[
-            Command::new("list", "", "Lists the machines that the cluster has")
+            Command::new(
+                "status",
+                "",
+                "Shows what each member supports, and whether the upgrade is finalised",
+            )
+            .run(|invocation| Box::pin(upgrade::status(invocation))),
+            Command::new(
+                "finalise",
+                "",
+                "Enables the new binary's features; rollback is then no longer possible",
+            )
+            .run(|invocation| Box::pin(upgrade::finalise(invocation))),
+        ]);
+
+const EXPECT: Flag =
+    flag("expect", Kind::Text, "", "fail unless the active state machine has this digest");
+
+const MACHINE: Command =
+    Command::new("machine", "<subcommand>", "Manages and upgrades the state machine")
+        .group(etcdctl::MAINTENANCE)
+        .children(&[
+            Command::new("list", "", "Lists the cluster's state machines")
                 .run(|invocation| Box::pin(machine::list(invocation))),
-            Command::new("put", "<file> [options]", "Brings a component into the cluster")
+            Command::new("put", "<file> [options]", "Uploads a state machine component")
                 .flags(&[flag(
                     "built-in",
                     Kind::Bool,
                     "false",
-                    "the machine that the server has built in, instead of a file",
+                    "upload the server's built-in state machine instead of a file",
                 )])
                 .run(|invocation| Box::pin(machine::put(invocation))),
             Command::new(
                 "prepare",
                 "<digest> [options]",
-                "Waits until every voter can run a machine",
+                "Waits until every voter can run a state machine",
             )
             .flags(&[flag(
                 "shadow",
                 Kind::Duration,
                 "0s",
-                "then run it beside the active one for so long, on one member, and compare",
+                "then shadow the active state machine on one member for this long, and compare \
+                 results",
             )])
             .run(|invocation| Box::pin(machine::prepare(invocation))),
-            Command::new("activate", "<digest> [options]", "Runs another machine from now on")
+            Command::new("activate", "<digest> [options]", "Switches to another state machine")
                 .flags(&[EXPECT])
                 .run(|invocation| Box::pin(machine::activate(invocation))),
-            Command::new("rollback", "[options]", "Goes back to the machine before")
+            Command::new("rollback", "[options]", "Switches back to the previous state machine")
                 .flags(&[EXPECT])
                 .run(|invocation| Box::pin(machine::rollback(invocation))),
             Command::new(
                 "finalise",
                 "[options]",
-                "Raises the schema to the active machine's; there is no way back",
+                "Migrates the data to the active state machine's schema; this cannot be undone",
             )
             .flags(&[
                 EXPECT,
@@ -131,95 +126,106 @@ const MACHINE: Command =
                     "wait",
                     Kind::Bool,
                     "",
-                    "wait until the rows have the schema, and say how far they are",
+                    "wait for the migration to finish, and print its progress",
                 ),
             ])
             .run(|invocation| Box::pin(machine::finalise(invocation))),
         ]);
 
-/// Activating a module without it grants what `put` named, or else what the module had.
+/// Without this flag, `activate` uses the grants given to `put`, or else the module's current
+/// grants.
 const GRANT: Flag = flag(
     "grant",
     Kind::List,
     "",
-    "prefixes of keys that it may read and write, and is shown, once it is active",
+    "key prefixes that the module may read and write, and whose changes it receives",
 );
 
-const SERVER: Flag =
-    flag("server", Kind::Text, "", "the program instar, which runs modules; found beside this one");
+const SERVER: Flag = flag(
+    "server",
+    Kind::Text,
+    "",
+    "path of the instar binary; by default next to this binary, or in PATH",
+);
 
 const MODULE: Command = Command::new(
     "module",
     "<subcommand>",
-    "Programs of your own that run beside the data",
+    "Develops and manages modules: WebAssembly code that runs in the cluster",
 )
 .group(etcdctl::MAINTENANCE)
 .children(&[
-    Command::new("new", "<name> [options]", "Begins a module in a directory of its own")
+    Command::new("new", "<name> [options]", "Creates a module project in a new directory")
         .flags(&[
-            flag("template", Kind::Text, "call", "what it serves: call, admit or react"),
-            flag("sdk", Kind::Text, "", "Instar's SDK elsewhere, instead of a copy in <name>/sdk"),
+            flag("template", Kind::Text, "call", "project template: call, admit or react"),
+            flag(
+                "sdk",
+                Kind::Text,
+                "",
+                "path of an existing SDK to use instead of a copy in <name>/sdk",
+            ),
         ])
         .run(|invocation| Box::pin(async move { project::new(&invocation) })),
     Command::new("test", "[options]", "Runs the tests of the module in this directory")
         .flags(&[SERVER])
         .run(|invocation| Box::pin(async move { project::test(&invocation) })),
-    Command::new("build", "", "Makes a component of the module in this directory")
+    Command::new("build", "", "Builds the module in this directory into a component")
         .run(|invocation| Box::pin(async move { project::build(&invocation) })),
-    Command::new("bench", "[file] [options]", "Measures a module, on a server of its own")
+    Command::new("bench", "[file] [options]", "Benchmarks a module on a temporary server")
         .flags(&[
-            flag("prefix", Kind::Text, "/bench/", "the prefix that it is granted"),
-            flag("value", Kind::Text, "", "what is put there; 64 digits if none is given"),
-            flag("call", Kind::Text, "", "the procedure to call, if it has any"),
-            flag("argument", Kind::Text, "", "what to call it with"),
-            flag("clients", Kind::Integer, "16", "how many ask at once"),
-            flag("time", Kind::Duration, "3s", "how long each load lasts"),
+            flag("prefix", Kind::Text, "/bench/", "key prefix to grant to the module"),
+            flag("value", Kind::Text, "", "value to put; 64 digits by default"),
+            flag("call", Kind::Text, "", "procedure to benchmark, in addition to puts"),
+            flag("argument", Kind::Text, "", "argument of the procedure"),
+            flag("clients", Kind::Integer, "16", "number of concurrent clients"),
+            flag("time", Kind::Duration, "3s", "duration of each workload"),
             SERVER,
         ])
         .run(|invocation| Box::pin(bench::bench(invocation))),
-    Command::new("logs", "<name> [options]", "Shows what a module logs on the member")
+    Command::new("logs", "<name> [options]", "Prints a module's log from one member")
         .flags(&[
-            flag("follow", Kind::Bool, "", "go on until interrupted").short('f'),
-            flag("tail", Kind::Integer, "0", "begin with so many lines; 0: with all"),
+            flag("follow", Kind::Bool, "", "keep printing new lines until interrupted").short('f'),
+            flag("tail", Kind::Integer, "0", "number of recent lines to print; 0 for all"),
         ])
-        .run(|invocation| Box::pin(develop::logs(invocation))),
-    Command::new("top", "[options]", "Shows what modules cost on the member")
+        .run(|invocation| Box::pin(monitor::logs(invocation))),
+    Command::new("top", "[options]", "Shows the CPU time and fuel that modules use on one member")
         .flags(&[
-            flag("interval", Kind::Duration, "1s", "how often"),
-            flag("count", Kind::Integer, "0", "how many times; 0: until interrupted"),
+            flag("interval", Kind::Duration, "1s", "time between updates"),
+            flag("count", Kind::Integer, "0", "number of updates; 0 to run until interrupted"),
         ])
-        .run(|invocation| Box::pin(develop::top(invocation))),
-    Command::new("list", "", "Lists the modules that the cluster has")
+        .run(|invocation| Box::pin(monitor::top(invocation))),
+    Command::new("list", "", "Lists the cluster's modules")
         .run(|invocation| Box::pin(module::list(invocation))),
-    Command::new("put", "<file> [options]", "Brings a component into the cluster")
+    Command::new("put", "<file> [options]", "Uploads a module component")
         .flags(&[GRANT])
         .run(|invocation| Box::pin(module::put(invocation))),
-    Command::new("activate", "<name> [options]", "Lets a module serve from now on")
+    Command::new("activate", "<name> [options]", "Activates an uploaded module")
         .flags(&[
-            flag("digest", Kind::Text, "", "the component, where there are several of the name"),
+            flag("digest", Kind::Text, "", "component to activate, if several have this name"),
             GRANT,
             flag(
                 "on-failure",
                 Kind::Text,
                 "",
-                "reject, ignore or disable; by default the module's current policy, or reject",
+                "failure policy: reject, ignore or disable; by default the current policy, or \
+                 reject",
             ),
         ])
         .run(|invocation| Box::pin(module::activate(invocation))),
-    Command::new("disable", "<name>", "Lets a module serve no more; its rows stay")
+    Command::new("disable", "<name>", "Disables a module, and keeps its private data")
         .run(|invocation| Box::pin(module::disable(invocation))),
-    Command::new("remove", "<name>", "Removes a disabled module, and its own rows with it")
+    Command::new("remove", "<name>", "Removes a disabled module and its private data")
         .run(|invocation| Box::pin(module::remove(invocation))),
     Command::new(
         "call",
         "<name> <procedure> [argument]",
-        "Runs a procedure of a module; its argument may come from standard input",
+        "Calls a module's procedure; the argument can also be read from stdin",
     )
     .examples(&[
-        ("instarctl module call counter add 2", "prints what the module answers"),
+        ("instarctl module call counter add 2", "print the result"),
         (
             "instarctl module call counter add 2 -w json",
-            "the same; what is no JSON as a string, or as {\"base64\":\"...\"}",
+            "print it as JSON: other text as a string, binary data as {\"base64\":\"...\"}",
         ),
     ])
     .run(|invocation| Box::pin(module::call(invocation))),

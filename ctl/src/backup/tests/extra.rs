@@ -1,4 +1,4 @@
-//! Extra buckets are merged with etcd's, recognised as stale, and refused when they are invalid.
+//! Tests of extra buckets: merging with etcd's buckets, staleness and validation.
 
 use guest_kv::tables::{DIRECTORY, LEASE_GRANT, META};
 use instar_storage::backup::extra_buckets::{FORMAT, Manifest, TableRecord, pack};
@@ -6,8 +6,8 @@ use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, TOKEN_KEY_ROW};
 use prost::Message;
 use proto::instar::log::Slots;
 
-use super::{Buckets, Taken, pair, revision, store, written};
-use crate::backup::{Backup, BackupError, Wanted};
+use super::{Buckets, Emitted, pair, revision, store, written};
+use crate::backup::{Backup, BackupError, ExtraSelection};
 
 /// The revision of `store`.
 const REVISION: u64 = 6;
@@ -18,7 +18,7 @@ fn slots() -> Slots {
     Slots { active: vec![7; 32].into(), schema_version: 2, environment, ..Slots::default() }
 }
 
-/// `store` with extra buckets, whose manifest `change` has had in hand.
+/// Returns `store` with extra buckets, after applying `change` to the manifest.
 fn extended(change: impl FnOnce(&mut Manifest)) -> Buckets {
     let grant = |id: u64| pack(&id.to_be_bytes(), &5_u64.to_be_bytes());
     let host = vec![pack(SLOTS_ROW, &slots().encode_to_vec()), pack(MODULE_ROW, b"3")];
@@ -47,22 +47,26 @@ fn rows_of<'a>(buckets: &'a mut Buckets, name: &str) -> &'a mut Vec<(Vec<u8>, Ve
     &mut buckets.iter_mut().find(|(bucket, _)| *bucket == name).expect("the bucket").1
 }
 
-fn restored(buckets: &Buckets, wanted: Wanted, bump: u64) -> Result<Taken, BackupError> {
+fn restored(
+    buckets: &Buckets,
+    selection: ExtraSelection,
+    bump: u64,
+) -> Result<Emitted, BackupError> {
     let backup = Backup::open(written(buckets))?;
-    let extra = backup.extra()?.and_then(|extra| extra.select(wanted));
-    let mut taken = Taken::new();
+    let extra = backup.extra()?.and_then(|extra| extra.select(selection));
+    let mut emitted = Emitted::new();
     backup.with_extra(extra).restore(bump, &mut |table, key, value| {
-        taken.push((table, key.to_vec(), value.to_vec()));
+        emitted.push((table, key.to_vec(), value.to_vec()));
         Ok(())
     })?;
-    assert!(taken.is_sorted_by(|a, b| (a.0, &a.1) < (b.0, &b.1)), "{taken:?}");
-    Ok(taken)
+    assert!(emitted.is_sorted_by(|a, b| (a.0, &a.1) < (b.0, &b.1)), "{emitted:?}");
+    Ok(emitted)
 }
 
-/// The rows that a file is restored with because of its extra buckets.
-fn added(buckets: &Buckets, wanted: Wanted, bump: u64) -> Taken {
-    let plain = restored(buckets, Wanted::None, bump).expect("restored");
-    let mut all = restored(buckets, wanted, bump).expect("restored");
+/// Returns the restored rows that come from the extra buckets.
+fn added(buckets: &Buckets, selection: ExtraSelection, bump: u64) -> Emitted {
+    let plain = restored(buckets, ExtraSelection::None, bump).expect("restored");
+    let mut all = restored(buckets, selection, bump).expect("restored");
     assert!(plain.iter().all(|row| all.contains(row)));
     all.retain(|row| !plain.contains(row));
     all
@@ -79,7 +83,7 @@ fn current_buckets_are_merged_in_order() {
         (HOST_TABLE, MODULE_ROW.to_vec(), b"3".to_vec()),
     ];
     for bump in [0, 1000] {
-        assert_eq!(added(&extended(|_| ()), Wanted::Current, bump), expected);
+        assert_eq!(added(&extended(|_| ()), ExtraSelection::Current, bump), expected);
     }
 }
 
@@ -87,23 +91,26 @@ fn current_buckets_are_merged_in_order() {
 fn stale_buckets_are_restored_only_on_request() {
     let mut buckets = extended(|_| ());
     rows_of(&mut buckets, "key").push((revision(7, 0), pair("later", (7, 7, 1), 0)));
-    assert_eq!(added(&buckets, Wanted::Current, 0), []);
-    assert_eq!(added(&buckets, Wanted::All, 0), added(&extended(|_| ()), Wanted::Current, 0));
+    assert_eq!(added(&buckets, ExtraSelection::Current, 0), []);
+    assert_eq!(
+        added(&buckets, ExtraSelection::All, 0),
+        added(&extended(|_| ()), ExtraSelection::Current, 0)
+    );
     let built_in = Slots { environment: slots().environment, ..Slots::default() };
     let modules = [
         (HOST_TABLE, SLOTS_ROW.to_vec(), built_in.encode_to_vec()),
         (HOST_TABLE, MODULE_ROW.to_vec(), b"3".to_vec()),
     ];
-    assert_eq!(added(&buckets, Wanted::Modules, 0)[1..], modules);
+    assert_eq!(added(&buckets, ExtraSelection::Modules, 0)[1..], modules);
 }
 
 #[test]
-fn a_compaction_that_removed_the_last_rows_makes_nothing_stale() {
+fn compaction_of_the_last_rows_does_not_make_buckets_stale() {
     let mut buckets = extended(|manifest| manifest.revision = 8);
     let meta = rows_of(&mut buckets, "meta");
     meta.iter_mut().find(|(key, _)| key == b"scheduledCompactRev").expect("a row").1 =
         revision(8, 0);
-    assert!(!added(&buckets, Wanted::Current, 0).is_empty());
+    assert!(!added(&buckets, ExtraSelection::Current, 0).is_empty());
 }
 
 #[test]
@@ -117,12 +124,12 @@ fn index_and_time_continue_and_are_bumped() {
     assert_eq!(position(&extended(|it| it.index = 40), 1000), Ok((1040, 1500)));
     assert_eq!(position(&extended(|it| it.index = 2), 0), Ok((9, 500)));
     assert_eq!(position(&store(), u64::MAX), Err("--bump-revision is too high".to_owned()));
-    let refused = position(&extended(|it| it.time_ms = u64::MAX), 0).expect_err("it overflows");
-    assert!(refused.contains("too high to continue from"), "{refused}");
+    let error = position(&extended(|it| it.time_ms = u64::MAX), 0).expect_err("it overflows");
+    assert!(error.contains("too high to continue from"), "{error}");
 }
 
 #[test]
-fn invalid_buckets_are_refused_with_the_remedy() {
+fn invalid_buckets_are_rejected_with_a_hint() {
     let with_row = |bucket, at: usize, value: Vec<u8>| {
         let mut buckets = extended(|_| ());
         rows_of(&mut buckets, bucket)[at].1 = value;
@@ -136,10 +143,10 @@ fn invalid_buckets_are_refused_with_the_remedy() {
         (with_row("instar", 0, b"{".to_vec()), "its manifest is invalid"),
         (other_machine, "does not have the recorded SHA-256"),
         (extended(|it| it.tables[2].rows = 2), "it has 1 rows, and the manifest records 2"),
-        (extended(|it| it.tables[2].id = 14), "the file does not have it"),
-        (extended(|it| it.tables[2].id = 8), "lists table 8"),
-        (extended(|it| it.tables[2].name = "key".to_owned()), "lists table 13"),
-        (extended(|it| it.tables.swap(1, 2)), "lists table 7"),
+        (extended(|it| it.tables[2].id = 14), "it is missing from the file"),
+        (extended(|it| it.tables[2].id = 8), "conflicting table 8"),
+        (extended(|it| it.tables[2].name = "key".to_owned()), "conflicting table 13"),
+        (extended(|it| it.tables.swap(1, 2)), "conflicting table 7"),
         (with_row("instar.table.13", 0, vec![0, 0, 0, 9, 1]), "row 0 is truncated"),
         (with_row("instar.table.2", 1, pack(b"", b"again")), "row 1 is"),
         (with_row("instar.table.2", 1, pack(b"authEnabled", b"\x01")), "row 1 is"),
@@ -147,7 +154,7 @@ fn invalid_buckets_are_refused_with_the_remedy() {
         (with_row(host, 0, pack(SLOTS_ROW, b"\xff")), "the machine slots"),
         (with_row("instar.table.7", 0, pack(&[0; 8], b"short")), "a lease's grant"),
     ] {
-        let refused = restored(&buckets, Wanted::Current, 0).expect_err(reason).to_string();
-        assert!(refused.contains(reason) && refused.contains("--extra-buckets=none"), "{refused}");
+        let error = restored(&buckets, ExtraSelection::Current, 0).expect_err(reason).to_string();
+        assert!(error.contains(reason) && error.contains("--extra-buckets=none"), "{error}");
     }
 }

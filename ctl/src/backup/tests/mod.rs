@@ -1,4 +1,4 @@
-//! Files that make no sense are refused, and by which row; whatever happens to a file, it is refused or read.
+//! Tests of backup validation, and their shared fixtures.
 
 mod extra;
 mod mutations;
@@ -10,13 +10,13 @@ use bolt::{Source, Writer};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
-use super::{Backup, Boxed, Revision};
+use super::{Backup, BoxError, Revision};
 
-/// Rows of the buckets, in the order of their names and keys.
+/// The rows of each bucket, sorted by bucket name and key.
 type Buckets = Vec<(&'static str, Vec<(Vec<u8>, Vec<u8>)>)>;
 
 fn written(buckets: &Buckets) -> Vec<u8> {
-    let mut writer = Writer::seeking(Cursor::new(Vec::new())).expect("begun");
+    let mut writer = Writer::seeking(Cursor::new(Vec::new())).expect("a writer");
     for (name, rows) in buckets {
         writer.bucket(name.as_bytes()).expect("a bucket");
         for (key, value) in rows {
@@ -44,12 +44,12 @@ fn deleted(key: &str) -> Vec<u8> {
     KeyValue { key: key.to_owned().into(), ..KeyValue::default() }.encode_to_vec()
 }
 
-/// leasepb.Lease: a number, and 60 s.
+/// A `leasepb.Lease` with a TTL of 60 s.
 fn lease(id: u8) -> (Vec<u8>, Vec<u8>) {
     (u64::from(id).to_be_bytes().to_vec(), vec![0x08, id, 0x10, 60])
 }
 
-/// A store with all that a server writes: puts, deletions, leases, a compaction, an alarm, members.
+/// A store with every kind of row: puts, deletions, leases, a compaction, an alarm and members.
 fn store() -> Buckets {
     let member = (b"ac7c".to_vec(), br#"{"id":44156,"peerURLs":["http://a:2380"]}"#.to_vec());
     let row = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
@@ -84,16 +84,16 @@ fn store() -> Buckets {
     ]
 }
 
-type Taken = Vec<(u32, Vec<u8>, Vec<u8>)>;
+type Emitted = Vec<(u32, Vec<u8>, Vec<u8>)>;
 
-/// The revision and the rows of a file, or the reason why it is refused.
-fn restored(file: impl Source, bump: u64) -> Result<(u64, Taken), String> {
+/// Returns the revision and rows of a file, or the error message.
+fn restored(file: impl Source, bump: u64) -> Result<(u64, Emitted), String> {
     let backup = Backup::open(file).map_err(|error| error.to_string())?;
-    let mut taken = Vec::new();
-    let mut take = |table: u32, key: &[u8], value: &[u8]| -> Result<(), Boxed> {
-        taken.push((table, key.to_vec(), value.to_vec()));
+    let mut emitted = Vec::new();
+    let mut sink = |table: u32, key: &[u8], value: &[u8]| -> Result<(), BoxError> {
+        emitted.push((table, key.to_vec(), value.to_vec()));
         Ok(())
     };
-    let restored = backup.restore(bump, &mut take).map_err(|error| error.to_string())?;
-    Ok((restored.revision, taken))
+    let restored = backup.restore(bump, &mut sink).map_err(|error| error.to_string())?;
+    Ok((restored.revision, emitted))
 }

@@ -1,11 +1,11 @@
-//! Each check, by a row that no etcd would have written.
+//! Tests each row check with a row that etcd would never write.
 
 use proto::authpb::{Role, User};
 
 use super::*;
-use crate::backup::{Authentication, BackupError, Loose};
+use crate::backup::{Authentication, BackupError, OrphanedKey};
 
-/// The store with one row of a bucket replaced or added, in its place.
+/// Returns the store with one row replaced or inserted in key order.
 fn store_with(bucket: &str, key: &[u8], value: &[u8]) -> Buckets {
     let mut store = store();
     let (_, rows) = store.iter_mut().find(|(name, _)| *name == bucket).expect("the bucket");
@@ -16,36 +16,36 @@ fn store_with(bucket: &str, key: &[u8], value: &[u8]) -> Buckets {
 }
 
 #[test]
-fn a_store_is_restored() {
-    let (revision, taken) = restored(written(&store()), 0).expect("sound");
+fn valid_store_is_restored() {
+    let (revision, emitted) = restored(written(&store()), 0).expect("valid");
     assert_eq!(revision, 6);
-    let of = |table| taken.iter().filter(|row| row.0 == table).count();
+    let of = |table| emitted.iter().filter(|row| row.0 == table).count();
     let tables = [guest_kv::tables::KEY, guest_kv::tables::META, guest_kv::tables::LEASE];
     assert_eq!(tables.map(of), [7, 2, 2]);
     assert_eq!(of(guest_kv::tables::ALARM), 1);
-    // With a higher revision, which has a row of its own.
-    let (revision, raised) = restored(written(&store()), 100).expect("sound");
-    assert_eq!((revision, raised.len()), (106, taken.len() + 1));
-    for rows in [&taken, &raised] {
+    // A bumped revision adds one row.
+    let (revision, raised) = restored(written(&store()), 100).expect("valid");
+    assert_eq!((revision, raised.len()), (106, emitted.len() + 1));
+    for rows in [&emitted, &raised] {
         assert!(rows.is_sorted_by(|one, next| (one.0, &one.1) < (next.0, &next.1)), "{rows:?}");
     }
     assert_eq!(restored(written(&store()), u64::MAX).unwrap_err(), "--bump-revision is too high");
-    // As does one that was restored so before.
+    // A file that was bumped before is valid too.
     let again = written(&store_with("key", &Revision::first_of(106), b""));
-    assert_eq!(restored(again, 0).expect("sound").0, 106);
+    assert_eq!(restored(again, 0).expect("valid").0, 106);
 }
 
 #[test]
-fn a_store_that_was_never_written_to_is_at_1() {
+fn empty_store_is_at_revision_1() {
     let empty = written(&vec![("key", vec![]), ("meta", vec![])]);
     assert_eq!(restored(empty, 0), Ok((1, vec![])));
 }
 
 #[test]
-fn a_file_of_something_else_is_refused() {
+fn file_without_required_buckets_is_rejected() {
     for (present, missing) in [(vec![], "key"), (vec!["key"], "meta"), (vec!["meta"], "key")] {
         let file = written(&present.iter().map(|name| (*name, vec![])).collect());
-        let error = Backup::open(file).expect_err("refused");
+        let error = Backup::open(file).expect_err("rejected");
         assert!(
             matches!(&error, BackupError::NoBucket { bucket } if *bucket == missing),
             "{error}"
@@ -54,50 +54,55 @@ fn a_file_of_something_else_is_refused() {
 }
 
 #[test]
-fn rows_that_make_no_sense_are_refused() {
+fn invalid_rows_are_rejected() {
     let long = Revision::first_of(1 << 62 | 1);
     let cases: &[(&str, &[u8], Vec<u8>, &str)] = &[
         ("key", b"7", pair("d", (7, 7, 1), 0), "\"7\" of bucket \"key\""),
-        ("key", &long, pair("d", (2, 1 << 62 | 1, 2), 0), "its revision is too high"),
+        ("key", &long, pair("d", (2, 1 << 62 | 1, 2), 0), "revision is too high"),
         ("key", &revision(7, 0), b"\x0a\xff".to_vec(), "7.0 of bucket \"key\""),
         (
             "key",
             &revision(7, 0),
             pair("", (7, 7, 1), 0),
-            "7.0 of bucket \"key\" cannot be restored: it has no key",
+            "7.0 of bucket \"key\" cannot be restored: the key is empty",
         ),
-        ("key", &revision(7, 0), pair("d", (7, 8, 1), 0), "its mod_revision is 8"),
-        ("key", &revision(7, 0), pair("d", (8, 7, 1), 0), "its create_revision is 8, 1 to 7"),
-        ("key", &revision(7, 0), pair("d", (0, 7, 1), 0), "its create_revision is 0"),
-        ("key", &revision(7, 0), pair("d", (6, 7, 0), 0), "its version is 0"),
-        ("key", &revision(7, 0), pair("d", (6, 7, 3), 0), "its version is 3, 1 to 2"),
-        ("key", &tombstone(7, 0), pair("d", (6, 7, 1), 0), "a deletion has nothing but a key"),
-        ("key", &tombstone(6, 0), deleted("a"), "there already, as a put"),
-        ("lease", &lease(10).0, lease(11).1, "it is no lease"),
-        ("lease", &lease(10).0, vec![0x08, 10, 0x10, 60, 0x18, 0xff], "it is no lease"),
+        ("key", &revision(7, 0), pair("d", (7, 8, 1), 0), "mod_revision 8 differs"),
+        ("key", &revision(7, 0), pair("d", (8, 7, 1), 0), "create_revision is 8, expected 1 to 7"),
+        ("key", &revision(7, 0), pair("d", (0, 7, 1), 0), "create_revision is 0"),
+        ("key", &revision(7, 0), pair("d", (6, 7, 0), 0), "version is 0"),
+        ("key", &revision(7, 0), pair("d", (6, 7, 3), 0), "version is 3, expected 1 to 2"),
+        (
+            "key",
+            &tombstone(7, 0),
+            pair("d", (6, 7, 1), 0),
+            "tombstone has fields other than the key",
+        ),
+        ("key", &tombstone(6, 0), deleted("a"), "already used by a put"),
+        ("lease", &lease(10).0, lease(11).1, "invalid lease"),
+        ("lease", &lease(10).0, vec![0x08, 10, 0x10, 60, 0x18, 0xff], "invalid lease"),
         (
             "lease",
             &lease(10).0,
             vec![0x08, 10, 0x10, 0xff, 0xff, 0xff, 0xff, 0xff, 1],
-            "its TTL is 68719476735 s",
+            "invalid TTL of 68719476735 s",
         ),
-        ("alarm", &[0xff], vec![], "it is no alarm"),
-        ("alarm", &[0x08, 1], vec![], "it is no alarm of a kind"),
-        ("alarm", &[0x08, 1, 0x10, 1], vec![1], "it has a value of 1 bytes, 0 are expected"),
-        ("members", b"xyz", b"{}".to_vec(), "its key is no member's ID"),
-        ("members", b"01", br#"{"id":1}"#.to_vec(), "its key is no member's ID"),
-        ("members", b"1", br#"{"id":2}"#.to_vec(), "different members"),
-        ("members", b"1", b"{".to_vec(), "not JSON as a member"),
-        ("members", b"1", br#"{"id":1,"peerURLs":[1]}"#.to_vec(), "not JSON as a member"),
-        ("members_removed", b"-1", b"removed".to_vec(), "its key is no member's ID"),
-        ("meta", b"term", b"1".to_vec(), "a value of 1 bytes, 8 are expected"),
-        ("meta", b"confState", b"7".to_vec(), "not JSON as a configuration of raft's"),
-        ("meta", b"finishedCompactRev", b"5".to_vec(), "its value is no revision"),
+        ("alarm", &[0xff], vec![], "invalid alarm"),
+        ("alarm", &[0x08, 1], vec![], "alarm has no type"),
+        ("alarm", &[0x08, 1, 0x10, 1], vec![1], "value has 1 bytes, expected 0"),
+        ("members", b"xyz", b"{}".to_vec(), "invalid member ID"),
+        ("members", b"01", br#"{"id":1}"#.to_vec(), "invalid member ID"),
+        ("members", b"1", br#"{"id":2}"#.to_vec(), "different member IDs"),
+        ("members", b"1", b"{".to_vec(), "not valid JSON for a member"),
+        ("members", b"1", br#"{"id":1,"peerURLs":[1]}"#.to_vec(), "not valid JSON for a member"),
+        ("members_removed", b"-1", b"removed".to_vec(), "invalid member ID"),
+        ("meta", b"term", b"1".to_vec(), "value has 1 bytes, expected 8"),
+        ("meta", b"confState", b"7".to_vec(), "not valid JSON for a Raft configuration"),
+        ("meta", b"finishedCompactRev", b"5".to_vec(), "invalid revision value"),
         (
             "meta",
             b"finishedCompactRev",
             Revision::first_of(4),
-            "more was compacted than was to be: 4 of 3",
+            "finished compaction 4 is after scheduled compaction 3",
         ),
     ];
     for (bucket, key, value, reason) in cases {
@@ -107,24 +112,24 @@ fn rows_that_make_no_sense_are_refused() {
     }
 }
 
-/// etcd 6093: early versions have left live keys on leases that are gone. Such a file was refused, and no flag helped. A
-/// key's last row counts: before, it may have hung on any lease.
+/// Early etcd versions left live keys attached to deleted leases (etcd issue 6093). Only a key's
+/// latest row counts.
 #[test]
-fn live_keys_on_leases_that_are_gone_are_told_of() {
-    let loose = |store: &Buckets| {
+fn orphaned_keys_are_reported() {
+    let orphans = |store: &Buckets| {
         let backup = Backup::open(written(store)).expect("a store");
-        backup.restore(0, &mut |_, _, _| Ok(())).expect("sound").loose
+        backup.restore(0, &mut |_, _, _| Ok(())).expect("valid").orphans
     };
     let mut store = store();
-    assert_eq!(loose(&store), []);
+    assert_eq!(orphans(&store), []);
     let (_, keys) = store.iter_mut().find(|(name, _)| *name == "key").expect("keys");
-    // The deletion of c, which hung on lease 8.
+    // Remove the deletion of c, which was attached to lease 8.
     keys.retain(|(key, _)| *key != tombstone(5, 1));
-    assert_eq!(loose(&store), [Loose { main: 4, sub: 1, lease: 8 }]);
-    let taken = restored(written(&store), 0).expect("sound").1;
-    assert!(taken.contains(&(guest_kv::tables::KEY, revision(4, 1), pair("c", (4, 4, 1), 8))));
+    assert_eq!(orphans(&store), [OrphanedKey { main: 4, sub: 1, lease: 8 }]);
+    let emitted = restored(written(&store), 0).expect("valid").1;
+    assert!(emitted.contains(&(guest_kv::tables::KEY, revision(4, 1), pair("c", (4, 4, 1), 8))));
     keys_of(&mut store).push((revision(7, 0), pair("c", (4, 7, 2), 9)));
-    assert_eq!(loose(&store), []);
+    assert_eq!(orphans(&store), []);
 }
 
 fn keys_of(store: &mut Buckets) -> &mut Vec<(Vec<u8>, Vec<u8>)> {
@@ -135,7 +140,7 @@ fn row(key: &str, value: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (key.as_bytes().to_vec(), value.to_vec())
 }
 
-/// A store with users, a role, and authentication on.
+/// A store with users and a role, and authentication enabled.
 fn protected() -> Buckets {
     let user = |name: &str| User { name: name.to_owned().into(), ..User::default() };
     let users = ["alice", "root"].map(|name| row(name, &user(name).encode_to_vec()));
@@ -151,38 +156,39 @@ fn protected() -> Buckets {
     store
 }
 
-/// They are rows of the machine's table `meta`, in front of those of the bucket, which must not pretend to be such rows.
+/// Users and roles become the first rows of the `meta` table. A row of the `meta` bucket must not
+/// be able to pose as one.
 #[test]
 fn users_and_roles_are_restored() {
     let mut store = protected();
     let (_, meta) = store.iter_mut().find(|(name, _)| *name == "meta").expect("the bucket");
     meta.insert(0, row("authUsers/eve", b""));
-    let keys = |taken: Taken| {
-        let of_meta = taken.into_iter().filter(|row| row.0 == guest_kv::tables::META);
+    let keys = |emitted: Emitted| {
+        let of_meta = emitted.into_iter().filter(|row| row.0 == guest_kv::tables::META);
         of_meta.map(|row| String::from_utf8(row.1).expect("text")).collect::<Vec<_>>()
     };
     let compactions = ["finishedCompactRev", "scheduledCompactRev"];
     let auth =
         ["authEnabled", "authRevision", "authRoles/root", "authUsers/alice", "authUsers/root"];
     let all = [&auth[..], &compactions].concat();
-    assert_eq!(keys(restored(written(&store), 0).expect("sound").1), all);
-    // The table's last row is replaced, and no other.
-    assert_eq!(keys(restored(written(&store), 100).expect("sound").1), all);
+    assert_eq!(keys(restored(written(&store), 0).expect("valid").1), all);
+    // Bumping replaces only the table's last row.
+    assert_eq!(keys(restored(written(&store), 100).expect("valid").1), all);
     let backup = Backup::open(written(&store)).expect("a store").without_authentication();
-    let mut taken = Vec::new();
-    let mut take = |table: u32, key: &[u8], value: &[u8]| -> Result<(), Boxed> {
-        taken.push((table, key.to_vec(), value.to_vec()));
+    let mut emitted = Vec::new();
+    let mut sink = |table: u32, key: &[u8], value: &[u8]| -> Result<(), BoxError> {
+        emitted.push((table, key.to_vec(), value.to_vec()));
         Ok(())
     };
-    backup.restore(0, &mut take).expect("sound");
-    assert_eq!(keys(taken), compactions);
+    backup.restore(0, &mut sink).expect("valid");
+    assert_eq!(keys(emitted), compactions);
 }
 
 #[test]
-fn authentication_is_counted() {
+fn users_and_roles_are_counted() {
     let counted = |more: Buckets| {
         let file = written(&store().into_iter().chain(more).collect());
-        Backup::open(file).expect("sound").authentication().expect("read")
+        Backup::open(file).expect("valid").authentication().expect("read")
     };
     let off = vec![row("authEnabled", &[0]), row("authRevision", &1u64.to_be_bytes())];
     let none = vec![("auth", off.clone()), ("authRoles", vec![]), ("authUsers", vec![])];

@@ -3,24 +3,24 @@
 use proto::etcdserverpb as pb;
 
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::Failure;
-use crate::output::{Answer, line};
+use crate::output::{Reply, line};
 
 const ROOT: &str = "root";
 
-/// Turns it on, and gives root its role where that is missing.
+/// Enables authentication. Grants the root role to the root user first, if it is missing.
 pub async fn enable(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, _) = connect(&mut invocation).await?;
-    let enabled = ask!(client, Never, auth.auth_enable(pb::AuthEnableRequest {}));
+    let enabled = rpc!(client, Never, auth.auth_enable(pb::AuthEnableRequest {}));
     match enabled {
         Err(failure) if failure.message.ends_with("root user does not have root role") => {
             let request = pb::AuthRoleAddRequest { name: ROOT.into() };
-            ask!(client, Never, auth.role_add(request))?;
+            rpc!(client, Never, auth.role_add(request))?;
             let request = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
-            ask!(client, Never, auth.user_grant_role(request))?;
-            ask!(client, Never, auth.auth_enable(pb::AuthEnableRequest {}))?;
+            rpc!(client, Never, auth.user_grant_role(request))?;
+            rpc!(client, Never, auth.auth_enable(pb::AuthEnableRequest {}))?;
         }
         enabled => {
             enabled?;
@@ -32,18 +32,18 @@ pub async fn enable(mut invocation: Invocation) -> Result<(), Failure> {
 pub async fn disable(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, _) = connect(&mut invocation).await?;
-    ask!(client, Never, auth.auth_disable(pb::AuthDisableRequest {}))?;
+    rpc!(client, Never, auth.auth_disable(pb::AuthDisableRequest {}))?;
     line("Authentication Disabled")
 }
 
 pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = ask!(client, Reading, auth.auth_status(pb::AuthStatusRequest {}))?;
-    output.print(&Answer::AuthStatus(response))
+    let response = rpc!(client, Read, auth.auth_status(pb::AuthStatusRequest {}))?;
+    output.print(&Reply::AuthStatus(response))
 }
 
-/// For these, etcdctl has words of its own.
+/// etcdctl words this error differently for the auth commands.
 fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
     match invocation.arguments.is_empty() {
         true => Ok(()),

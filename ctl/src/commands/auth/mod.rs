@@ -1,4 +1,4 @@
-//! HEADER
+//! Authentication commands: `auth`, `user` and `role`.
 
 pub mod enable;
 pub mod role;

@@ -7,66 +7,66 @@ use proto::{etcdserverpb as pb, prefix_end};
 
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
-use crate::commands::{ask, connect_to_stay};
+use crate::commands::{connect_without_deadline, rpc};
 use crate::failure::Failure;
-use crate::output::Answer;
+use crate::output::Reply;
 
 pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let role = name(&invocation)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthRoleAddRequest { name: role.clone() };
-    let response = ask!(client, Never, auth.role_add(request))?;
-    output.print(&Answer::done(format!("Role {role} created"), response.header))
+    let response = rpc!(client, Never, auth.role_add(request))?;
+    output.print(&Reply::done(format!("Role {role} created"), response.header))
 }
 
 pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
     let role = name(&invocation)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthRoleDeleteRequest { role: role.clone() };
-    let response = ask!(client, Never, auth.role_delete(request))?;
-    output.print(&Answer::done(format!("Role {role} deleted"), response.header))
+    let response = rpc!(client, Never, auth.role_delete(request))?;
+    output.print(&Reply::done(format!("Role {role} deleted"), response.header))
 }
 
 pub async fn get(mut invocation: Invocation) -> Result<(), Failure> {
     let role = name(&invocation)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthRoleGetRequest { role: role.clone() };
-    let response = ask!(client, Reading, auth.role_get(request))?;
-    output.print(&Answer::RoleGet { role, response })
+    let response = rpc!(client, Read, auth.role_get(request))?;
+    output.print(&Reply::RoleGet { role, response })
 }
 
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("role list command requires no arguments"));
     }
-    let (client, output) = connect_to_stay(&mut invocation).await?;
-    let response = ask!(client, Reading, auth.role_list(pb::AuthRoleListRequest {}))?;
-    output.print(&Answer::RoleList(response))
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
+    let response = rpc!(client, Read, auth.role_list(pb::AuthRoleListRequest {}))?;
+    output.print(&Reply::RoleList(response))
 }
 
 pub async fn grant_permission(mut invocation: Invocation) -> Result<(), Failure> {
     let [role, kind, range @ ..] = invocation.arguments.as_slice() else {
-        return Err(Failure::arguments(GRANT_NEEDS));
+        return Err(Failure::arguments(GRANT_USAGE));
     };
     if range.is_empty() {
-        return Err(Failure::arguments(GRANT_NEEDS));
+        return Err(Failure::arguments(GRANT_USAGE));
     }
-    let kind_known = match kind.to_uppercase().as_str() {
+    let perm_type = match kind.to_uppercase().as_str() {
         "READ" => Type::Read,
         "WRITE" => Type::Write,
         "READWRITE" => Type::Readwrite,
         _ => return Err(Failure::arguments(format!("invalid permission type: {kind}"))),
     };
-    let (key, range_end) = permitted(&invocation, range)?;
+    let (key, range_end) = permission_range(&invocation, range)?;
     let role = role.clone();
-    let (client, output) = connect_to_stay(&mut invocation).await?;
-    let permission = Permission { perm_type: kind_known as i32, key, range_end };
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
+    let permission = Permission { perm_type: perm_type as i32, key, range_end };
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
-    let response = ask!(client, Never, auth.role_grant_permission(request))?;
-    output.print(&Answer::done(format!("Role {role} updated"), response.header))
+    let response = rpc!(client, Never, auth.role_grant_permission(request))?;
+    output.print(&Reply::done(format!("Role {role} updated"), response.header))
 }
 
-const GRANT_NEEDS: &str =
+const GRANT_USAGE: &str =
     "role grant command requires role name, permission type, and key [endkey] as its argument";
 
 pub async fn revoke_permission(mut invocation: Invocation) -> Result<(), Failure> {
@@ -79,32 +79,33 @@ pub async fn revoke_permission(mut invocation: Invocation) -> Result<(), Failure
         return Err(Failure::arguments(missing));
     };
     let given = String::from_utf8_lossy(&given).into_owned();
-    let (key, range_end) = permitted(&invocation, range)?;
+    let (key, range_end) = permission_range(&invocation, range)?;
     let role = role.clone();
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthRoleRevokePermissionRequest {
         role: role.clone(),
         key,
         range_end: range_end.clone(),
     };
-    let response = ask!(client, Never, auth.role_revoke_permission(request))?;
+    let response = rpc!(client, Never, auth.role_revoke_permission(request))?;
     let what = match &range_end[..] {
         b"" => format!("key {given}"),
         b"\0" => format!("range [{given}, <open ended>"),
         end => format!("range [{given}, {})", String::from_utf8_lossy(end)),
     };
     let text = format!("Permission of {what} is revoked from role {role}");
-    output.print(&Answer::done(text, response.header))
+    output.print(&Reply::done(text, response.header))
 }
 
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
-/// The range that words and flags mean. One from the empty key on has all keys.
-fn permitted(invocation: &Invocation, words: &[String]) -> Result<(Bytes, Bytes), Failure> {
+/// Returns the key range of a permission. An empty key with `--prefix` or `--from-key` means all
+/// keys.
+fn permission_range(invocation: &Invocation, args: &[String]) -> Result<(Bytes, Bytes), Failure> {
     let (prefix, from_key) = (invocation.flag("prefix"), invocation.flag("from-key"));
-    let key = words.first().map(|key| to_bytes(key)).unwrap_or_default();
+    let key = args.first().map(|key| to_bytes(key)).unwrap_or_default();
     let exclusive = || Failure::arguments("--from-key and --prefix flags are mutually exclusive");
-    let end = match (words.get(1), prefix, from_key) {
+    let end = match (args.get(1), prefix, from_key) {
         (_, true, true) if key.is_empty() => return Err(exclusive()),
         _ if key.is_empty() => {
             let open = if prefix || from_key { ZERO } else { Bytes::new() };

@@ -6,9 +6,9 @@ use proto::authpb::UserAddOptions;
 use proto::etcdserverpb as pb;
 
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect_to_stay};
+use crate::commands::{connect_without_deadline, rpc};
 use crate::failure::Failure;
-use crate::output::{Answer, write_out};
+use crate::output::{Reply, write_out};
 use crate::password;
 
 pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
@@ -24,40 +24,40 @@ pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
             (name, password)
         }
     };
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthUserAddRequest {
         name: name.clone(),
         password,
         options: Some(UserAddOptions { no_password }),
         ..Default::default()
     };
-    let response = ask!(client, Never, auth.user_add(request))?;
-    output.print(&Answer::done(format!("User {name} created"), response.header))
+    let response = rpc!(client, Never, auth.user_add(request))?;
+    output.print(&Reply::done(format!("User {name} created"), response.header))
 }
 
 pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
     let user = one(&invocation, "user delete command requires user name as its argument")?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthUserDeleteRequest { name: user.clone() };
-    let response = ask!(client, Never, auth.user_delete(request))?;
-    output.print(&Answer::done(format!("User {user} deleted"), response.header))
+    let response = rpc!(client, Never, auth.user_delete(request))?;
+    output.print(&Reply::done(format!("User {user} deleted"), response.header))
 }
 
 pub async fn get(mut invocation: Invocation) -> Result<(), Failure> {
     let user = one(&invocation, "user get command requires user name as its argument")?;
     let detail = invocation.flag("detail");
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthUserGetRequest { name: user.clone() };
-    let response = ask!(client, Reading, auth.user_get(request))?;
+    let response = rpc!(client, Read, auth.user_get(request))?;
     if !detail {
-        return output.print(&Answer::UserGet { user, response });
+        return output.print(&Reply::UserGet { user, response });
     }
     write_out(format!("User: {user}\n").as_bytes())?;
     for role in response.roles {
         write_out(b"\n")?;
         let request = pb::AuthRoleGetRequest { role: role.clone() };
-        let response = ask!(client, Reading, auth.role_get(request))?;
-        output.print(&Answer::RoleGet { role, response })?;
+        let response = rpc!(client, Read, auth.role_get(request))?;
+        output.print(&Reply::RoleGet { role, response })?;
     }
     Ok(())
 }
@@ -66,36 +66,36 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("user list command requires no arguments"));
     }
-    let (client, output) = connect_to_stay(&mut invocation).await?;
-    let response = ask!(client, Reading, auth.user_list(pb::AuthUserListRequest {}))?;
-    output.print(&Answer::UserList(response))
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
+    let response = rpc!(client, Read, auth.user_list(pb::AuthUserListRequest {}))?;
+    output.print(&Reply::UserList(response))
 }
 
 pub async fn change_password(mut invocation: Invocation) -> Result<(), Failure> {
     let name = one(&invocation, "user passwd command requires user name as its argument")?;
     let password = read_password(&invocation, &name)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-    let response = ask!(client, Never, auth.user_change_password(request))?;
-    output.print(&Answer::done("Password updated", response.header))
+    let response = rpc!(client, Never, auth.user_change_password(request))?;
+    output.print(&Reply::done("Password updated", response.header))
 }
 
 pub async fn grant_role(mut invocation: Invocation) -> Result<(), Failure> {
     let missing = "user grant command requires user name and role name as its argument";
     let (user, role) = two(&invocation, missing)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-    let response = ask!(client, Never, auth.user_grant_role(request))?;
-    output.print(&Answer::done(format!("Role {role} is granted to user {user}"), response.header))
+    let response = rpc!(client, Never, auth.user_grant_role(request))?;
+    output.print(&Reply::done(format!("Role {role} is granted to user {user}"), response.header))
 }
 
 pub async fn revoke_role(mut invocation: Invocation) -> Result<(), Failure> {
     let missing = "user revoke-role requires user name and role name as its argument";
     let (user, role) = two(&invocation, missing)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
-    let response = ask!(client, Never, auth.user_revoke_role(request))?;
-    output.print(&Answer::done(format!("Role {role} is revoked from user {user}"), response.header))
+    let response = rpc!(client, Never, auth.user_revoke_role(request))?;
+    output.print(&Reply::done(format!("Role {role} is revoked from user {user}"), response.header))
 }
 
 fn one(invocation: &Invocation, missing: &str) -> Result<String, Failure> {
@@ -112,7 +112,7 @@ fn two(invocation: &Invocation, missing: &str) -> Result<(String, String), Failu
     }
 }
 
-/// Asks twice, or takes the first word of standard input.
+/// Prompts for the password twice, or reads the first word of stdin.
 fn read_password(invocation: &Invocation, name: &str) -> Result<String, Failure> {
     if !invocation.flag("interactive") {
         let mut text = String::new();
@@ -120,7 +120,7 @@ fn read_password(invocation: &Invocation, name: &str) -> Result<String, Failure>
         return Ok(text.split_whitespace().next().unwrap_or_default().to_owned());
     }
     let prompt = |text: String| {
-        password::ask(&text)
+        password::prompt(&text)
             .map_err(|error| Failure::arguments(format!("failed to ask password: {error}")))
     };
     let password = prompt(format!("Password of {name}: "))?;

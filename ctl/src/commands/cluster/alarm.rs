@@ -5,17 +5,17 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect, no_arguments};
+use crate::commands::{connect, no_arguments, rpc};
 use crate::failure::Failure;
-use crate::output::Answer;
+use crate::output::Reply;
 
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    output.print(&Answer::Alarm(all(&client).await?))
+    output.print(&Reply::Alarm(all(&client).await?))
 }
 
-/// Disarms each alarm that is listed.
+/// Disarms all active alarms.
 pub async fn disarm(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
@@ -27,10 +27,10 @@ pub async fn disarm(mut invocation: Invocation) -> Result<(), Failure> {
             member_id: alarm.member_id,
             alarm: alarm.alarm,
         };
-        let response = ask!(client, Never, maintenance.alarm(request))?;
+        let response = rpc!(client, Never, maintenance.alarm(request))?;
         disarmed.alarms.extend(response.alarms);
     }
-    output.print(&Answer::Alarm(disarmed))
+    output.print(&Reply::Alarm(disarmed))
 }
 
 pub async fn all(client: &Client) -> Result<pb::AlarmResponse, Failure> {
@@ -39,5 +39,5 @@ pub async fn all(client: &Client) -> Result<pb::AlarmResponse, Failure> {
         member_id: 0,
         alarm: pb::AlarmType::None as i32,
     };
-    ask!(client, Reading, maintenance.alarm(request))
+    rpc!(client, Read, maintenance.alarm(request))
 }

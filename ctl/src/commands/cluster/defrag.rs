@@ -6,15 +6,15 @@ use proto::etcdserverpb as pb;
 
 use super::endpoint;
 use crate::command_line::Invocation;
-use crate::commands::ask;
 use crate::commands::offline::data_directory;
+use crate::commands::rpc;
 use crate::failure::{self, Failure};
 use crate::go;
 use crate::output::line;
 use crate::settings::Settings;
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    // instarctl has both programs' commands under one name.
+    // In instarctl, `defrag` is also etcdutl's offline command.
     if invocation.is_given("data-dir") {
         return data_directory::defragment(invocation).await;
     }
@@ -22,13 +22,13 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let mut failed = false;
     for address in endpoint::endpoints(&invocation, &settings).await? {
         let started = Instant::now();
-        let asked = async {
+        let request = async {
             let client = endpoint::connect(&invocation, &settings, &address).await?;
-            ask!(client, Never, maintenance.defragment(pb::DefragmentRequest {}))
+            rpc!(client, Never, maintenance.defragment(pb::DefragmentRequest {}))
         };
-        let answer = asked.await;
+        let result = request.await;
         let took = go::duration(started.elapsed());
-        match answer {
+        match result {
             Ok(_) => line(format!("Finished defragmenting etcd member[{address}]. took {took}"))?,
             Err(why) => {
                 eprintln!("Failed to defragment etcd member[{address}]. took {took}. ({why})");

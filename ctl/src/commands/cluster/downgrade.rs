@@ -4,9 +4,9 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::Failure;
-use crate::output::Answer;
+use crate::output::Reply;
 
 pub async fn validate(invocation: Invocation) -> Result<(), Failure> {
     let version = target(&invocation)?;
@@ -39,6 +39,6 @@ async fn send(
 ) -> Result<(), Failure> {
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::DowngradeRequest { action: action as i32, version };
-    let response = ask!(client, Never, maintenance.downgrade(request))?;
-    output.print(&Answer::Downgrade { action: name, response })
+    let response = rpc!(client, Never, maintenance.downgrade(request))?;
+    output.print(&Reply::Downgrade { action: name, response })
 }

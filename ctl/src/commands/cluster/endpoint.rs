@@ -8,45 +8,47 @@ use proto::{AlarmKind, etcdserverpb as pb};
 use super::alarm;
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::ask;
+use crate::commands::rpc;
 use crate::failure::{self, Failure};
-use crate::output::{Answer, Health};
+use crate::output::{Health, Reply};
 use crate::settings::Settings;
 
 pub async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = Settings::read(&mut invocation)?;
     let endpoints = endpoints(&invocation, &settings).await?;
-    let asked = endpoints.iter().map(|endpoint| ask_health(&invocation, &settings, endpoint));
-    let mut healths = join_all(asked).await;
-    // Who answers first is told first.
+    let queried = endpoints.iter().map(|endpoint| check_health(&invocation, &settings, endpoint));
+    let mut healths = join_all(queried).await;
+    // List the fastest endpoint first.
     healths.sort_by_key(|health| health.took);
     let is_unhealthy = healths.iter().any(|health| !health.error.is_empty());
-    settings.output.print(&Answer::Health(healths))?;
+    settings.output.print(&Reply::Health(healths))?;
     match is_unhealthy {
         true => Err(Failure::error("unhealthy cluster")),
         false => Ok(()),
     }
 }
 
-/// An endpoint is well if it can read a key, and has no alarm.
-async fn ask_health(invocation: &Invocation, settings: &Settings, endpoint: &str) -> Health {
+/// An endpoint is healthy if it can serve a read and reports no alarm.
+async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &str) -> Health {
     let started = Instant::now();
-    let asked = async {
+    let queried = async {
         let client = connect(invocation, settings, endpoint).await?;
         let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
-        match ask!(client, Reading, kv.range(request)) {
-            // The proposal went through consensus to be refused.
+        match rpc!(client, Read, kv.range(request)) {
+            // As in etcdctl, a permission error shows that the member is serving.
             Err(failure) if failure.message == "etcdserver: permission denied" => Ok(client),
-            answer => answer.map(|_| client),
+            result => result.map(|_| client),
         }
     };
-    let client: Result<Client, Failure> = asked.await;
+    let client: Result<Client, Failure> = queried.await;
     let took = Some(started.elapsed());
     let error = match client {
         Err(failure) => failure.message,
         Ok(client) => match alarm::all(&client).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),
-            Ok(response) if response.alarms.iter().all(|it| is_of_another(it, &response)) => {
+            Ok(response)
+                if response.alarms.iter().all(|it| is_other_member_stalled(it, &response)) =>
+            {
                 String::new()
             }
             Ok(response) => {
@@ -62,10 +64,10 @@ async fn ask_health(invocation: &Invocation, settings: &Settings, endpoint: &str
     Health { endpoint: endpoint.to_owned(), is_healthy: error.is_empty(), took, error }
 }
 
-/// That another member serves nothing is nothing against the one that was asked.
-fn is_of_another(alarm: &pb::AlarmMember, response: &pb::AlarmResponse) -> bool {
-    let asked = response.header.as_ref().map_or(0, |header| header.member_id);
-    alarm.alarm == AlarmKind::Stalled.number() && alarm.member_id != asked
+/// Another member's STALLED alarm does not make this endpoint unhealthy.
+fn is_other_member_stalled(alarm: &pb::AlarmMember, response: &pb::AlarmResponse) -> bool {
+    let queried = response.header.as_ref().map_or(0, |header| header.member_id);
+    alarm.alarm == AlarmKind::Stalled.number() && alarm.member_id != queried
 }
 
 pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
@@ -73,11 +75,11 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     let mut statuses = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&invocation, &settings).await? {
-        let asked = async {
+        let queried = async {
             let client = connect(&invocation, &settings, &endpoint).await?;
-            ask!(client, Reading, maintenance.status(pb::StatusRequest {}))
+            rpc!(client, Read, maintenance.status(pb::StatusRequest {}))
         };
-        match asked.await {
+        match queried.await {
             Ok(status) => statuses.push((endpoint, status)),
             Err(failure) => {
                 eprintln!("Failed to get the status of endpoint {endpoint} ({failure})");
@@ -85,7 +87,7 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
             }
         }
     }
-    settings.output.print(&Answer::Status(statuses))?;
+    settings.output.print(&Reply::Status(statuses))?;
     match failed {
         true => Err(Failure::silent(failure::ERROR)),
         false => Ok(()),
@@ -97,11 +99,11 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
     let revision = invocation.integer("rev");
     let (mut hashes, mut last) = (Vec::new(), None);
     for endpoint in endpoints(&invocation, &settings).await? {
-        let asked = async {
+        let queried = async {
             let client = connect(&invocation, &settings, &endpoint).await?;
-            ask!(client, Reading, maintenance.hash_kv(pb::HashKvRequest { revision }))
+            rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision }))
         };
-        match asked.await {
+        match queried.await {
             Ok(hash) => hashes.push((endpoint, hash)),
             Err(failure) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({failure})");
@@ -109,11 +111,11 @@ pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
             }
         }
     }
-    settings.output.print(&Answer::HashKv(hashes))?;
+    settings.output.print(&Reply::HashKv(hashes))?;
     last.map_or(Ok(()), Err)
 }
 
-/// A connection to one endpoint, for one command's time.
+/// Connects to one endpoint, with the command timeout.
 pub async fn connect(
     invocation: &Invocation,
     settings: &Settings,
@@ -123,7 +125,7 @@ pub async fn connect(
     Client::connect(&settings.at(endpoint), Some(timeout)).await
 }
 
-/// The endpoints that were given, or those of all members.
+/// Returns the configured endpoints or, with `--cluster`, those of all members.
 pub async fn endpoints(
     invocation: &Invocation,
     settings: &Settings,
@@ -131,13 +133,13 @@ pub async fn endpoints(
     if !invocation.flag("cluster") {
         return Ok(settings.endpoints.clone());
     }
-    let asked = async {
+    let queried = async {
         let timeout = invocation.duration("command-timeout");
         let client = Client::connect(settings, Some(timeout)).await?;
         let request = pb::MemberListRequest { linearizable: true };
-        ask!(client, Reading, cluster.member_list(request))
+        rpc!(client, Read, cluster.member_list(request))
     };
-    let listed = asked.await.map_err(|failure| {
+    let listed = queried.await.map_err(|failure| {
         failure.map(|why| format!("failed to fetch endpoints from etcd cluster member list: {why}"))
     })?;
     Ok(listed.members.into_iter().flat_map(|member| member.client_ur_ls).collect())

@@ -4,36 +4,36 @@ use proto::etcdserverpb as pb;
 
 use crate::command_line::Invocation;
 use crate::commands::kv::get::is_serializable;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::{Answer, Format, write_out};
+use crate::output::{Format, Reply, write_out};
 
 pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let name = match invocation.arguments.as_slice() {
         [] => return Err(Failure::arguments("member name not provided")),
         [name] => name.clone(),
-        words => {
-            let urls = words.iter().filter(|word| word.to_lowercase().starts_with("http"));
-            let meant: String =
+        args => {
+            let urls = args.iter().filter(|arg| arg.to_lowercase().starts_with("http"));
+            let suggestion: String =
                 urls.map(|url| format!(", did you mean --peer-urls={url}")).collect();
-            return Err(Failure::arguments(format!("too many arguments{meant}")));
+            return Err(Failure::arguments(format!("too many arguments{suggestion}")));
         }
     };
     let urls = peer_urls(&invocation)?;
     let is_learner = invocation.flag("learner");
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::MemberAddRequest { peer_ur_ls: split(&urls)?, is_learner };
-    let response = ask!(client, Never, cluster.member_add(request))?;
+    let response = rpc!(client, Never, cluster.member_add(request))?;
     let environment = environment(&name, &urls, &response);
-    output.print(&Answer::MemberAdd(response))?;
+    output.print(&Reply::MemberAdd(response))?;
     match output.format {
         Format::Simple => write_out(environment.as_bytes()),
         _ => Ok(()),
     }
 }
 
-/// What the new member is to be started with.
+/// Formats the environment variables to start the new member with.
 fn environment(name: &str, urls: &str, response: &pb::MemberAddResponse) -> String {
     let new = response.member.as_ref().map_or(0, |member| member.id);
     let cluster: Vec<String> = response
@@ -57,7 +57,7 @@ fn environment(name: &str, urls: &str, response: &pb::MemberAddResponse) -> Stri
 pub async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     let id = id(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = ask!(client, Never, cluster.member_remove(pb::MemberRemoveRequest { id }))?;
+    let response = rpc!(client, Never, cluster.member_remove(pb::MemberRemoveRequest { id }))?;
     output.print(&changed(id, "removed from", response.header, response.members))
 }
 
@@ -66,7 +66,7 @@ pub async fn update(mut invocation: Invocation) -> Result<(), Failure> {
     let urls = peer_urls(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: split(&urls)? };
-    let response = ask!(client, Never, cluster.member_update(request))?;
+    let response = rpc!(client, Never, cluster.member_update(request))?;
     output.print(&changed(id, "updated in", response.header, response.members))
 }
 
@@ -74,14 +74,14 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     let linearizable = !is_serializable(&invocation.text("consistency"))?;
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::MemberListRequest { linearizable };
-    let response = ask!(client, Reading, cluster.member_list(request))?;
-    output.print(&Answer::MemberList(response))
+    let response = rpc!(client, Read, cluster.member_list(request))?;
+    output.print(&Reply::MemberList(response))
 }
 
 pub async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     let id = id(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = ask!(client, Never, cluster.member_promote(pb::MemberPromoteRequest { id }))?;
+    let response = rpc!(client, Never, cluster.member_promote(pb::MemberPromoteRequest { id }))?;
     output.print(&changed(id, "promoted in", response.header, response.members))
 }
 
@@ -90,22 +90,22 @@ fn changed(
     how: &str,
     header: Option<pb::ResponseHeader>,
     members: Vec<pb::Member>,
-) -> Answer {
+) -> Reply {
     let cluster = header.map_or(0, |header| header.cluster_id);
     let text = format!("Member {id:16x} {how} cluster {cluster:16x}");
-    Answer::MembersChanged { text, response: pb::MemberListResponse { header, members } }
+    Reply::MembersChanged { text, response: pb::MemberListResponse { header, members } }
 }
 
-/// Addresses that name a scheme, a host and a port, and nothing more.
+/// Splits and validates peer URLs. Each must have a scheme, host and port, and no path.
 fn split(urls: &str) -> Result<Vec<String>, Failure> {
     urls.split(',').map(|url| checked(url.trim())).collect()
 }
 
 fn checked(url: &str) -> Result<String, Failure> {
-    let refused = |why: &str| Err(Failure::error(format!("{why}: {url}")));
+    let invalid = |why: &str| Err(Failure::error(format!("{why}: {url}")));
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     if !["http", "https", "unix", "unixs"].contains(&scheme) {
-        return refused("URL scheme must be http, https, unix, or unixs");
+        return invalid("URL scheme must be http, https, unix, or unixs");
     }
     if scheme.starts_with("unix") {
         return Ok(url.to_owned());
@@ -114,8 +114,8 @@ fn checked(url: &str) -> Result<String, Failure> {
     let port = host.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     match port {
         Some(Ok(_)) if path.is_empty() && !rest.ends_with('/') => Ok(url.to_owned()),
-        Some(Ok(_)) => refused("URL must not contain a path"),
-        _ => refused("URL address does not have the form \"host:port\""),
+        Some(Ok(_)) => invalid("URL must not contain a path"),
+        _ => invalid("URL address does not have the form \"host:port\""),
     }
 }
 

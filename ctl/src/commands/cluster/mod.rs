@@ -1,4 +1,4 @@
-//! HEADER
+//! Cluster maintenance commands: members, endpoints, alarms, defragmentation and upgrades.
 
 pub mod alarm;
 pub mod defrag;

@@ -1,10 +1,11 @@
-//! `upgrade`: whether all members run the new binary, and ending the time in which it can be rolled back.
+//! `upgrade status` and `finalise`: check that all members run the new binary, and end the rollback
+//! window.
 
 use proto::instar::v1 as pb;
 use proto::member_label;
 
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect, no_arguments};
+use crate::commands::{connect, no_arguments, rpc};
 use crate::failure::Failure;
 use crate::output::{Format, Object, array, joined, line};
 
@@ -12,15 +13,15 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
     let render = renderer(output.format)?;
-    line(render(&ask!(client, Reading, upgrade.status(pb::UpgradeStatusRequest {}))?))
+    line(render(&rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?))
 }
 
 pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    // Before the request, which cannot be undone.
+    // Validate the format first, because the request cannot be undone.
     let render = renderer(output.format)?;
-    line(render(&ask!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?))
+    line(render(&rpc!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?))
 }
 
 fn renderer(format: Format) -> Result<fn(&pb::UpgradeStatus) -> String, Failure> {

@@ -2,18 +2,18 @@
 
 use super::session::{Session, observe};
 use crate::command_line::Invocation;
-use crate::commands::connect_to_stay;
+use crate::commands::connect_without_deadline;
 use crate::commands::support::interrupts::interrupted;
 use crate::failure::Failure;
-use crate::output::Answer;
+use crate::output::Reply;
 
-/// Seconds until a candidate that is lost has left the election.
+/// The time after which a disconnected candidate leaves the election.
 const SESSION_TTL_SECONDS: i64 = 60;
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let listen = invocation.flag("listen");
-    let words = invocation.arguments.clone();
-    let (name, proposal) = match words.as_slice() {
+    let args = invocation.arguments.clone();
+    let (name, proposal) = match args.as_slice() {
         [name] if listen => (name, None),
         [_] => return Err(Failure::arguments("no proposal argument but -l not set")),
         [_, _] if listen => return Err(Failure::arguments("proposal given but -l is set")),
@@ -24,31 +24,31 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             return Err(Failure::arguments(message));
         }
     };
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let Some(proposal) = proposal else {
         return tokio::select! {
-            observed = observe(&client, name, |leader| output.print(&Answer::Get(leader))) => observed,
+            observed = observe(&client, name, |leader| output.print(&Reply::Get(leader))) => observed,
             signal = interrupted() => signal,
         };
     };
-    let session = Session::begin(client, SESSION_TTL_SECONDS).await?;
-    let mut place = session.queue(name, proposal).await?;
+    let session = Session::new(client, SESSION_TTL_SECONDS).await?;
+    let mut entry = session.enqueue(name, proposal).await?;
     let expired = || Failure::error("elect: session expired");
     tokio::select! {
-        turn = session.wait_for_turn(name, &mut place) => turn?,
-        () = session.keep() => return Err(expired()),
+        turn = session.wait_for_turn(name, &mut entry) => turn?,
+        () = session.keep_alive() => return Err(expired()),
         signal = interrupted() => {
             signal?;
-            session.leave(&place).await?;
+            session.leave(&entry).await?;
             return Err(Failure::error("context canceled"));
         }
     }
-    output.print(&Answer::Get(session.get(place.key.clone()).await?))?;
+    output.print(&Reply::Get(session.get(entry.key.clone()).await?))?;
     tokio::select! {
         signal = interrupted() => {
             signal?;
-            session.leave(&place).await
+            session.leave(&entry).await
         }
-        () = session.keep() => Err(expired()),
+        () = session.keep_alive() => Err(expired()),
     }
 }

@@ -1,6 +1,5 @@
-//! HEADER
+//! Concurrency commands: `lock` and `elect`.
 
-pub(crate) mod child;
 pub mod elect;
 pub mod lock;
 pub mod session;

@@ -1,6 +1,8 @@
-//! What `lock` and `elect` share: a lease that is kept alive, and a queue of keys below a name.
+//! The session shared by `lock` and `elect`: a lease that is kept alive, and a queue of keys under
+//! a name.
 //!
-//! Who comes first is who created a key first. Each waits for the one before it to go, and only for that.
+//! The queue is ordered by create revision. Each client watches only the key directly ahead of its
+//! own.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,60 +18,60 @@ use proto::mvccpb::event::EventType;
 use proto::{etcdserverpb as pb, prefix_end};
 
 use crate::client::Client;
-use crate::commands::kv::watching::{Watching, of_key};
-use crate::commands::{ask, lease};
+use crate::commands::lease::renewal;
+use crate::commands::rpc;
+use crate::commands::support::watch_stream::{WatchStream, key_request};
 use crate::failure::Failure;
 
-/// A lease, and the client that keeps it.
+/// A session's key in the queue.
+#[derive(Clone, Debug)]
+pub struct QueueEntry {
+    pub key: Bytes,
+    pub revision: i64,
+    /// The header revision of the latest response that confirmed the key.
+    pub confirmed_at: i64,
+}
+
+/// A lease and the client that renews it.
 #[derive(Debug)]
 pub struct Session {
-    pub client: Rc<Client>,
-    pub lease: i64,
+    client: Rc<Client>,
+    lease: i64,
     ttl: i64,
-    /// When the lease has gone, if it is not renewed before.
-    over: Cell<Instant>,
+    /// When the lease expires unless it is renewed.
+    expiry: Cell<Instant>,
 }
 
 impl Session {
-    pub async fn begin(client: Client, ttl: i64) -> Result<Self, Failure> {
+    pub async fn new(client: Client, ttl: i64) -> Result<Self, Failure> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        let asked = Instant::now();
-        let granted = ask!(client, Never, lease.lease_grant(request))?;
-        let over = Cell::new(asked + lease::duration(granted.ttl));
-        Ok(Self { client: Rc::new(client), lease: granted.id, ttl: granted.ttl, over })
+        let sent_at = Instant::now();
+        let granted = rpc!(client, Never, lease.lease_grant(request))?;
+        let expiry = Cell::new(sent_at + renewal::duration(granted.ttl));
+        Ok(Self { client: Rc::new(client), lease: granted.id, ttl: granted.ttl, expiry })
     }
 
-    /// Renews the lease until that fails, or there is none any more, or nobody has answered for as long as it lasts.
-    pub async fn keep(&self) {
+    /// Renews the lease. Returns when renewal fails, the lease is gone, or no response arrives
+    /// within its TTL.
+    pub async fn keep_alive(&self) {
         loop {
-            tokio::time::sleep(lease::between_renewals(self.ttl)).await;
-            let asked = Instant::now();
-            match lease::renew_before(&self.client, self.lease, self.over.get()).await {
+            tokio::time::sleep(renewal::between_renewals(self.ttl)).await;
+            let sent_at = Instant::now();
+            match renewal::renew_before(&self.client, self.lease, self.expiry.get()).await {
                 Ok(response) if response.ttl > 0 => {
-                    self.over.set(asked + lease::duration(response.ttl));
+                    self.expiry.set(sent_at + renewal::duration(response.ttl));
                 }
                 _ => return,
             }
         }
     }
-}
 
-/// A place in the queue below a name.
-#[derive(Clone, Debug)]
-pub struct Place {
-    pub key: Bytes,
-    pub revision: i64,
-    /// The header's revision of the answer that said so.
-    pub known_at: i64,
-}
-
-impl Session {
     fn prefix(name: &str) -> Bytes {
         format!("{name}/").into()
     }
 
-    /// Puts a key with `value` below `name`, unless it is there.
-    pub async fn queue(&self, name: &str, value: &str) -> Result<Place, Failure> {
+    /// Puts the session's key under `name`, unless it already exists.
+    pub async fn enqueue(&self, name: &str, value: &str) -> Result<QueueEntry, Failure> {
         let key: Bytes = format!("{name}/{:x}", self.lease).into();
         let client = &self.client;
         let missing = pb::Compare {
@@ -90,7 +92,7 @@ impl Session {
         let one = |request| vec![pb::RequestOp { request: Some(request) }];
         let request =
             pb::TxnRequest { compare: vec![missing], success: one(put), failure: one(get) };
-        let response = ask!(client, Never, kv.txn(request))?;
+        let response = rpc!(client, Never, kv.txn(request))?;
         let now = response.header.map_or(0, |header| header.revision);
         let found = response.responses.into_iter().next().and_then(|first| first.response);
         let revision = match found {
@@ -99,46 +101,46 @@ impl Session {
             }
             _ => now,
         };
-        Ok(Place { key, revision, known_at: now })
+        Ok(QueueEntry { key, revision, confirmed_at: now })
     }
 
-    /// Waits until no key below `name` was created before the place.
-    pub async fn wait_for_turn(&self, name: &str, place: &mut Place) -> Result<(), Failure> {
+    /// Waits until `entry` is the oldest key under `name`.
+    pub async fn wait_for_turn(&self, name: &str, entry: &mut QueueEntry) -> Result<(), Failure> {
         let client = &self.client;
         loop {
             let before = pb::RangeRequest {
-                max_create_revision: place.revision - 1,
+                max_create_revision: entry.revision - 1,
                 ..ordered(name, SortOrder::Descend)
             };
-            let response = ask!(client, Reading, kv.range(before))?;
+            let response = rpc!(client, Read, kv.range(before))?;
             let now = response.header.map_or(0, |header| header.revision);
             let Some(ahead) = response.kvs.into_iter().next() else { break };
             wait_until_deleted(client, ahead.key, now).await?;
         }
-        // While it waited, its own key may have gone with its lease.
-        let own = pb::RangeRequest { key: place.key.clone(), ..Default::default() };
-        let response = ask!(client, Reading, kv.range(own))?;
-        place.known_at = response.header.map_or(0, |header| header.revision);
+        // The session's own key may have expired in the meantime.
+        let own = pb::RangeRequest { key: entry.key.clone(), ..Default::default() };
+        let response = rpc!(client, Read, kv.range(own))?;
+        entry.confirmed_at = response.header.map_or(0, |header| header.revision);
         match response.kvs.is_empty() {
             true => Err(Failure::error("mutex: session is expired")),
             false => Ok(()),
         }
     }
 
-    pub async fn leave(&self, place: &Place) -> Result<(), Failure> {
+    pub async fn leave(&self, entry: &QueueEntry) -> Result<(), Failure> {
         let client = &self.client;
-        let request = pb::DeleteRangeRequest { key: place.key.clone(), ..Default::default() };
-        ask!(client, Never, kv.delete_range(request))?;
+        let request = pb::DeleteRangeRequest { key: entry.key.clone(), ..Default::default() };
+        rpc!(client, Never, kv.delete_range(request))?;
         Ok(())
     }
 
     pub async fn get(&self, key: Bytes) -> Result<pb::RangeResponse, Failure> {
         let client = &self.client;
-        ask!(client, Reading, kv.range(pb::RangeRequest { key, ..Default::default() }))
+        rpc!(client, Read, kv.range(pb::RangeRequest { key, ..Default::default() }))
     }
 }
 
-/// The key that was created first, or last, below a name.
+/// Builds a request for the oldest or newest key under `name`.
 fn ordered(name: &str, order: SortOrder) -> pb::RangeRequest {
     let key = Session::prefix(name);
     pb::RangeRequest {
@@ -152,8 +154,8 @@ fn ordered(name: &str, order: SortOrder) -> pb::RangeRequest {
 }
 
 async fn wait_until_deleted(client: &Client, key: Bytes, from: i64) -> Result<(), Failure> {
-    let mut watching = Watching::begin(client, of_key(key, from)).await?;
-    while let Some(response) = watching.next(client).await? {
+    let mut stream = WatchStream::open(client, key_request(key, from)).await?;
+    while let Some(response) = stream.next(client).await? {
         if response.canceled {
             return Err(Failure::error("lost watcher waiting for delete"));
         }
@@ -165,14 +167,14 @@ async fn wait_until_deleted(client: &Client, key: Bytes, from: i64) -> Result<()
     Err(Failure::error("lost watcher waiting for delete"))
 }
 
-/// Who leads an election: told when it changes, or when what they say does.
+/// Calls `notify` whenever the election's leader or its proposal changes.
 pub async fn observe(
     client: &Client,
     name: &str,
-    mut tell: impl FnMut(pb::RangeResponse) -> Result<(), Failure>,
+    mut notify: impl FnMut(pb::RangeResponse) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     loop {
-        let response = ask!(client, Reading, kv.range(ordered(name, SortOrder::Ascend)))?;
+        let response = rpc!(client, Read, kv.range(ordered(name, SortOrder::Ascend)))?;
         let now = response.header.map_or(0, |header| header.revision);
         let (header, leader) = match response.kvs.into_iter().next() {
             Some(leader) => (response.header, leader),
@@ -180,9 +182,9 @@ pub async fn observe(
         };
         let key = leader.key.clone();
         let now = header.map_or(now, |header| header.revision);
-        tell(answer(header, leader))?;
-        let mut watching = Watching::begin(client, of_key(key, now + 1)).await?;
-        'leads: while let Some(response) = watching.next(client).await? {
+        notify(range_response(header, leader))?;
+        let mut stream = WatchStream::open(client, key_request(key, now + 1)).await?;
+        'leads: while let Some(response) = stream.next(client).await? {
             if response.canceled {
                 return Err(Failure::error("elect: observer lost"));
             }
@@ -190,13 +192,13 @@ pub async fn observe(
                 if event.r#type == EventType::Delete as i32 {
                     break 'leads;
                 }
-                tell(answer(response.header, event.kv.unwrap_or_default()))?;
+                notify(range_response(response.header, event.kv.unwrap_or_default()))?;
             }
         }
     }
 }
 
-fn answer(header: Option<pb::ResponseHeader>, pair: KeyValue) -> pb::RangeResponse {
+fn range_response(header: Option<pb::ResponseHeader>, pair: KeyValue) -> pb::RangeResponse {
     pb::RangeResponse { header, kvs: vec![pair], ..Default::default() }
 }
 
@@ -207,9 +209,9 @@ async fn first_candidate(
 ) -> Result<(Option<pb::ResponseHeader>, KeyValue), Failure> {
     let key = Session::prefix(name);
     let range_end = prefix_end(&key);
-    let request = pb::WatchCreateRequest { range_end, ..of_key(key, from) };
-    let mut watching = Watching::begin(client, request).await?;
-    while let Some(response) = watching.next(client).await? {
+    let request = pb::WatchCreateRequest { range_end, ..key_request(key, from) };
+    let mut stream = WatchStream::open(client, request).await?;
+    while let Some(response) = stream.next(client).await? {
         let put = response.events.into_iter().find(|event| event.r#type == EventType::Put as i32);
         if let Some(pair) = put.and_then(|event| event.kv) {
             return Ok((response.header, pair));

@@ -1,41 +1,41 @@
-//! Who has a port of this machine.
+//! Finds the process that uses a local port.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 
-/// How the kernel writes that a socket listens.
-const LISTENS: &str = "0A";
+/// The `LISTEN` state in `/proc/net/tcp`.
+const LISTEN_STATE: &str = "0A";
 
-/// A port that nobody answers on.
+/// The state of a port on which no server responds.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Port {
     Free,
-    /// By whom.
-    Taken(String),
-    /// Its address is no address of this machine.
-    Elsewhere,
+    /// In use by this process.
+    InUse(String),
+    /// The address is not local.
+    Remote,
 }
 
-/// Looks by trying to listen.
-pub fn look(address: SocketAddr) -> Port {
+/// Checks a port by trying to bind it.
+pub fn check(address: SocketAddr) -> Port {
     match TcpListener::bind(address) {
         Ok(_) => Port::Free,
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
-            let hidden = || "a process that only root may see".to_owned();
-            Port::Taken(listener(address.port()).unwrap_or_else(hidden))
+            let hidden = || "a process visible only to root".to_owned();
+            Port::InUse(listener(address.port()).unwrap_or_else(hidden))
         }
-        Err(_) => Port::Elsewhere,
+        Err(_) => Port::Remote,
     }
 }
 
-/// The process that listens on a port: the one that has open what the kernel lists.
+/// Finds the process that has a listening socket on `port` open.
 fn listener(port: u16) -> Option<String> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).ok());
     let rows = tables.iter().flatten().flat_map(|table| table.lines());
     let sockets: Vec<String> = rows.filter_map(|row| socket(row, port)).collect();
     fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
-        // Its other directories are links to these, and the kernel's own.
+        // Skip entries that are not process IDs.
         let id: u32 = process.file_name().to_str()?.parse().ok()?;
         let mut files = fs::read_dir(process.path().join("fd")).ok()?.flatten();
         let is_one = |to: &str| sockets.iter().any(|socket| socket == to);
@@ -47,12 +47,12 @@ fn listener(port: u16) -> Option<String> {
     })
 }
 
-/// What a row of the kernel's table is called among the open files, if it listens on the port.
+/// If a row of `/proc/net/tcp` listens on `port`, returns the link target of its file descriptors.
 fn socket(row: &str, port: u16) -> Option<String> {
     let columns: Vec<&str> = row.split_whitespace().collect();
     let (local, state, inode) = (columns.get(1)?, columns.get(3)?, columns.get(9)?);
-    let is_it = local.ends_with(&format!(":{port:04X}")) && *state == LISTENS;
-    is_it.then(|| format!("socket:[{inode}]"))
+    let is_match = local.ends_with(&format!(":{port:04X}")) && *state == LISTEN_STATE;
+    is_match.then(|| format!("socket:[{inode}]"))
 }
 
 #[cfg(test)]
@@ -60,13 +60,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_listens_is_named() {
+    fn listening_process_is_identified() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("its address");
-        let Port::Taken(by) = look(address) else { panic!("{address} is taken") };
+        let Port::InUse(by) = check(address) else { panic!("{address} is in use") };
         assert!(by.contains(&format!("(process {})", std::process::id())), "{by}");
         drop(listener);
-        assert_eq!(look(address), Port::Free);
-        assert_eq!(look("192.0.2.1:2379".parse().expect("an address")), Port::Elsewhere);
+        assert_eq!(check(address), Port::Free);
+        assert_eq!(check("192.0.2.1:2379".parse().expect("an address")), Port::Remote);
     }
 }

@@ -3,7 +3,7 @@
 use proto::etcdserverpb as pb;
 
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::line;
@@ -12,9 +12,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [revision] = invocation.arguments.as_slice() else {
         return Err(Failure::arguments("compaction command needs 1 argument"));
     };
-    let revision = go::parse_signed(revision, 10).map_err(Failure::error)?;
+    let revision =
+        go::parse_signed(revision, 10).map_err(|error| Failure::error(error.to_string()))?;
     let physical = invocation.flag("physical");
     let (client, _) = connect(&mut invocation).await?;
-    ask!(client, Never, kv.compact(pb::CompactionRequest { revision, physical }))?;
+    rpc!(client, Never, kv.compact(pb::CompactionRequest { revision, physical }))?;
     line(format!("compacted revision {revision}"))
 }

@@ -7,22 +7,22 @@ use proto::etcdserverpb as pb;
 use super::get::{TOO_MANY, exclusive, range};
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::Answer;
+use crate::output::Reply;
 
-/// Time for second thoughts before a range is deleted.
+/// The time that the user has to cancel a range deletion.
 const PAUSE: Duration = Duration::from_secs(2);
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = ask!(client, Never, kv.delete_range(request))?;
-    output.print(&Answer::Delete(response))
+    let response = rpc!(client, Never, kv.delete_range(request))?;
+    output.print(&Reply::Delete(response))
 }
 
-/// Reads the words and flags of `del`, also as a line of a transaction.
+/// Builds the request from the arguments and flags. Also used by `txn`.
 pub fn request(invocation: &Invocation) -> Result<pb::DeleteRangeRequest, Failure> {
     let (prefix, from_key) = (invocation.flag("prefix"), invocation.flag("from-key"));
     let (key, end) = match invocation.arguments.as_slice() {

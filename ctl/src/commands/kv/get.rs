@@ -7,17 +7,17 @@ use proto::{etcdserverpb as pb, prefix_end};
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::{self, Failure};
 use crate::go;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Reply};
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation)?;
     let (client, mut output) = connect(&mut invocation).await?;
     let response = match invocation.flag("stream") {
         true => stream(&client, request).await?,
-        false => ask!(client, Reading, kv.range(request))?,
+        false => rpc!(client, Read, kv.range(request))?,
     };
     if invocation.flag("count-only") && output.format != Format::Fields {
         return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
@@ -28,29 +28,29 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
         output.value_only = true;
     }
-    output.print(&Answer::Get(response))
+    output.print(&Reply::Get(response))
 }
 
-/// Puts the pieces together; the last one has what is said once.
+/// Merges the chunks of a RangeStream. Only the last has the header, `more` and `count`.
 async fn stream(client: &Client, request: pb::RangeRequest) -> Result<pb::RangeResponse, Failure> {
-    let mut pieces = ask!(client, Reading, kv.range_stream(request))?;
-    let mut whole = pb::RangeResponse::default();
-    while let Some(piece) = pieces.message().await? {
-        let piece = piece.range_response.unwrap_or_default();
-        whole.kvs.extend(piece.kvs);
-        if piece.header.is_some() {
-            (whole.header, whole.more, whole.count) = (piece.header, piece.more, piece.count);
+    let mut chunks = rpc!(client, Read, kv.range_stream(request))?;
+    let mut merged = pb::RangeResponse::default();
+    while let Some(chunk) = chunks.message().await? {
+        let chunk = chunk.range_response.unwrap_or_default();
+        merged.kvs.extend(chunk.kvs);
+        if chunk.header.is_some() {
+            (merged.header, merged.more, merged.count) = (chunk.header, chunk.more, chunk.count);
         }
     }
-    Ok(whole)
+    Ok(merged)
 }
 
-/// Reads the words and flags of `get`, also as a line of a transaction.
+/// Builds the request from the arguments and flags. Also used by `txn`.
 pub fn request(invocation: &Invocation) -> Result<pb::RangeRequest, Failure> {
     let prefix = invocation.flag("prefix");
     let from_key = invocation.flag("from-key");
-    let words = &invocation.arguments;
-    let Some(key) = words.first() else {
+    let args = &invocation.arguments;
+    let Some(key) = args.first() else {
         return Err(Failure::arguments(
             "get command needs one argument as key and an optional argument as range_end",
         ));
@@ -60,7 +60,7 @@ pub fn request(invocation: &Invocation) -> Result<pb::RangeRequest, Failure> {
     exclusive(keys_only && count_only, "--keys-only", "--count-only")?;
     let serializable = is_serializable(&invocation.text("consistency"))?;
     let mut range_end = Bytes::new();
-    if let Some(end) = words.get(1) {
+    if let Some(end) = args.get(1) {
         if prefix || from_key {
             return Err(Failure::arguments(TOO_MANY));
         }
@@ -99,7 +99,7 @@ pub fn exclusive(both: bool, one: &str, other: &str) -> Result<(), Failure> {
     }
 }
 
-/// The range that a key and its flags mean. An empty key stands for the least there is.
+/// Returns the key range for a key and its flags. With either flag, an empty key means all keys.
 pub fn range(key: &str, range_end: Bytes, prefix: bool, from_key: bool) -> (Bytes, Bytes) {
     let key = to_bytes(key);
     match (prefix, from_key) {
@@ -138,22 +138,22 @@ fn sorting(invocation: &Invocation) -> Result<(SortOrder, SortTarget), Failure> 
         "VERSION" => SortTarget::Version,
         _ => return bad(format!("bad sort target {target}")),
     };
-    // etcd's client asks for the order that keys have anyway by asking for none.
+    // Ascending key order is the default, so etcd's client requests no sorting for it.
     match (order, target) {
         (SortOrder::Ascend, SortTarget::Key) => Ok((SortOrder::None, target)),
         sorting => Ok(sorting),
     }
 }
 
-/// The least and the greatest revision that is wanted; 0 for any.
+/// Returns the minimum and maximum revision filters. 0 means no limit.
 fn limits(invocation: &Invocation, flag: &str, name: &str) -> Result<(i64, i64), Failure> {
-    let least = invocation.integer(&format!("min-{flag}-rev")).max(0);
-    let most = invocation.integer(&format!("max-{flag}-rev")).max(0);
-    match most > 0 && least > most {
+    let min_revision = invocation.integer(&format!("min-{flag}-rev")).max(0);
+    let max_revision = invocation.integer(&format!("max-{flag}-rev")).max(0);
+    match max_revision > 0 && min_revision > max_revision {
         true => Err(Failure::new(
             failure::BAD_FEATURE,
-            format!("getMin{name}Rev(={least}) > getMax{name}Rev(={most})"),
+            format!("getMin{name}Rev(={min_revision}) > getMax{name}Rev(={max_revision})"),
         )),
-        false => Ok((least, most)),
+        false => Ok((min_revision, max_revision)),
     }
 }

@@ -1,4 +1,4 @@
-//! `make-mirror`: copies what is there, then what changes, revision by revision.
+//! `make-mirror`: copies the existing keys, then their changes, revision by revision.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::event::EventType;
 
 use super::get::{exclusive, range};
-use super::watching::Watching;
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::{ask, connect_to_stay};
+use crate::commands::support::watch_stream::WatchStream;
+use crate::commands::{connect_without_deadline, rpc};
 use crate::failure::Failure;
 use crate::output::line;
 use crate::settings::{Settings, password_of};
 
-/// How many keys are read at once.
+/// The number of keys per range request.
 const BATCH_KEYS: i64 = 1000;
-/// How often it tells how much it has copied.
-const TELL_EVERY: Duration = Duration::from_secs(30);
+/// The interval between progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation
@@ -29,9 +29,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         .clone()
         .try_into()
         .map_err(|_| Failure::arguments("make-mirror takes one destination argument"))?;
-    let (source, _) = connect_to_stay(&mut invocation).await?;
+    let (source, _) = connect_without_deadline(&mut invocation).await?;
     let settings = destination_settings(&mut invocation, &destination)?;
-    let target = Client::connect_to_stay(&settings).await?;
+    let target = Client::connect_without_deadline(&settings).await?;
     let given = invocation.text("dest-prefix");
     let no_prefix = invocation.flag("no-dest-prefix");
     exclusive(no_prefix && !given.is_empty(), "--dest-prefix", "--no-dest-prefix")?;
@@ -52,7 +52,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     loop {
         tokio::select! {
             copied = &mut copying => return copied,
-            () = tokio::time::sleep(TELL_EVERY) => line(mirror.total.get().to_string())?,
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => line(mirror.total.get().to_string())?,
         }
     }
 }
@@ -81,13 +81,13 @@ struct Mirror {
     prefix: String,
     replacement: String,
     operations_max: usize,
-    /// How many keys were written or deleted.
+    /// The number of keys written or deleted.
     total: std::cell::Cell<u64>,
 }
 
 impl Mirror {
     async fn copy(&self, source: &Client, revision: i64) -> Result<(), Failure> {
-        // From a given revision on, only changes are copied.
+        // With a start revision, only changes are copied.
         let start = match revision {
             ..=1 => self.copy_base(source).await? + 1,
             revision => revision,
@@ -95,7 +95,7 @@ impl Mirror {
         self.copy_changes(source, start).await
     }
 
-    /// Copies what is there; returns the revision at which it was.
+    /// Copies the existing keys, and returns the revision at which they were read.
     async fn copy_base(&self, source: &Client) -> Result<i64, Failure> {
         let (mut key, range_end) = range(&self.prefix, Bytes::new(), true, false);
         let mut revision = 0;
@@ -107,14 +107,14 @@ impl Mirror {
                 revision,
                 ..Default::default()
             };
-            let response = ask!(source, Reading, kv.range(request))?;
+            let response = rpc!(source, Read, kv.range(request))?;
             if revision == 0 {
                 revision = response.header.map_or(0, |header| header.revision);
             }
             for pair in &response.kvs {
                 let (key, value) = (self.renamed(&pair.key), pair.value.clone());
                 let request = pb::PutRequest { key, value, ..Default::default() };
-                ask!(self.target, Idempotent, kv.put(request))?;
+                rpc!(self.target, Idempotent, kv.put(request))?;
                 self.total.set(self.total.get() + 1);
             }
             match response.kvs.last() {
@@ -124,13 +124,13 @@ impl Mirror {
         }
     }
 
-    /// A transaction for each revision, or several for a large one.
+    /// Copies changes with one transaction per revision, or several for a large revision.
     async fn copy_changes(&self, source: &Client, start_revision: i64) -> Result<(), Failure> {
         let (key, range_end) = range(&self.prefix, Bytes::new(), true, false);
         let request =
             pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        let mut watching = Watching::begin(source, request).await?;
-        while let Some(response) = watching.next(source).await? {
+        let mut stream = WatchStream::open(source, request).await?;
+        while let Some(response) = stream.next(source).await? {
             if response.compact_revision != 0 {
                 let message = "etcdserver: mvcc: required revision has been compacted";
                 return Err(Failure::error(message));
@@ -168,12 +168,13 @@ impl Mirror {
         }
         self.total.set(self.total.get() + operations.len() as u64);
         let request = pb::TxnRequest { success: operations, ..Default::default() };
-        // All of one revision, so no key is in it twice: done again, it leaves the same keys.
-        ask!(self.target, Idempotent, kv.txn(request))?;
+        // The operations are from one revision, so no key occurs twice and a retry leaves the same
+        // keys.
+        rpc!(self.target, Idempotent, kv.txn(request))?;
         Ok(())
     }
 
-    /// The key at the destination.
+    /// Maps a key to its name at the destination.
     fn renamed(&self, key: &Bytes) -> Bytes {
         match key.strip_prefix(self.prefix.as_bytes()) {
             Some(rest) => [self.replacement.as_bytes(), rest].concat().into(),

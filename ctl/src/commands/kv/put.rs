@@ -7,29 +7,29 @@ use proto::etcdserverpb as pb;
 
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
-use crate::commands::{ask, connect};
+use crate::commands::{connect, rpc};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::Answer;
+use crate::output::Reply;
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = ask!(client, Never, kv.put(request))?;
-    output.print(&Answer::Put(response))
+    let response = rpc!(client, Never, kv.put(request))?;
+    output.print(&Reply::Put(response))
 }
 
-/// Reads the words and flags of `put`, also as a line of a transaction.
+/// Builds the request from the arguments and flags. Also used by `txn`.
 pub fn request(invocation: &Invocation) -> Result<pb::PutRequest, Failure> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     let ignore_value = invocation.flag("ignore-value");
-    let words = &invocation.arguments;
-    let key = words.first().ok_or_else(|| Failure::arguments(missing))?;
-    if ignore_value && words.len() > 1 {
+    let args = &invocation.arguments;
+    let key = args.first().ok_or_else(|| Failure::arguments(missing))?;
+    if ignore_value && args.len() > 1 {
         let message = "put command needs only 1 argument when 'ignore-value' is set";
         return Err(Failure::arguments(message));
     }
-    let value = match words.get(1) {
+    let value = match args.get(1) {
         _ if ignore_value => Bytes::new(),
         Some(value) => to_bytes(value),
         None => from_standard_input().ok_or_else(|| Failure::arguments(missing))?,
@@ -46,7 +46,7 @@ pub fn request(invocation: &Invocation) -> Result<pb::PutRequest, Failure> {
     })
 }
 
-/// All of standard input, unless there is none.
+/// Reads all of stdin. `None` if it is empty or cannot be read.
 fn from_standard_input() -> Option<Bytes> {
     let mut bytes = Vec::new();
     let read = std::io::stdin().lock().read_to_end(&mut bytes);

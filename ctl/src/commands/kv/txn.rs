@@ -1,4 +1,5 @@
-//! `txn`: conditions, then what to do if they hold, then what else, with empty lines in between.
+//! `txn`: reads comparisons, success requests and failure requests from stdin. An empty line ends
+//! each part.
 
 use std::io::BufRead;
 
@@ -7,19 +8,20 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 
+use super::definitions::{DEL, GET, PUT};
 use super::{delete, get, put};
 use crate::command_line::{self, Command, Invocation, Parsed};
 use crate::commands::support::words;
-use crate::commands::{ask, connect_to_stay};
+use crate::commands::{connect_without_deadline, rpc};
 use crate::failure::{self, Failure};
-use crate::output::{Answer, line};
-use crate::{go, programs};
+use crate::go;
+use crate::output::{Reply, line};
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("txn command does not accept argument"));
     }
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let prompt = |text: &str| match invocation.flag("interactive") {
         true => line(text),
         false => Ok(()),
@@ -32,8 +34,8 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     prompt("failure requests (get, put, del):")?;
     let failure = read_block(&mut input, parse_request)?;
     let request = pb::TxnRequest { compare, success, failure };
-    let response = ask!(client, Never, kv.txn(request))?;
-    output.print(&Answer::Txn(response))
+    let response = rpc!(client, Never, kv.txn(request))?;
+    output.print(&Reply::Txn(response))
 }
 
 /// Reads lines until one is empty.
@@ -47,8 +49,8 @@ fn read_block<T>(
         input.read_line(&mut text)?;
         if !text.ends_with('\n') {
             return Err(Failure::new(failure::INVALID_INPUT, "EOF").with_hint(
-                "three parts are expected: conditions, requests if they hold, requests if not; \
-                 an empty line ends each",
+                "expected three parts, each ended by an empty line: comparisons, success \
+                 requests and failure requests",
             ));
         }
         match text.trim() {
@@ -58,7 +60,7 @@ fn read_block<T>(
     }
 }
 
-/// `get`, `put` or `del` with its flags, as on a command line.
+/// Parses a `get`, `put` or `del` line, with the same flags as on the command line.
 fn parse_request(text: &str) -> Result<pb::RequestOp, Failure> {
     let invalid =
         |message: &str| Failure::new(failure::INVALID_INPUT, format!("{message}: {text}"));
@@ -78,16 +80,16 @@ fn parse_request(text: &str) -> Result<pb::RequestOp, Failure> {
 }
 
 static OPERATIONS: Command =
-    Command::new("", "", "Requests in a transaction").children(&programs::OPERATIONS);
+    Command::new("", "", "Requests in a transaction").children(&[GET, PUT, DEL]);
 
-/// `target("key") operator "value"`.
+/// Parses `target("key") operator "value"`.
 fn parse_compare(text: &str) -> Result<pb::Compare, Failure> {
     let malformed = |why: String| {
         Failure::new(failure::INVALID_INPUT, format!("malformed comparison: {text}{why}"))
     };
     let (target, rest) = text.split_once('(').ok_or_else(|| malformed(String::new()))?;
     let Some((key, operator, value)) = parts(rest) else {
-        let (key, operator) = partly(rest);
+        let (key, operator) = partial_parts(rest);
         let key = go::quote(&key);
         return Err(malformed(format!("; got {target}({key}) {operator} \"\"")));
     };
@@ -114,7 +116,7 @@ fn parse_compare(text: &str) -> Result<pb::Compare, Failure> {
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        _ => return Err(malformed(" (unknown operator; there are =, !=, > and <)".into())),
+        _ => return Err(malformed(" (unknown operator; expected =, !=, > or <)".into())),
     };
     Ok(pb::Compare {
         result: result as i32,
@@ -125,7 +127,7 @@ fn parse_compare(text: &str) -> Result<pb::Compare, Failure> {
     })
 }
 
-/// Key, operator and value after the bracket.
+/// Parses the key, operator and value after the opening parenthesis.
 fn parts(text: &str) -> Option<(Bytes, String, Bytes)> {
     let (key, rest) = go::unquote(text.trim_start())?;
     let rest = rest.strip_prefix(')')?.trim_start();
@@ -134,8 +136,8 @@ fn parts(text: &str) -> Option<(Bytes, String, Bytes)> {
     Some((key, operator.to_owned(), value))
 }
 
-/// As much of it as can be read, for the message that not all of it can.
-fn partly(text: &str) -> (Bytes, String) {
+/// Parses as much as possible of a malformed comparison, for the error message.
+fn partial_parts(text: &str) -> (Bytes, String) {
     let Some((key, rest)) = go::unquote(text.trim_start()) else { return Default::default() };
     let operator = rest.strip_prefix(')').and_then(|rest| rest.split_whitespace().next());
     (key, operator.unwrap_or_default().to_owned())
@@ -146,8 +148,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comparisons_are_read() {
-        let compare = parse_compare("mod(\"k\") > \"0\"").expect("one");
+    fn comparisons_are_parsed() {
+        let compare = parse_compare("mod(\"k\") > \"0\"").expect("valid");
         assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(0)));
         assert_eq!(compare.result, CompareResult::Greater as i32);
         for wrong in
@@ -158,12 +160,16 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read() {
-        let request = parse_request("get a --prefix --limit=3").expect("one");
-        let Some(Request::RequestRange(range)) = request.request else { panic!("no range") };
+    fn requests_are_parsed() {
+        let request = parse_request("get a --prefix --limit=3").expect("valid");
+        let Some(Request::RequestRange(range)) = request.request else {
+            panic!("expected a range request")
+        };
         assert_eq!((&range.key[..], &range.range_end[..], range.limit), (&b"a"[..], &b"b"[..], 3));
-        let request = parse_request("put \"\\xff\" v").expect("one");
-        let Some(Request::RequestPut(put)) = request.request else { panic!("no put") };
+        let request = parse_request("put \"\\xff\" v").expect("valid");
+        let Some(Request::RequestPut(put)) = request.request else {
+            panic!("expected a put request")
+        };
         assert_eq!(&put.key[..], b"\xff");
         for wrong in ["get", "list x", "put x --lease=z y", "get a --nothing"] {
             assert!(parse_request(wrong).is_err(), "{wrong}");

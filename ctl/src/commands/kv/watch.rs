@@ -1,4 +1,5 @@
-//! `watch`: prints changes, runs a command at each, or takes what to watch from standard input.
+//! `watch`: prints changes and optionally runs a command for each. With `-i`, reads watch requests
+//! from stdin.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -8,21 +9,21 @@ use std::rc::Rc;
 use proto::etcdserverpb as pb;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
+use super::definitions::WATCH;
 use super::get::range;
-use super::watching::{Requests, Watching, progress_request};
 use crate::client::Client;
 use crate::command_line::bytes::to_bytes;
-use crate::command_line::{self, Command as Known, Invocation, Parsed};
-use crate::commands::concurrency::child;
-use crate::commands::connect_to_stay;
-use crate::commands::support::words;
+use crate::command_line::{self, Command as Definition, Invocation, Parsed};
+use crate::commands::connect_without_deadline;
+use crate::commands::support::watch_stream::{Requests, WatchStream, progress_request};
+use crate::commands::support::{child_process, words};
 use crate::failure::{self, Failure};
-use crate::output::{Answer, Output, line};
-use crate::{go, programs};
+use crate::go;
+use crate::output::{Output, Reply, line};
 
 const BAD_NUMBER: &str = "bad number of arguments";
 
-/// What to watch, and what to run.
+/// A watch request, and the command to run for each event.
 #[derive(Debug)]
 struct Plan {
     request: pb::WatchCreateRequest,
@@ -48,14 +49,14 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         return interactive(invocation, &environment).await;
     }
     let words = words(&invocation, &environment)?;
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let plan = plan(&invocation, words)?;
-    let mut watching = Watching::begin(&client, plan.request).await?;
-    follow(&client, &output, &mut watching, &plan.run).await?;
+    let mut stream = WatchStream::open(&client, plan.request).await?;
+    follow(&client, &output, &mut stream, &plan.run).await?;
     Err(Failure::new(failure::INTERRUPTED, "watch is canceled by the server"))
 }
 
-/// The key and the end of a range, and after `--` the command.
+/// Splits the arguments into the key range and the command after `--`.
 fn words(
     invocation: &Invocation,
     environment: &[String],
@@ -99,23 +100,23 @@ fn plan(invocation: &Invocation, (keys, run): (Vec<String>, Vec<String>)) -> Res
     Ok(Plan { request, run })
 }
 
-/// Prints what comes until there is no more.
+/// Prints responses until the watch ends.
 async fn follow(
     client: &Client,
     output: &Output,
-    watching: &mut Watching,
+    stream: &mut WatchStream,
     run: &[String],
 ) -> Result<(), Failure> {
-    while let Some(response) = watching.next(client).await? {
+    while let Some(response) = stream.next(client).await? {
         let ended = response.canceled;
         if ended {
-            eprintln!("watch was canceled ({})", why_canceled(&response));
+            eprintln!("watch was canceled ({})", cancel_reason(&response));
         } else if response.events.is_empty() {
             let revision = response.header.map_or(0, |header| header.revision);
             line(format!("progress notify: {revision}"))?;
         }
-        output.print(&Answer::Watch(response.clone()))?;
-        run_at_each(run, &response)?;
+        output.print(&Reply::Watch(response.clone()))?;
+        run_for_each_event(run, &response)?;
         if ended {
             return Ok(());
         }
@@ -123,7 +124,7 @@ async fn follow(
     Ok(())
 }
 
-fn why_canceled(response: &pb::WatchResponse) -> String {
+fn cancel_reason(response: &pb::WatchResponse) -> String {
     match response.cancel_reason.as_str() {
         _ if response.compact_revision != 0 => {
             "etcdserver: mvcc: required revision has been compacted".into()
@@ -133,7 +134,7 @@ fn why_canceled(response: &pb::WatchResponse) -> String {
     }
 }
 
-fn run_at_each(run: &[String], response: &pb::WatchResponse) -> Result<(), Failure> {
+fn run_for_each_event(run: &[String], response: &pb::WatchResponse) -> Result<(), Failure> {
     let [program, arguments @ ..] = run else { return Ok(()) };
     let revision = response.header.map_or(0, |header| header.revision);
     for event in &response.events {
@@ -149,8 +150,8 @@ fn run_at_each(run: &[String], response: &pb::WatchResponse) -> Result<(), Failu
             .status();
         let why = match status {
             Ok(status) if status.success() => continue,
-            Ok(status) => child::exit_text(status),
-            Err(error) => child::cannot_run(program, &error),
+            Ok(status) => child_process::exit_text(status),
+            Err(error) => child_process::spawn_error(program, &error),
         };
         eprintln!("command [{}] error ({why})", quoted(run));
         return Err(Failure::silent(failure::ERROR));
@@ -163,11 +164,12 @@ fn quoted(words: &[String]) -> String {
     words.join(" ")
 }
 
-static INTERACTIVE: Known = Known::new("", "", "What can be watched").children(&programs::WATCHES);
+static INTERACTIVE: Definition =
+    Definition::new("", "", "Interactive watch requests").children(&[WATCH]);
 
-/// A line for each watch: `watch [options] key [end] [-- command]`; `progress` asks for the revision.
+/// Reads one request per line: `watch [options] key [end] [-- command]`, or `progress`.
 async fn interactive(mut invocation: Invocation, environment: &[String]) -> Result<(), Failure> {
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let (client, output) = (Rc::new(client), Rc::new(output));
     let tasks = tokio::task::LocalSet::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
@@ -178,13 +180,13 @@ async fn interactive(mut invocation: Invocation, environment: &[String]) -> Resu
                 let words = words::split(&text)?;
                 match words.first().map(String::as_str) {
                     Some("watch") => {
-                        let Some(plan) = planned(&text, &words, environment)? else { continue };
-                        let begun = Watching::begin(&client, plan.request).await;
-                        let mut watching = begun?;
-                        watches.push(watching.requests());
+                        let Some(plan) = parse_line(&text, &words, environment)? else { continue };
+                        let opened = WatchStream::open(&client, plan.request).await;
+                        let mut stream = opened?;
+                        watches.push(stream.requests());
                         let (client, output) = (client.clone(), output.clone());
                         tokio::task::spawn_local(async move {
-                            let followed = follow(&client, &output, &mut watching, &plan.run).await;
+                            let followed = follow(&client, &output, &mut stream, &plan.run).await;
                             if let Err(failure) = followed {
                                 eprintln!("watch was canceled ({failure})");
                             }
@@ -192,7 +194,7 @@ async fn interactive(mut invocation: Invocation, environment: &[String]) -> Resu
                     }
                     Some("progress") => {
                         for requests in &watches {
-                            // One that has ended has no progress.
+                            // Ignore watches that have ended.
                             drop(requests.borrow().try_send(progress_request()));
                         }
                     }
@@ -208,7 +210,11 @@ async fn interactive(mut invocation: Invocation, environment: &[String]) -> Resu
         .await
 }
 
-fn planned(text: &str, given: &[String], environment: &[String]) -> Result<Option<Plan>, Failure> {
+fn parse_line(
+    text: &str,
+    given: &[String],
+    environment: &[String],
+) -> Result<Option<Plan>, Failure> {
     if given.len() < 2 && environment.is_empty() {
         eprintln!("Invalid command {text} (command type or key is not provided)");
         return Ok(None);
@@ -216,7 +222,7 @@ fn planned(text: &str, given: &[String], environment: &[String]) -> Result<Optio
     let invocation = match command_line::parse(&INTERACTIVE, given) {
         Ok(Parsed::Run(invocation)) => invocation,
         Ok(Parsed::Help(_)) => return Err(Failure::arguments("pflag: help requested")),
-        Err(refused) => return Err(Failure::arguments(refused.message)),
+        Err(error) => return Err(Failure::arguments(error.message)),
     };
     let words = words(&invocation, environment)?;
     match plan(&invocation, words) {

@@ -1,8 +1,10 @@
-//! What the old cluster did, done by the new one: a revision is one request, however much has changed in it.
+//! Replays the old cluster's revisions on the new one. Each revision becomes one request, whatever
+//! its size.
 //!
-//! Each request does nothing the second time, so that it may be sent again when a server is lost.
+//! Every request is idempotent, so it can be retried after a lost connection.
 
-use std::time::Instant;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -10,29 +12,68 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
+use tokio::sync::watch;
 
-use super::{BEGIN_ANEW, Migration};
-use crate::commands::ask;
-use crate::commands::kv::watching::Watching;
+use super::START_OVER;
+use super::leases::LeaseMirror;
+use crate::client::Client;
+use crate::commands::rpc;
+use crate::commands::support::watch_stream::WatchStream;
 use crate::failure::Failure;
 
-/// The operations that a server allows a transaction by default. Each level of nesting takes from them.
+/// The default `--max-txn-ops`. Nested transactions share this limit.
 const OPERATIONS_MAX: usize = 128;
 
-impl Migration {
-    /// Follows the old cluster.
-    pub(super) async fn replay(&self) -> Result<(), Failure> {
+pub struct Replayer<'a> {
+    old: &'a Client,
+    new: &'a Client,
+    leases: &'a LeaseMirror<'a>,
+    /// The revision up to which the new cluster has everything.
+    revision: watch::Sender<i64>,
+    /// When the old cluster's latest revision was received.
+    written: Cell<Instant>,
+}
+
+impl<'a> Replayer<'a> {
+    /// `revision` is the new cluster's current revision.
+    pub fn new(
+        old: &'a Client,
+        new: &'a Client,
+        leases: &'a LeaseMirror<'a>,
+        revision: i64,
+    ) -> Self {
+        let (revision, written) = (watch::Sender::new(revision), Cell::new(Instant::now()));
+        Self { old, new, leases, revision, written }
+    }
+
+    /// The last revision replayed.
+    pub fn revision(&self) -> i64 {
+        *self.revision.borrow()
+    }
+
+    /// Waits until `goal` has been replayed.
+    pub async fn wait_for(&self, goal: i64) {
+        // Cannot fail: `self` holds the sender.
+        drop(self.revision.subscribe().wait_for(|revision| *revision >= goal).await);
+    }
+
+    pub fn since_last_write(&self) -> Duration {
+        self.written.get().elapsed()
+    }
+
+    /// Watches the old cluster and replays each revision.
+    pub async fn run(&self) -> Result<(), Failure> {
         let request = pb::WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
-            start_revision: self.at() + 1,
+            start_revision: self.revision() + 1,
             ..Default::default()
         };
-        let mut watching = Watching::begin(&self.old, request).await?;
-        while let Some(response) = watching.next(&self.old).await? {
+        let mut stream = WatchStream::open(self.old, request).await?;
+        while let Some(response) = stream.next(self.old).await? {
             if response.compact_revision != 0 {
-                let message = "the old cluster was compacted beyond what the new one has";
-                return Err(Failure::error(message).with_hint(BEGIN_ANEW));
+                let message = "the old cluster was compacted past the new cluster's revision";
+                return Err(Failure::error(message).with_hint(START_OVER));
             }
             if response.canceled {
                 let message =
@@ -51,33 +92,36 @@ impl Migration {
         for event in events {
             let lease = event.kv.as_ref().map_or(0, |pair| pair.lease);
             if lease != 0 {
-                self.grant(lease).await?;
+                self.leases.grant(lease).await?;
             }
         }
         let header = match self.whole_range(events).await? {
             Some(request) => {
-                ask!(self.new, Idempotent, kv.delete_range(request)).map(|response| response.header)
+                rpc!(self.new, Idempotent, kv.delete_range(request)).map(|response| response.header)
             }
             None => {
                 let request = transaction(revision, events);
-                ask!(self.new, Idempotent, kv.txn(request)).map(|response| response.header)
+                rpc!(self.new, Idempotent, kv.txn(request)).map(|response| response.header)
             }
         };
         let header = header.map_err(|failure| {
-            let hint =
-                "if it is too large, the new cluster needs the old one's --max-request-bytes";
+            let hint = "if the request is too large, give the new cluster the old one's \
+                 --max-request-bytes";
             failure.map(|why| format!("revision {revision}: {why}")).with_hint(hint)
         })?;
         let made = header.map_or(0, |header| header.revision);
         if made != revision {
-            let message = format!("revision {revision} became {made}: something else has written");
-            return Err(Failure::error(message).with_hint(BEGIN_ANEW));
+            let message = format!(
+                "revision {revision} was replayed as {made}: another client wrote to the new cluster"
+            );
+            return Err(Failure::error(message).with_hint(START_OVER));
         }
         self.revision.send_replace(revision);
         Ok(())
     }
 
-    /// Many deletions, if they are all keys that the new cluster has between the first and the last.
+    /// Returns a single range deletion for a large revision that deletes every key between its
+    /// first and last.
     async fn whole_range(
         &self,
         events: &[Event],
@@ -91,7 +135,7 @@ impl Migration {
         let key_range = (key(first), Bytes::from([&key(last)[..], b"\0"].concat()));
         let (key, range_end) = key_range.clone();
         let request = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
-        let found = ask!(self.new, Reading, kv.range(request))?;
+        let found = rpc!(self.new, Read, kv.range(request))?;
         let (key, range_end) = key_range;
         let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
         Ok((usize::try_from(found.count) == Ok(events.len())).then_some(request))
@@ -110,9 +154,9 @@ fn is_deletion(event: &Event) -> bool {
     event.r#type == EventType::Delete as i32
 }
 
-/// The events of a revision as one transaction, in their order.
+/// Converts the events of a revision into one transaction, in order.
 fn transaction(revision: i64, events: &[Event]) -> pb::TxnRequest {
-    // Deletions do nothing the second time by themselves.
+    // Deletions are idempotent already. Puts need a guard.
     let first_put = events.iter().find(|event| !is_deletion(event));
     let is_new = first_put.map(|event| pb::Compare {
         result: CompareResult::Less as i32,
@@ -139,7 +183,7 @@ fn operation(event: &Event) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// Any number of operations, in lists that a server allows: what is too much for one stands in transactions within it.
+/// Fits any number of operations within `OPERATIONS_MAX` by nesting transactions.
 fn nested(mut operations: Vec<pb::RequestOp>) -> Vec<pb::RequestOp> {
     let is_enough = |levels: &usize| {
         let length = OPERATIONS_MAX / levels;
@@ -161,13 +205,10 @@ fn nested(mut operations: Vec<pb::RequestOp>) -> Vec<pb::RequestOp> {
 mod tests {
     use super::*;
 
-    /// The keys in their order, if no list is longer than etcd allows: each level leaves the next what it does not take.
+    /// Collects the keys in order, and checks etcd's limit: each level may use what the outer
+    /// levels leave.
     fn flat(operations: &[pb::RequestOp], allowed: usize, keys: &mut Vec<Bytes>) {
-        assert!(
-            operations.len() <= allowed,
-            "{} operations where {allowed} may be",
-            operations.len()
-        );
+        assert!(operations.len() <= allowed, "{} operations, limit {allowed}", operations.len());
         for operation in operations {
             match &operation.request {
                 Some(Request::RequestDeleteRange(delete)) => keys.push(delete.key.clone()),
@@ -180,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_of_any_size_is_one_transaction() {
+    fn revision_of_any_size_fits_in_one_transaction() {
         for count in [0, 1, 128, 129, 4_096, 4_097, 80_000] {
             let expected: Vec<Bytes> = (0..count).map(|at: u32| at.to_string().into()).collect();
             let delete = |key: &Bytes| {

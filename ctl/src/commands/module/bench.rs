@@ -1,4 +1,4 @@
-//! `module bench`: what a module costs, found on a server of its own that is started for it and thrown away.
+//! `module bench`: measures a module's cost on a temporary server.
 
 use std::cell::{Cell, RefCell};
 use std::net::TcpListener;
@@ -12,24 +12,26 @@ use proto::etcdserverpb as pb;
 use proto::instar::v1 as module_pb;
 use tokio::task::LocalSet;
 
-use super::develop::{Rate, json, rates, statistics, text};
+use super::monitor::{Rate, json, rates, statistics, text};
 use super::project::package_name;
 use super::{compiled, send};
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::ask;
+use crate::commands::rpc;
 use crate::failure::Failure;
 use crate::output::{Format, Object, array, line};
 use crate::settings::Settings;
 
-/// How long the server may take to start; the first time, it compiles the state machine.
-const START_WITHIN: Duration = Duration::from_secs(60);
-/// Where keys are put that do not concern the module.
-const ELSEWHERE: &str = "/elsewhere/";
-/// Such a value, where none is given, is a number: what checks values is likely to take one.
+/// The server's startup timeout. Its first start compiles the state machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The prefix for baseline puts, outside the module's grant.
+const BASELINE_PREFIX: &str = "/elsewhere/";
+/// The length of the default value. It is all digits, which a validating module is likely to
+/// accept.
 const DIGITS: usize = 64;
-/// What is said where there is nothing to say of the module.
-const NO_PART: &str = "\nThe module had no part in this: name a procedure with --call, or the prefix that it looks at with --prefix";
+/// Printed if the module never ran.
+const NEVER_RAN: &str = "\nThe module never ran: pass a procedure with --call, or the prefix that it handles with \
+ --prefix";
 
 pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
     let file = match invocation.arguments.as_slice() {
@@ -41,7 +43,7 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let component = std::fs::read(&file).map_err(|error| {
         Failure::error(format!("cannot read {file}: {error}"))
-            .with_hint("`instarctl module build` makes it")
+            .with_hint("run `instarctl module build` first")
     })?;
     let load = Load {
         key: invocation.text("prefix"),
@@ -52,25 +54,25 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
         procedure: invocation.text("call"),
         argument: invocation.text("argument").into(),
         clients: usize::try_from(invocation.integer("clients")).unwrap_or(1).max(1),
-        within: invocation.duration("time"),
+        duration: invocation.duration("time"),
     };
     let mut settings = Settings::read(&mut invocation)?;
     let server = Server::start(&invocation.text("server"))?;
     settings.endpoints = vec![server.endpoint.clone()];
     let client = server.ready(&settings).await?;
     let format = settings.output.format;
-    // People are told at once.
-    let told = |report: Report| match format {
+    // Text output is printed after each workload, JSON at the end.
+    let print = |report: Report| match format {
         Format::Json => Ok(report),
         _ => line(report.to_string()).map(|()| report),
     };
-    let mut reports = vec![told(load.puts(&settings, ELSEWHERE).await?)?];
+    let mut reports = vec![print(load.puts(&settings, BASELINE_PREFIX).await?)?];
     let name = activate(&client, component, &load.key).await?;
-    let (report, mut rates) = costing(&client, load.puts(&settings, &load.key)).await?;
-    reports.push(told(report)?);
+    let (report, mut rates) = measure(&client, load.puts(&settings, &load.key)).await?;
+    reports.push(print(report)?);
     if !load.procedure.is_empty() {
-        let (report, of_calls) = costing(&client, load.calls(&settings, &name)).await?;
-        reports.push(told(report)?);
+        let (report, of_calls) = measure(&client, load.calls(&settings, &name)).await?;
+        reports.push(print(report)?);
         rates.extend(of_calls);
     }
     line(match format {
@@ -78,14 +80,14 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
             let loads = array(reports.iter().map(Report::json).collect());
             Object::new().raw("loads", loads).raw("modules", json(&rates)).end()
         }
-        _ if rates.is_empty() => NO_PART.to_owned(),
+        _ if rates.is_empty() => NEVER_RAN.to_owned(),
         _ => format!("\n{}", text(&rates)),
     })?;
     reports.iter().try_for_each(Report::check)
 }
 
-/// Does a load, and finds out what those exports cost meanwhile that had a part in it.
-async fn costing(
+/// Runs a workload, and returns the cost of each module export that ran during it.
+async fn measure(
     client: &Client,
     load: impl Future<Output = Result<Report, Failure>>,
 ) -> Result<(Report, Vec<Rate>), Failure> {
@@ -97,23 +99,23 @@ async fn costing(
     Ok((report, rates))
 }
 
-/// What is done, again and again, by how many, for how long.
+/// The parameters of the workloads.
 struct Load {
     key: String,
     value: Bytes,
     procedure: String,
     argument: Bytes,
     clients: usize,
-    within: Duration,
+    duration: Duration,
 }
 
-/// What it was like.
+/// The results of one workload.
 struct Report {
-    /// What was done.
+    /// The workload's name.
     load: String,
-    /// What each took that did not fail, in order.
+    /// The latencies of successful requests, sorted.
     seconds: Vec<f64>,
-    /// The first one.
+    /// The first error.
     failure: Option<String>,
     failures: u64,
     took: Duration,
@@ -124,9 +126,9 @@ impl Report {
         self.seconds.len() as f64 / self.took.as_secs_f64()
     }
 
-    /// What so many of them took at most.
-    fn ms(&self, part: f64) -> f64 {
-        let index = (self.seconds.len() as f64 * part) as usize;
+    /// The latency at a quantile, in milliseconds.
+    fn ms(&self, quantile: f64) -> f64 {
+        let index = (self.seconds.len() as f64 * quantile) as usize;
         self.seconds.get(index).or(self.seconds.last()).map_or(0.0, |seconds| seconds * 1e3)
     }
 
@@ -141,13 +143,14 @@ impl Report {
             .end()
     }
 
-    /// Where nothing was done, nothing was measured.
+    /// Fails if no request succeeded, because nothing was measured then.
     fn check(&self) -> Result<(), Failure> {
         match &self.failure {
             Some(failure) if self.seconds.is_empty() => {
                 let message = format!("all {} failed: {failure}", self.load);
                 Err(Failure::error(message).with_hint(
-                    "give what the module takes (--value, --argument), and its prefix (--prefix)",
+                    "pass input that the module accepts (--value, --argument), and its prefix \
+                     (--prefix)",
                 ))
             }
             _ => Ok(()),
@@ -158,7 +161,7 @@ impl Report {
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (per_s, p50, p99) = (self.per_s(), self.ms(0.5), self.ms(0.99));
-        write!(f, "{:27} {per_s:8.0} a second, p50 {p50:.2} ms, p99 {p99:.2} ms", self.load)?;
+        write!(f, "{:27} {per_s:8.0} per second, p50 {p50:.2} ms, p99 {p99:.2} ms", self.load)?;
         match &self.failure {
             Some(failure) => write!(f, "; {} failed: {failure}", self.failures),
             None => Ok(()),
@@ -174,7 +177,7 @@ impl Load {
             let value = value.clone();
             async move {
                 let request = pb::PutRequest { key, value, ..Default::default() };
-                ask!(client, Never, kv.put(request)).map(drop)
+                rpc!(client, Never, kv.put(request)).map(drop)
             }
         })
         .await
@@ -188,7 +191,7 @@ impl Load {
         };
         self.run(settings, format!("calls of {}", self.procedure), move |client, _| {
             let request = request.clone();
-            async move { ask!(client, Never, module.call(request)).map(drop) }
+            async move { rpc!(client, Never, module.call(request)).map(drop) }
         })
         .await
     }
@@ -210,10 +213,10 @@ impl Load {
         let started = Instant::now();
         for _ in 0..self.clients {
             let client = Rc::new(Client::connect(settings, None).await?);
-            let (request, numbers, within) = (request.clone(), numbers.clone(), self.within);
+            let (request, numbers, duration) = (request.clone(), numbers.clone(), self.duration);
             let (seconds, failures) = (seconds.clone(), failures.clone());
             tasks.spawn_local(async move {
-                while started.elapsed() < within {
+                while started.elapsed() < duration {
                     let begun = Instant::now();
                     let number = numbers.replace(numbers.get() + 1);
                     match request(client.clone(), number).await {
@@ -233,7 +236,7 @@ impl Load {
     }
 }
 
-/// A server that lives as long as this does, and its data no longer.
+/// A temporary server. Dropping it kills the process and deletes its data.
 struct Server {
     process: Child,
     endpoint: String,
@@ -242,7 +245,7 @@ struct Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It has nothing worth an orderly end.
+        // Its data is disposable, so no graceful shutdown is needed.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -267,31 +270,27 @@ impl Server {
             .spawn()
             .map_err(|error| {
                 Failure::error(format!("cannot start {}: {error}", program.display()))
-                    .with_hint("name the program `instar` with --server")
+                    .with_hint("pass the path of the `instar` binary with --server")
             })?;
         Ok(Self { process, endpoint, _directory: directory })
     }
 
     async fn ready(&self, settings: &Settings) -> Result<Client, Failure> {
-        let settings = Settings { dial_timeout: START_WITHIN, ..settings.clone() };
-        let client = Client::connect(&settings, Some(START_WITHIN)).await?;
-        ask!(
-            client,
-            Reading,
-            kv.range(pb::RangeRequest { key: "x".into(), ..Default::default() })
-        )?;
+        let settings = Settings { dial_timeout: START_TIMEOUT, ..settings.clone() };
+        let client = Client::connect(&settings, Some(START_TIMEOUT)).await?;
+        rpc!(client, Read, kv.range(pb::RangeRequest { key: "x".into(), ..Default::default() }))?;
         Client::connect(&settings, None).await
     }
 }
 
-/// The program `instar`: the one that is asked for, or else the one beside this program, or wherever programs are found.
-pub(crate) fn server_program(asked: &str) -> Result<PathBuf, Failure> {
-    if !asked.is_empty() {
-        return Ok(asked.into());
+/// Finds the `instar` binary: the given path, else next to this binary, else in `PATH`.
+pub(crate) fn server_program(given: &str) -> Result<PathBuf, Failure> {
+    if !given.is_empty() {
+        return Ok(given.into());
     }
     let own = std::env::current_exe()?;
-    let beside = own.canonicalize()?.parent().map(|directory| directory.join("instar"));
-    Ok(beside.filter(|path| path.is_file()).unwrap_or_else(|| Path::new("instar").to_owned()))
+    let sibling = own.canonicalize()?.parent().map(|directory| directory.join("instar"));
+    Ok(sibling.filter(|path| path.is_file()).unwrap_or_else(|| Path::new("instar").to_owned()))
 }
 
 fn free_address() -> Result<std::net::SocketAddr, Failure> {
@@ -300,8 +299,10 @@ fn free_address() -> Result<std::net::SocketAddr, Failure> {
 
 async fn activate(client: &Client, component: Vec<u8>, grant: &str) -> Result<String, Failure> {
     let digest = send(client, &component.into(), Vec::new()).await?.digest;
-    let name = match compiled(client, &digest, START_WITHIN).await? {
-        None => return Err(Failure::error("the server has not compiled the module")),
+    let name = match compiled(client, &digest, START_TIMEOUT).await? {
+        None => {
+            return Err(Failure::error("timed out waiting for the server to compile the module"));
+        }
         Some(component) if component.name.is_empty() => {
             return Err(Failure::error(instar_config::logging::one_line(&component.refusal)));
         }
@@ -314,7 +315,7 @@ async fn activate(client: &Client, component: Vec<u8>, grant: &str) -> Result<St
         grants,
         ..Default::default()
     };
-    ask!(client, Never, module.activate(request))?;
+    rpc!(client, Never, module.activate(request))?;
     Ok(name)
 }
 
@@ -322,15 +323,15 @@ async fn activate(client: &Client, component: Vec<u8>, grant: &str) -> Result<St
 mod tests {
     use super::*;
 
-    /// A module that took no number was measured by how fast it refuses, and the command had done well.
+    /// Otherwise the benchmark would succeed and measure only how fast the module rejects requests.
     #[test]
-    fn a_load_that_was_refused_altogether_is_a_failure() {
+    fn fully_rejected_workload_is_an_error() {
         let (load, took) = ("puts under /a/".to_owned(), Duration::from_secs(1));
         let failure = Some("numbers only".to_owned());
-        let refused = Report { load, seconds: Vec::new(), failure, failures: 3, took };
-        assert!(refused.to_string().ends_with("; 3 failed: numbers only"), "{refused}");
-        let error = refused.check().expect_err("nothing was put");
+        let rejected = Report { load, seconds: Vec::new(), failure, failures: 3, took };
+        assert!(rejected.to_string().ends_with("; 3 failed: numbers only"), "{rejected}");
+        let error = rejected.check().expect_err("no put succeeded");
         assert_eq!(error.message, "all puts under /a/ failed: numbers only");
-        Report { seconds: vec![0.001], ..refused }.check().expect("one was put");
+        Report { seconds: vec![0.001], ..rejected }.check().expect("one put succeeded");
     }
 }

@@ -1,8 +1,8 @@
-//! A module in C: what `module build` and `module test` do in a directory of it.
+//! `module build` and `module test` for modules written in C.
 //!
-//! The contract is written down as `module.h`, and clang compiles all files of the directory with what it takes to
-//! stand alone: there is no library of C's below a module but the few functions in `sdk/c`. A file that ends in
-//! `_test.c` is a program of its own, for the machine that it is built on.
+//! Bindings for the WIT interface are generated as `module.h`, and clang compiles all C files of
+//! the directory freestanding: the only C library is the few functions in `sdk/c`. Each file that
+//! ends in `_test.c` is a separate native program.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,8 +15,8 @@ use super::project::{BUILD, output_of_tests};
 use crate::failure::Failure;
 use crate::output::Format;
 
-const CONTRACT: &str = include_str!("../../../../wit/module/module.wit");
-/// What is compiled with every module, below [`BUILD`].
+const WIT: &str = include_str!("../../../../wit/module/module.wit");
+/// Files that are compiled with every module. They are written under [`BUILD`].
 const LIBRARY: [(&str, &str); 3] = [
     ("include/stdlib.h", include_str!("../../../../sdk/c/include/stdlib.h")),
     ("include/string.h", include_str!("../../../../sdk/c/include/string.h")),
@@ -30,26 +30,26 @@ const FLAGS: [&str; 11] = [
     "-Os",
     "-Wall",
     "-Wextra",
-    // Copying bytes is one instruction.
+    // Makes `memcpy` a single instruction.
     "-mbulk-memory",
     "-nostdlib",
     "-nostdlibinc",
     "-Wl,--no-entry,--gc-sections,--strip-debug",
-    // In bytes; the linker's own default is less than what a parser needs.
+    // In bytes. The linker's default is too small for a parser.
     "-Wl,-z,stack-size=131072",
-    // What uses too much stack is to trap there, and not to write over what lies below.
+    // Makes a stack overflow trap instead of overwriting data.
     "-Wl,--stack-first",
 ];
 
-/// The files of C of a directory.
+/// The C files of a project.
 pub(crate) struct Sources {
     module: Vec<PathBuf>,
     tests: Vec<PathBuf>,
 }
 
 impl Sources {
-    /// Those of the directory that this is called in.
-    pub fn here() -> Result<Self, Failure> {
+    /// Lists the C files in the current directory.
+    pub fn in_current_dir() -> Result<Self, Failure> {
         let mut sources = Sources { module: Vec::new(), tests: Vec::new() };
         for entry in std::fs::read_dir(".")? {
             let path = PathBuf::from(entry?.file_name());
@@ -63,14 +63,14 @@ impl Sources {
         sources.tests.sort();
         match sources.module.is_empty() {
             true => Err(Failure::error("there is no module in this directory").with_hint(
-                "`instarctl module new` makes one; a directory with files of C is one too",
+                "create one with `instarctl module new`, or run this in a directory of C files",
             )),
             false => Ok(sources),
         }
     }
 }
 
-/// Builds the core module, and says where it is.
+/// Builds the core module and returns its path.
 pub(crate) fn build(sources: &Sources) -> Result<String, Failure> {
     let generated = Path::new(BUILD);
     let (files, compiled) = glue()?;
@@ -84,33 +84,35 @@ pub(crate) fn build(sources: &Sources) -> Result<String, Failure> {
     compiler.args(FLAGS).arg("-isystem").arg(generated.join("include")).arg("-I").arg(generated);
     compiler.args(compiled.iter().map(|name| generated.join(name)));
     compiler.args(&sources.module).args(["-o", &core]);
-    run(&mut compiler, "modules in C need clang and wasm-ld: Debian's packages clang and lld")?;
+    run(&mut compiler, "C modules need clang and wasm-ld (Debian packages clang and lld)")?;
     Ok(core)
 }
 
-/// Runs each of the tests.
+/// Compiles and runs each test.
 pub(crate) fn test(sources: &Sources, format: Format) -> Result<(), Failure> {
     if sources.tests.is_empty() {
-        return Err(Failure::error("there is no file here whose name ends in _test.c"));
+        return Err(Failure::error(
+            "no tests found: no file name in this directory ends in _test.c",
+        ));
     }
     std::fs::create_dir_all(BUILD)?;
     for source in &sources.tests {
         let program = Path::new(BUILD).join(source.with_extension(""));
         let mut compiler = Command::new("cc");
         compiler.args(["-std=c17", "-g", "-Wall", "-Wextra"]).arg(source).arg("-o").arg(&program);
-        run(&mut compiler, "tests in C need a compiler `cc` for this machine")?;
+        run(&mut compiler, "C tests need a native compiler named `cc`")?;
         let mut test = Command::new(&program);
-        run(test.stdout(output_of_tests(format)), "it was built just now")?;
+        run(test.stdout(output_of_tests(format)), "the test compiled, but could not be started")?;
     }
     Ok(())
 }
 
-/// All files that a module is compiled with, by their names below [`BUILD`], and which of them the compiler is given.
+/// Returns the support files by path under [`BUILD`], and the paths to pass to the compiler.
 fn glue() -> Result<(Vec<(String, Vec<u8>)>, Vec<String>), Failure> {
     let mut generated = Files::default();
-    let failed = |error| Failure::error(format!("the contract cannot be written as C: {error:#}"));
+    let failed = |error| Failure::error(format!("cannot generate C bindings: {error:#}"));
     let mut resolve = Resolve::default();
-    let package = resolve.push_str("module.wit", CONTRACT);
+    let package = resolve.push_str("module.wit", WIT);
     let world = package.and_then(|package| resolve.select_world(&[package], None));
     let write = |world| Opts::default().build().generate(&mut resolve, world, &mut generated);
     world.and_then(write).map_err(failed)?;

@@ -1,8 +1,8 @@
-//! `module`: programs of one's own that run beside the data.
+//! `module`: develops, uploads, activates and calls modules.
 
 pub mod bench;
-pub(crate) mod c_project;
-pub mod develop;
+pub mod c_project;
+pub mod monitor;
 pub mod project;
 
 use std::io::{IsTerminal as _, Read as _};
@@ -11,39 +11,40 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use proto::instar::v1 as pb;
 
-use super::machine::{component, hindered, parse, pieces};
-use super::support::progress::{connect_patiently, of_component, telling};
-use super::{ask, connect, no_arguments};
-use crate::client::{Client, Repeat};
+use super::machine::component::{parse_digest, read_component, unavailable_members, upload_chunks};
+use super::support::progress::{component_progress, connect_for_long_request, with_progress};
+use super::{connect, no_arguments, rpc};
+use crate::client::{Client, Retry};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
-use crate::output::{Answer, Format, json_of_answer, line, policy_name, write_out};
+use crate::output::{Format, Reply, line, policy_name, result_json, write_out};
 
-/// How long the name of a module that was put is waited for, and how often it is looked for: a voter asks for it as soon
-/// as it has the component.
-const NAMED_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long `put` waits for the module's name. A voter reads the name from the component as soon as
+/// it has received it.
+const NAME_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}))?;
-    output.print(&Answer::Modules(modules))
+    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
+    output.print(&Reply::Modules(modules))
 }
 
 pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
-    let component = component(&invocation)?;
+    let component = read_component(&invocation)?;
     let grants = grants(&invocation);
     let is_granted = !grants.is_empty();
-    let (client, output) = connect_patiently(&mut invocation).await?;
-    let response = telling(&output, send(&client, &component, grants), async || {
-        let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}))?;
+    let (client, output) = connect_for_long_request(&mut invocation).await?;
+    let response = with_progress(&output, send(&client, &component, grants), async || {
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
         let arriving = modules.components.iter().find(|it| it.received_bytes < it.size_bytes);
-        Ok(arriving.map_or_else(|| "the member checks it".to_owned(), standing))
+        Ok(arriving
+            .map_or_else(|| "the member is validating the component".to_owned(), upload_status))
     })
     .await?;
     let digest = response.digest.clone();
-    output.print(&Answer::PutModule(response))?;
+    output.print(&Reply::PutModule(response))?;
     match output.format {
         Format::Simple => {
             line(format!("Next: instarctl module {}", next(&client, &digest, is_granted).await))
@@ -52,65 +53,66 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// What there is to do with a component that was put.
+/// Returns the command to suggest after an upload.
 async fn next(client: &Client, digest: &[u8], is_granted: bool) -> String {
-    // It was put, whatever is known of it by now.
-    drop(compiled(client, digest, NAMED_WITHIN).await);
-    let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}));
+    // The upload has succeeded, so ignore errors here.
+    drop(compiled(client, digest, NAME_TIMEOUT).await);
+    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}));
     let command = modules.ok().and_then(|modules| activation(&modules, digest, is_granted));
-    let later = "list  # it shows the name to activate, once a member has compiled it";
+    let later = "list  # shows the name to activate once a member has compiled the module";
     command.unwrap_or_else(|| later.to_owned())
 }
 
-/// A component as soon as the server has compiled it: until then it has neither a name nor a refusal. None if that takes longer.
+/// Waits until the server has compiled a component, which gives it a name or a rejection reason.
+/// `None` on timeout.
 pub(crate) async fn compiled(
     client: &Client,
     digest: &[u8],
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Option<pb::ModuleComponent>, Failure> {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     let is_compiled = |it: &pb::ModuleComponent| {
         it.digest == digest && !(it.name.is_empty() && it.refusal.is_empty())
     };
     loop {
-        let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}))?;
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
         let found = modules.components.into_iter().find(is_compiled);
         if found.is_some() || Instant::now() > deadline {
             return Ok(found);
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The command that activates a component, if its name is known.
+/// Returns the command that activates a component, if its name is known.
 fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<String> {
     let component = modules.components.iter().find(|it| it.digest == digest)?;
     let name = Some(&component.name).filter(|name| !name.is_empty())?;
     let keeps_grants = |it: &pb::ModuleStatus| it.name == *name && !it.grants.is_empty();
     Some(match is_granted || modules.modules.iter().any(keeps_grants) {
         true => format!("activate {name}"),
-        false => format!("activate {name} --grant /{name}/  # or the prefixes that it works on"),
+        false => format!("activate {name} --grant /{name}/  # or the prefixes that it needs"),
     })
 }
 
-/// Prefixes of keys.
+/// The key prefixes of `--grant`.
 fn grants(invocation: &Invocation) -> Vec<Bytes> {
     invocation.list("grant").into_iter().map(Bytes::from).collect()
 }
 
-/// Brings a component into the cluster.
+/// Uploads a component.
 pub(crate) async fn send(
     client: &Client,
     component: &Bytes,
     grants: Vec<Bytes>,
 ) -> Result<pb::PutModuleResponse, Failure> {
     let chunk = |data| pb::PutModuleRequest { data, grants: Vec::new() };
-    let mut chunks: Vec<_> = pieces(component).map(chunk).collect();
+    let mut chunks: Vec<_> = upload_chunks(component).map(chunk).collect();
     if let Some(first) = chunks.first_mut() {
         first.grants = grants;
     }
     client
-        .call(Repeat::Never, |connection| {
+        .call(Retry::Never, |connection| {
             let (mut service, chunks) = (client.module(connection), chunks.clone());
             async move { service.put(tokio_stream::iter(chunks)).await }
         })
@@ -121,29 +123,30 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
     let name = name(&invocation)?;
     let digest = match invocation.text("digest") {
         text if text.is_empty() => Bytes::new(),
-        text => parse(&text, "module")?,
+        text => parse_digest(&text, "module")?,
     };
     let (grants, policy) = (grants(&invocation), policy(&invocation)?);
-    let (client, output) = connect_patiently(&mut invocation).await?;
+    let (client, output) = connect_for_long_request(&mut invocation).await?;
     if matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore) {
-        // An older server would skip the field, and activate the module without the policy.
-        ask!(client, Reading, upgrade.status(pb::UpgradeStatusRequest {}))?;
+        // An older server would ignore the field and activate the module without the policy. This
+        // request fails on such a server.
+        rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?;
     }
     let failure_policy = policy.into();
     let request = pb::ActivateModuleRequest { name: name.clone(), digest, grants, failure_policy };
-    let activated = async { ask!(client, Never, module.activate(request)) };
-    let modules = telling(&output, activated, async || {
-        let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}))?;
+    let activated = async { rpc!(client, Never, module.activate(request)) };
+    let modules = with_progress(&output, activated, async || {
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
         let waited_for = |it: &&pb::ModuleComponent| it.name == name && it.ready_voters < it.voters;
         let Some(component) = modules.components.iter().find(waited_for) else {
             return Ok(String::new());
         };
-        // It is known how many voters have compiled it, and not which: those that run nothing are waited for.
-        let machines = ask!(client, Reading, machine.list(pb::ListRequest {}))?;
-        Ok(format!("{}{}", standing(component), hindered(&machines, |_| true)))
+        // The response says how many voters are ready, but not which. So list all unavailable ones.
+        let machines = rpc!(client, Read, machine.list(pb::ListRequest {}))?;
+        Ok(format!("{}{}", upload_status(component), unavailable_members(&machines, |_| true)))
     })
     .await?;
-    output.print(&Answer::Modules(modules))
+    output.print(&Reply::Modules(modules))
 }
 
 fn policy(invocation: &Invocation) -> Result<pb::FailurePolicy, Failure> {
@@ -154,34 +157,40 @@ fn policy(invocation: &Invocation) -> Result<pb::FailurePolicy, Failure> {
     }
     let policy = [Reject, Ignore, Disable].into_iter().find(|policy| policy_name(*policy) == name);
     policy.ok_or_else(|| {
-        Failure::arguments(format!("--on-failure is reject, ignore or disable, not {name:?}"))
+        Failure::arguments(format!(
+            "invalid --on-failure {name:?}: expected reject, ignore or disable"
+        ))
     })
 }
 
-fn standing(component: &pb::ModuleComponent) -> String {
+fn upload_status(component: &pb::ModuleComponent) -> String {
     let (received, size) = (component.received_bytes, component.size_bytes);
-    of_component(received, size, component.ready_voters as usize, component.voters as usize)
+    component_progress(received, size, component.ready_voters as usize, component.voters as usize)
 }
 
 pub async fn disable(mut invocation: Invocation) -> Result<(), Failure> {
     let name = name(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let modules = ask!(client, Never, module.disable(pb::DisableModuleRequest { name }))?;
-    output.print(&Answer::Modules(modules))
+    let modules = rpc!(client, Never, module.disable(pb::DisableModuleRequest { name }))?;
+    output.print(&Reply::Modules(modules))
 }
 
 pub async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     let name = name(&invocation)?;
-    let (client, output) = connect_patiently(&mut invocation).await?;
+    let (client, output) = connect_for_long_request(&mut invocation).await?;
     let request = pb::RemoveModuleRequest { name: name.clone() };
-    let removed = async { ask!(client, Never, module.remove(request)) };
-    let modules = telling(&output, removed, async || {
-        let modules = ask!(client, Reading, module.list(pb::ListModulesRequest {}))?.modules;
-        let is_going = modules.iter().any(|module| module.removing && module.name == name);
-        Ok(if is_going { "its rows are being removed".to_owned() } else { String::new() })
+    let removed = async { rpc!(client, Never, module.remove(request)) };
+    let modules = with_progress(&output, removed, async || {
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?.modules;
+        let is_removing = modules.iter().any(|module| module.removing && module.name == name);
+        Ok(if is_removing {
+            "deleting the module's private data".to_owned()
+        } else {
+            String::new()
+        })
     })
     .await?;
-    output.print(&Answer::Modules(modules))
+    output.print(&Reply::Modules(modules))
 }
 
 pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
@@ -195,7 +204,7 @@ pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let argument = match argument {
         Some(argument) => Bytes::from(argument),
-        // Many procedures take none: nobody is to type it.
+        // Many procedures take no argument, so do not wait for terminal input.
         None if std::io::stdin().is_terminal() => Bytes::new(),
         None => {
             let mut read = Vec::new();
@@ -207,10 +216,10 @@ pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::CallModuleRequest { name, procedure, argument };
-    let response = ask!(client, Never, module.call(request))?;
-    // What the module answers, and nothing around it.
+    let response = rpc!(client, Never, module.call(request))?;
+    // Print only the module's result.
     if output.format == Format::Json {
-        return line(json_of_answer(&response.result));
+        return line(result_json(&response.result));
     }
     write_out(&response.result)?;
     write_out(b"\n")
@@ -222,7 +231,7 @@ pub(crate) fn name(invocation: &Invocation) -> Result<String, Failure> {
         _ => {
             let command = invocation.name();
             let message = format!("{command} command needs 1 argument, the module's name");
-            Err(Failure::arguments(message).with_hint("`module list` shows those that are there"))
+            Err(Failure::arguments(message).with_hint("`module list` shows the available modules"))
         }
     }
 }
@@ -231,10 +240,10 @@ pub(crate) fn name(invocation: &Invocation) -> Result<String, Failure> {
 mod tests {
     use super::*;
 
-    /// It said `activate <name> --grant=<prefix>`: a shell takes that for files, and whoever put another version and did as
-    /// told took from the module what it had been granted.
+    /// The suggestion must have no placeholders, and must not replace the grants of an existing
+    /// module.
     #[test]
-    fn the_next_command_can_be_run_as_it_stands() {
+    fn suggested_command_is_runnable_and_keeps_grants() {
         let component = |name: &str| pb::ModuleComponent {
             digest: Bytes::from_static(b"new"),
             name: name.to_owned(),

@@ -1,4 +1,4 @@
-//! `defrag --data-dir`, etcdutl's `migrate`, and how other commands read a member that does not run.
+//! Commands on the data directory of a stopped member: `defrag --data-dir` and etcdutl's `migrate`.
 
 use std::path::Path;
 use std::thread;
@@ -13,11 +13,11 @@ use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::{go, logging};
 
-/// Versions of etcd, major and minor: the storage that Instar has, and the oldest that etcdutl migrates to.
+/// etcd storage versions as (major, minor): Instar's, and the oldest that etcdutl migrates to.
 const STORAGE: (i64, i64) = (3, 7);
 const OLDEST: (i64, i64) = (3, 5);
-/// Between two looks at whether a data directory is still in use.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The polling interval while a data directory is in use.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn defragment(invocation: Invocation) -> Result<(), Failure> {
     let data_dir = invocation.text("data-dir");
@@ -28,13 +28,13 @@ pub async fn defragment(invocation: Invocation) -> Result<(), Failure> {
     done.map_err(|why| {
         Failure::error(format!("Failed to defragment etcd data[{data_dir}] ({why})"))
     })?;
-    // etcdutl, too, says so in its log only.
+    // Like etcdutl, report success only in the log.
     logging::log("info", "finished defragmenting directory", &[("path", &data_dir)]);
     Ok(())
 }
 
-/// etcdutl's `migrate`. A data directory of Instar's has one form, whichever version of etcd it is to be compatible with:
-/// there is nothing to change, or no way.
+/// etcdutl's `migrate`. Instar has a single storage format, so the migration is either a no-op or
+/// unsupported.
 pub async fn migrate(invocation: Invocation) -> Result<(), Failure> {
     let missing: Vec<String> = ["data-dir", "target-version"]
         .into_iter()
@@ -45,7 +45,7 @@ pub async fn migrate(invocation: Invocation) -> Result<(), Failure> {
         let message = format!("required flag(s) {} not set", missing.join(", "));
         return Err(Failure::error(message));
     }
-    let target = target_version(&invocation.text("target-version")).map_err(Failure::arguments)?;
+    let target = target_version(&invocation.text("target-version"))?;
     let data_dir = invocation.text("data-dir");
     open(&invocation, Path::new(&data_dir)).map_err(|why| Failure::error(why.to_string()))?;
     let (major, minor) = target;
@@ -58,58 +58,64 @@ pub async fn migrate(invocation: Invocation) -> Result<(), Failure> {
         true => format!("version \"{major}.{minor}.0\" is not supported"),
         false => "changing major storage version is not supported".to_owned(),
     };
-    let hint = "a data directory of Instar's has one form; an older etcd takes its data from a snapshot: restore that \
-                with etcd 3.7's etcdutl, and migrate what it makes";
+    let hint = "Instar has a single storage format; to move to an older etcd, restore a snapshot with etcd \
+     3.7's etcdutl and migrate the result";
     let failure = Failure::error(format!("cannot create migration plan: {plan}"));
     Err(if target < STORAGE { failure.with_hint(hint) } else { failure })
 }
 
-fn target_version(text: &str) -> Result<(i64, i64), String> {
+fn target_version(text: &str) -> Result<(i64, i64), Failure> {
     let parts: Vec<&str> = text.split('.').collect();
     let [major, minor] = parts[..] else {
         let quoted = go::quote(text.as_bytes());
-        return Err(format!("wrong target version format, expected \"X.Y\", got {quoted}"));
+        return Err(Failure::arguments(format!(
+            "wrong target version format, expected \"X.Y\", got {quoted}"
+        )));
     };
     let number = |part| {
-        go::parse_signed(part, 10).map_err(|why| format!("failed to parse target version: {why}"))
+        go::parse_signed(part, 10)
+            .map_err(|why| Failure::arguments(format!("failed to parse target version: {why}")))
     };
     match (number(major)?, number(minor)?) {
         target if target < OLDEST => {
             let (major, minor) = target;
-            Err(format!("target version \"{major}.{minor}\" not supported. Minimal \"3.5\""))
+            Err(Failure::arguments(format!(
+                "target version \"{major}.{minor}\" not supported. Minimal \"3.5\""
+            )))
         }
         target => Ok(target),
     }
 }
 
-/// The durable tables of the machine that is built in, in the order of their numbers.
+/// The durable tables of the built-in state machine, ordered by ID.
 pub fn tables() -> Vec<TableSpec> {
     let durable = DESCRIPTIONS.iter().filter(|table| table.kind == TableKind::Durable);
     let kind = StoredKind::Durable;
     durable.map(|table| TableSpec { id: table.table, name: table.name.to_owned(), kind }).collect()
 }
 
-/// Takes a member's data directory for this process. etcdutl waits for whoever has it, as long as `--timeout` says, and for
-/// ever if that is 0; instarctl, which has no such flag, does not wait.
+/// Locks and opens a data directory. etcdutl waits up to `--timeout` for the lock, or indefinitely
+/// if that is 0. instarctl has no such flag and does not wait.
 pub fn open(invocation: &Invocation, path: &Path) -> Result<OfflineState, OfflineError> {
     let tables = tables();
-    let patience = match invocation.duration("timeout") {
+    let lock_timeout = match invocation.duration("timeout") {
         _ if invocation.root.name != "etcdutl" => Duration::ZERO,
         timeout if timeout.is_zero() => Duration::MAX,
         timeout => timeout,
     };
-    let (began, mut is_told) = (Instant::now(), false);
+    let (began, mut logged) = (Instant::now(), false);
     loop {
         match OfflineState::open(path, &tables) {
-            Err(OfflineError::DataDir(DataDirError::InUse(_))) if began.elapsed() < patience => {}
+            Err(OfflineError::DataDir(DataDirError::InUse(_)))
+                if began.elapsed() < lock_timeout => {}
             opened => return opened,
         }
-        if !is_told {
+        if !logged {
             let path = path.display().to_string();
             logging::log("info", "waiting for a data directory in use", &[("path", &path)]);
-            is_told = true;
+            logged = true;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -118,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn target_versions_are_etcds() {
+    fn target_version_errors_match_etcdutl() {
         assert_eq!(target_version("3.7"), Ok((3, 7)));
         assert_eq!(target_version("4.0"), Ok((4, 0)));
         let (major, minor) = STORAGE;
@@ -132,7 +138,7 @@ mod tests {
             ),
             ("3.4", "target version \"3.4\" not supported. Minimal \"3.5\""),
         ] {
-            assert_eq!(target_version(text), Err(reason.to_owned()));
+            assert_eq!(target_version(text), Err(Failure::arguments(reason)));
         }
     }
 }

@@ -1,5 +1,4 @@
-//! HEADER
+//! Commands that open the data directory of a stopped member, or a database file, without a server.
 
 pub mod data_directory;
-pub mod file_hash;
-pub mod restore;
+pub mod hashkv;

@@ -1,4 +1,4 @@
-//! `help`, and what every program's help ends with.
+//! `help`, and the full text of `--help`.
 
 use crate::command_line::{self, Command, Invocation};
 use crate::failure::Failure;
@@ -7,7 +7,7 @@ use crate::output::write_out;
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     if invocation.flag("man") {
         let version = format!("Instar {}", env!("CARGO_PKG_VERSION"));
-        return write_out(command_line::manual(invocation.root, &version).as_bytes());
+        return write_out(command_line::man_page(invocation.root, &version).as_bytes());
     }
     let mut path: Vec<&'static Command> = vec![invocation.root];
     for word in &invocation.arguments {

@@ -1,4 +1,4 @@
-//! HEADER
+//! Commands about the program itself: `help`, `options`, `version` and `completion`.
 
 pub mod completion;
 pub mod help;

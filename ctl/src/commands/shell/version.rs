@@ -12,6 +12,6 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         "instarctl" => (format!("instarctl version: {}\n", env!("CARGO_PKG_VERSION")), "etcdctl"),
         name => (String::new(), name),
     };
-    let etcds = format!("{name} version: {ETCD_VERSION}\nAPI version: {API_VERSION}\n");
-    write_out((own + &etcds).as_bytes())
+    let etcd_versions = format!("{name} version: {ETCD_VERSION}\nAPI version: {API_VERSION}\n");
+    write_out((own + &etcd_versions).as_bytes())
 }

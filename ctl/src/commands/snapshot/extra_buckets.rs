@@ -1,41 +1,41 @@
-//! What `snapshot status` and `snapshot restore` tell the operator about a backup's extra buckets.
+//! Reports on a backup's extra buckets, for `snapshot status` and `snapshot restore`.
 //!
-//! A restore never leaves out a module or a machine without a warning.
+//! A restore never omits a module or state machine without a warning.
 
 use std::fs::File;
 
 use serde_json::json;
 
-use crate::backup::{Backup, BackupError, Extra, Wanted};
+use crate::backup::{Backup, BackupError, Extra, ExtraSelection};
 use crate::failure::Failure;
 use crate::output::{Format, line};
 use crate::{go, logging};
 
-/// The value of `--extra-buckets`.
-pub fn wanted(value: &str) -> Result<Wanted, Failure> {
+/// Parses `--extra-buckets`.
+pub fn wanted(value: &str) -> Result<ExtraSelection, Failure> {
     match value {
-        "current" => Ok(Wanted::Current),
-        "modules" => Ok(Wanted::Modules),
-        "all" => Ok(Wanted::All),
-        "none" => Ok(Wanted::None),
+        "current" => Ok(ExtraSelection::Current),
+        "modules" => Ok(ExtraSelection::Modules),
+        "all" => Ok(ExtraSelection::All),
+        "none" => Ok(ExtraSelection::None),
         other => Err(Failure::arguments(format!(
-            "--extra-buckets is current, modules, all or none, not {other:?}"
+            "invalid --extra-buckets {other:?}: expected current, modules, all or none"
         ))),
     }
 }
 
-/// Logs what a restore has done with the buckets that the file has. `found` is none if they were not read.
-pub fn log_restored(found: Option<&Extra>, wanted: Wanted) {
+/// Logs what a restore did with the file's extra buckets. `found` is `None` if they were not read.
+pub fn log_restored(found: Option<&Extra>, wanted: ExtraSelection) {
     let Some(extra) = found else {
         let message = "the extra buckets are left out: the new cluster has no modules, and runs the built-in machine";
         return logging::log("warn", message, &[]);
     };
     let (level, message) = match (wanted, extra.is_stale()) {
-        (Wanted::Modules, _) => (
+        (ExtraSelection::Modules, _) => (
             "warn",
             "restored only the modules: the new cluster runs the built-in machine; module rows are as of buckets-revision",
         ),
-        (Wanted::All, true) => (
+        (ExtraSelection::All, true) => (
             "warn",
             "restored stale modules and machines: their rows are as of buckets-revision, and may not match the keys",
         ),
@@ -70,7 +70,7 @@ pub fn list(file: File, format: Format) -> Result<(), Failure> {
     })
 }
 
-/// Reads the whole file as a restore would, so that what is listed can be restored.
+/// Validates the whole file as a restore would, so that everything listed can be restored.
 fn checked(file: File) -> Result<Option<Extra>, BackupError> {
     let backup = Backup::open(file)?;
     let extra = backup.extra()?;

@@ -1,10 +1,10 @@
-//! Signals that end a command.
+//! Handles SIGINT and SIGTERM.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// The user, or the system, wants an end.
+/// A stream of SIGINT and SIGTERM signals.
 #[derive(Debug)]
 pub struct Interrupts {
     interrupt: Signal,
@@ -12,8 +12,8 @@ pub struct Interrupts {
 }
 
 impl Interrupts {
-    /// From now on none ends the process by itself.
-    pub fn begin() -> Result<Self, Failure> {
+    /// Installs the handlers. From then on, these signals no longer terminate the process.
+    pub fn install() -> Result<Self, Failure> {
         let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
         Ok(Self { interrupt: signal(interrupt)?, terminate: signal(terminate)? })
     }
@@ -26,8 +26,8 @@ impl Interrupts {
     }
 }
 
-/// Returns when the user, or the system, wants an end.
+/// Waits for SIGINT or SIGTERM.
 pub async fn interrupted() -> Result<(), Failure> {
-    Interrupts::begin()?.next().await;
+    Interrupts::install()?.next().await;
     Ok(())
 }

@@ -1,6 +1,8 @@
-//! HEADER
+//! Helpers shared by several groups of commands.
 
-pub(crate) mod interrupts;
-pub(crate) mod plain_http;
-pub(crate) mod progress;
-pub(crate) mod words;
+pub mod child_process;
+pub mod interrupts;
+pub mod plain_http;
+pub mod progress;
+pub mod watch_stream;
+pub mod words;

@@ -1,4 +1,4 @@
-//! Work that takes the members as long as they need to compile: it is waited for, and standard error tells how it stands.
+//! Progress reports on stderr for requests that wait for members to compile a component.
 
 use std::future::Future;
 use std::pin::pin;
@@ -10,47 +10,50 @@ use crate::commands::connect;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-/// What is done sooner says nothing on its way.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+/// Requests that finish sooner print no progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Connects as fast as any other command, and then has the time that it needs, unless --command-timeout says otherwise.
-pub async fn connect_patiently(invocation: &mut Invocation) -> Result<(Client, Output), Failure> {
+/// Connects with the usual timeout. Later requests have no deadline, unless `--command-timeout` is
+/// given.
+pub async fn connect_for_long_request(
+    invocation: &mut Invocation,
+) -> Result<(Client, Output), Failure> {
     let (client, output) = connect(invocation).await?;
     let has_limit = invocation.is_given("command-timeout");
-    Ok((if has_limit { client } else { client.patient() }, output))
+    Ok((if has_limit { client } else { client.without_deadline() }, output))
 }
 
-/// Waits for work, and tells every second how it stands, if that has changed.
-pub async fn telling<T>(
+/// Awaits `work`. Polls `status` every second, and prints it when it changes.
+pub async fn with_progress<T>(
     output: &Output,
     work: impl Future<Output = Result<T, Failure>>,
-    standing: impl AsyncFn() -> Result<String, Failure>,
+    status: impl AsyncFn() -> Result<String, Failure>,
 ) -> Result<T, Failure> {
-    let (mut work, mut told) = (pin!(work), String::new());
+    let (mut work, mut printed) = (pin!(work), String::new());
     loop {
         let next = async {
-            tokio::time::sleep(TELL_EVERY).await;
-            standing().await
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            status().await
         };
-        let stands = tokio::select! {
+        let current = tokio::select! {
             done = &mut work => return done,
-            stands = next => stands,
+            current = next => current,
         };
-        // Who cannot say how it stands may still do it.
-        if let Ok(stands) = stands
-            && stands != told
+        // A failed status request does not mean that the work has failed.
+        if let Ok(current) = current
+            && current != printed
             && output.format == Format::Simple
         {
-            eprintln!("{stands}");
-            told = stands;
+            eprintln!("{current}");
+            printed = current;
         }
     }
 }
 
-/// Where a component is on its way into the cluster: its bytes, and the voters that can run it.
-pub fn of_component(received: u64, size: u64, ready: usize, voters: usize) -> String {
+/// Formats a component's progress: the bytes uploaded, then the voters that can run it.
+pub fn component_progress(received: u64, size: u64, ready: usize, voters: usize) -> String {
     match received < size {
-        true => format!("{} of {} KiB are in the log", received >> 10, size >> 10),
+        true => format!("uploaded {} of {} KiB", received >> 10, size >> 10),
         false => format!("{ready} of {voters} members have compiled it"),
     }
 }

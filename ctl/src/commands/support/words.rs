@@ -1,10 +1,10 @@
-//! The words of a line that is read while a command runs.
+//! Splits the input lines of `txn` and `watch -i` into arguments.
 
 use crate::command_line::bytes::from_bytes;
 use crate::failure::{self, Failure};
 use crate::go;
 
-/// Words as a shell has them: plain, or in single or double quotes.
+/// Splits at whitespace, and honours single and double quotes.
 pub fn split(text: &str) -> Result<Vec<String>, Failure> {
     let mut words = Vec::new();
     let mut rest = text.trim_start();

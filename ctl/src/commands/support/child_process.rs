@@ -1,4 +1,4 @@
-//! What became of a program that a command ran.
+//! Formats the errors and exit statuses of child processes as Go does.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 
 use crate::go;
 
-/// Linux's signals from 1 on, as Go names them.
+/// Go's names for the Linux signals, starting at 1.
 const SIGNALS: [&str; 31] = [
     "hangup",
     "interrupt",
@@ -41,8 +41,8 @@ const SIGNALS: [&str; 31] = [
     "bad system call",
 ];
 
-/// Why a program was not started, in Go's words.
-pub fn cannot_run(program: &str, error: &io::Error) -> String {
+/// Formats an error from spawning a process.
+pub fn spawn_error(program: &str, error: &io::Error) -> String {
     let quoted = go::quote(program.as_bytes());
     match error.kind() {
         io::ErrorKind::NotFound if !program.contains('/') => {
@@ -52,7 +52,7 @@ pub fn cannot_run(program: &str, error: &io::Error) -> String {
     }
 }
 
-/// How a process ended, in Go's words.
+/// Formats an exit status.
 pub fn exit_text(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or_default());

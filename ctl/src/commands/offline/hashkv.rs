@@ -1,5 +1,5 @@
-//! `hashkv`: the hash of a file's key-value history, as a server would tell it. Instead of a file it may be the data
-//! directory of a member that does not run: then of what its state on disk has.
+//! `hashkv`: computes HashKV offline, for a snapshot file or for the on-disk state of a stopped
+//! member.
 
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
@@ -18,10 +18,10 @@ use crate::backup::Revision;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::go;
-use crate::output::{Answer, FileHash, Format, Output};
+use crate::output::{FileHash, Format, Output, Reply};
 
 const BUCKET: &str = "key";
-const NO_REVISION: &str = "a key of bucket \"key\" is no revision";
+const INVALID_REVISION: &str = "invalid revision key in bucket \"key\"";
 
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     let [path] = invocation.arguments.as_slice() else {
@@ -41,14 +41,14 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         let database = Database::open(file).map_err(|error| failed(error.into()))?;
         hash(&database, revision).map_err(failed)?
     };
-    Output::new(format, false).print(&Answer::FileHash(hash))
+    Output::new(format, false).print(&Reply::FileHash(hash))
 }
 
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
 
-/// etcd's buckets, wherever they are kept.
+/// etcd's buckets, in a database file or a data directory.
 trait Buckets {
-    /// Shows the rows of a bucket in the order of their keys; none if there is no such bucket.
+    /// Visits the rows of a bucket in key order, if the bucket exists.
     fn visit(&self, bucket: &str, visit: Visit<'_>) -> Result<(), Box<dyn Error>>;
 }
 
@@ -78,7 +78,7 @@ impl Buckets for OfflineState {
     }
 }
 
-/// Hashes the revisions up to `revision`, but for those that a compaction is due to remove.
+/// Hashes the revisions up to `revision`, except those that a pending compaction will remove.
 fn hash(buckets: &impl Buckets, revision: i64) -> Result<FileHash, Box<dyn Error>> {
     let compact_revision = compacted(buckets)?;
     let (current, keep) = survey(buckets, revision, compact_revision)?;
@@ -93,7 +93,7 @@ fn hash(buckets: &impl Buckets, revision: i64) -> Result<FileHash, Box<dyn Error
     let mut digest = crc.digest();
     digest.update(BUCKET.as_bytes());
     buckets.visit(BUCKET, &mut |key, value| {
-        let at = Revision::decode(key).ok_or(NO_REVISION)?;
+        let at = Revision::decode(key).ok_or(INVALID_REVISION)?;
         let is_due = at.main <= compact_revision && !keep.is_empty() && !keep.contains(&at);
         let is_last_tombstone = at.main == compact_revision && at.is_tombstone;
         if at.main <= revision && !is_due && !is_last_tombstone {
@@ -105,12 +105,12 @@ fn hash(buckets: &impl Buckets, revision: i64) -> Result<FileHash, Box<dyn Error
     Ok(FileHash { hash: digest.finalize(), revision, compact_revision })
 }
 
-/// The revision that was compacted last, or is about to be; -1 for none.
+/// Returns the latest finished or scheduled compaction revision, or -1.
 fn compacted(buckets: &impl Buckets) -> Result<i64, Box<dyn Error>> {
     let mut greatest = -1;
     buckets.visit("meta", &mut |key, value| {
         if matches!(key, b"finishedCompactRev" | b"scheduledCompactRev") {
-            let at = Revision::decode(value).ok_or("a compaction has no revision")?;
+            let at = Revision::decode(value).ok_or("invalid compaction revision")?;
             greatest = greatest.max(at.main);
         }
         Ok(())
@@ -118,8 +118,8 @@ fn compacted(buckets: &impl Buckets) -> Result<i64, Box<dyn Error>> {
     Ok(greatest)
 }
 
-/// The current revision, and the rows that a compaction at `revision` (0: the current one) would keep:
-/// each key's last, unless that is its deletion.
+/// Returns the current revision, and the rows that a compaction at `revision` (0 for the current
+/// one) would keep: each key's latest, unless it is a tombstone.
 fn survey(
     buckets: &impl Buckets,
     revision: i64,
@@ -128,7 +128,7 @@ fn survey(
     let mut current = compact_revision.max(1);
     let mut last: HashMap<bytes::Bytes, Revision> = HashMap::new();
     buckets.visit(BUCKET, &mut |key, value| {
-        let at = Revision::decode(key).ok_or(NO_REVISION)?;
+        let at = Revision::decode(key).ok_or(INVALID_REVISION)?;
         current = current.max(at.main);
         if revision <= 0 || at.main <= revision {
             last.insert(KeyValue::decode(value)?.key, at);

@@ -1,8 +1,7 @@
-//! `snapshot restore`: makes an Instar data directory from a database file of etcd's.
+//! `snapshot restore`: creates an Instar data directory from an etcd database file.
 //!
-//! The server's own code makes the directory, linked into this program: an operator who restores has one file to bring
-//! along, and the linker leaves out what restoring does not reach (the Wasm runtime above all).
-//! Nothing of the file is believed: see `backup`.
+//! The directory is written by `instar-storage`, as in the server, so a restore needs only this
+//! binary. The file is untrusted: see `backup`.
 
 use std::cell::LazyCell;
 use std::fs::{self, File};
@@ -15,14 +14,14 @@ use instar_config::{Config, InitialCluster, Invocation as ServerInvocation, Url}
 use instar_storage::{NewMember, restore};
 use ring::digest::{Context, SHA256};
 
-use super::data_directory;
-use crate::backup::{Authentication, Backup, BackupError, Extra, Loose, Wanted};
+use super::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
+use crate::backup::{Authentication, Backup, BackupError, Extra, ExtraSelection, OrphanedKey};
 use crate::command_line::Invocation;
-use crate::commands::snapshot::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
+use crate::commands::offline::data_directory;
 use crate::failure::Failure;
 use crate::{go, logging};
 
-/// What is read of a file at once to sum it up.
+/// The read size for computing the checksum.
 const READ_BYTES: usize = 1 << 20;
 
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
@@ -35,37 +34,38 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     }
     let name = invocation.text("name");
     let urls = invocation.text("initial-advertise-peer-urls");
-    let config = described(&invocation, &name, &urls)?;
+    let config = member_config(&invocation, &name, &urls)?;
     let data_dir = data_directory(&invocation)?;
-    let kept = Kept {
+    let options = RestoreOptions {
         bump,
         without_hash: invocation.flag("skip-hash-check"),
         without_authentication: invocation.flag("drop-auth"),
         extra_buckets: extra_buckets::wanted(&invocation.text("extra-buckets"))?,
     };
     let member = NewMember { data_dir: &data_dir, member_id: config.member_id };
-    make(Path::new(path), &config.initial_cluster, &[member], kept)
+    make(Path::new(path), &config.initial_cluster, &[member], options)
 }
 
-/// What of the file is to be looked at and kept.
+/// Options of a restore.
 #[derive(Clone, Copy, Debug)]
-pub struct Kept {
-    /// What the latest revision, the log index and replicated time (in milliseconds) are raised by.
+pub struct RestoreOptions {
+    /// The amount to add to the latest revision, the log index and replicated time (in
+    /// milliseconds).
     pub bump: u64,
-    /// The file need not end with its hash.
+    /// Skips the checksum, which the file need not have.
     pub without_hash: bool,
-    /// Users and roles are left out, and authentication is off.
+    /// Drops users and roles, and disables authentication.
     pub without_authentication: bool,
-    pub extra_buckets: Wanted,
+    pub extra_buckets: ExtraSelection,
 }
 
-/// Makes the data directories of members of one cluster. The file is summed up while its rows are read; what a damaged one
-/// seems to say is not worth saying, so the hash has the first word.
+/// Creates the data directories for members of one cluster. The checksum is computed in parallel. A
+/// checksum error takes precedence, because other errors in a corrupt file are misleading.
 pub fn make(
     path: &Path,
     cluster: &InitialCluster,
     members: &[NewMember<'_>],
-    kept: Kept,
+    options: RestoreOptions,
 ) -> Result<(), Failure> {
     let path = path.display().to_string();
     let log = |message| {
@@ -78,19 +78,20 @@ pub fn make(
     let file =
         File::open(&path).map_err(|error| Failure::error(go::path_error("open", &path, &error)))?;
     thread::scope(|scope| {
-        let summing = scope.spawn(|| if kept.without_hash { Ok(()) } else { check_sum(&file) });
-        let failed = |_| Err(Failure::error("the snapshot could not be summed up"));
-        let sum = LazyCell::new(|| summing.join().unwrap_or_else(failed));
-        let made = fill(&file, cluster, members, kept, &|| Result::clone(&sum));
+        let hasher =
+            scope.spawn(|| if options.without_hash { Ok(()) } else { verify_checksum(&file) });
+        let failed = |_| Err(Failure::error("failed to compute the snapshot's checksum"));
+        let sum = LazyCell::new(|| hasher.join().unwrap_or_else(failed));
+        let made = fill(&file, cluster, members, options, &|| Result::clone(&sum));
         Result::clone(&sum).and(made)
     })?;
-    added(cluster);
+    log_members(cluster);
     log("restored snapshot");
     Ok(())
 }
 
-/// Tells of the members that the cluster has from now on, in the words in which scripts look for it.
-fn added(cluster: &InitialCluster) {
+/// Logs the new cluster's members. Scripts depend on this wording.
+fn log_members(cluster: &InitialCluster) {
     let cluster_id = format!("{:x}", cluster.cluster_id);
     for member in &cluster.members {
         let urls: Vec<&str> = member.peer_urls.iter().map(Url::as_str).collect();
@@ -103,65 +104,65 @@ fn added(cluster: &InitialCluster) {
     }
 }
 
-/// Fills the data directories, which get their names only if `confirm` has no objection at last.
+/// Writes the data directories. They get their final names only if `confirm` succeeds at the end.
 fn fill(
     file: &File,
     cluster: &InitialCluster,
     members: &[NewMember<'_>],
-    kept: Kept,
+    options: RestoreOptions,
     confirm: &dyn Fn() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let failed = |error: BackupError| Failure::error(error.to_string());
     let backup = Backup::open(file.try_clone()?).map_err(failed)?;
-    let backup = match kept.without_authentication {
+    let backup = match options.without_authentication {
         false => backup,
         true => {
-            warn_of_dropped(backup.authentication().map_err(failed)?);
+            warn_about_dropped_auth(backup.authentication().map_err(failed)?);
             backup.without_authentication()
         }
     };
-    // Unwanted buckets are not read: leaving them out is the remedy for ones that cannot be.
-    let found = match kept.extra_buckets {
-        Wanted::None => None,
+    // With `none`, do not read the extra buckets at all: it is the workaround for corrupt ones.
+    let found = match options.extra_buckets {
+        ExtraSelection::None => None,
         _ => backup.extra().map_err(failed)?,
     };
-    let position = backup.position(found.as_ref(), kept.bump).map_err(failed)?;
-    let extra = found.clone().and_then(|found| found.select(kept.extra_buckets));
+    let position = backup.position(found.as_ref(), options.bump).map_err(failed)?;
+    let extra = found.clone().and_then(|found| found.select(options.extra_buckets));
     let mut tables = data_directory::tables();
     tables.extend(extra.iter().flat_map(Extra::added_tables));
     tables.sort_by_key(|table| table.id);
     let first_machine = extra.as_ref().and_then(|extra| extra.first_machine.clone());
     let backup = backup.with_extra(extra);
-    let mut loose = Vec::new();
-    restore(cluster, members, tables, position, &mut |restoration| {
+    let mut orphans = Vec::new();
+    restore(cluster, members, tables, position, &mut |builder| {
         if let Some(component) = &first_machine {
-            restoration.keep_first_machine(component)?;
+            builder.keep_first_machine(component)?;
         }
-        let mut take = |table, key: &[u8], value: &[u8]| Ok(restoration.put(table, key, value)?);
-        let restored = backup.restore(kept.bump, &mut take)?;
+        let mut sink = |table, key: &[u8], value: &[u8]| Ok(builder.put(table, key, value)?);
+        let restored = backup.restore(options.bump, &mut sink)?;
         confirm()?;
-        loose = restored.loose;
+        orphans = restored.orphans;
         Ok(restored.revision)
     })
     .map_err(|error| Failure::error(error.to_string()))?;
-    warn_of(&loose);
+    warn_about_orphans(&orphans);
     if backup.has_extra() {
-        extra_buckets::log_restored(found.as_ref(), kept.extra_buckets);
+        extra_buckets::log_restored(found.as_ref(), options.extra_buckets);
     }
     Ok(())
 }
 
-/// etcd serves such keys as well, and says so at every start.
-fn warn_of(loose: &[Loose]) {
-    let Some(Loose { main, sub, lease }) = loose.first() else { return };
+/// etcd also serves such keys, and warns at every start.
+fn warn_about_orphans(orphans: &[OrphanedKey]) {
+    let Some(OrphanedKey { main, sub, lease }) = orphans.first() else { return };
     let (keys, row, lease) =
-        (loose.len().to_string(), format!("{main}.{sub}"), format!("{lease:016x}"));
-    let message = "keys whose lease is gone are kept, and stay until they are deleted";
+        (orphans.len().to_string(), format!("{main}.{sub}"), format!("{lease:016x}"));
+    let message = "restored keys whose lease no longer exists; they will not expire";
     logging::log("warn", message, &[("keys", &keys), ("first-row", &row), ("lease-id", &lease)]);
 }
 
-/// Whoever gives up what protected the store is told what that was.
-fn warn_of_dropped(dropped: Authentication) {
+/// Logs what `--drop-auth` removes.
+fn warn_about_dropped_auth(dropped: Authentication) {
     if dropped == Authentication::default() {
         return;
     }
@@ -172,20 +173,20 @@ fn warn_of_dropped(dropped: Authentication) {
     logging::log("warn", "every client may read and write: users and roles dropped", &fields);
 }
 
-/// All members that the flags describe.
+/// Returns the configuration of each member in `--initial-cluster`.
 pub fn members(invocation: &Invocation) -> Result<Vec<Config>, Failure> {
     let pairs = invocation.text("initial-cluster");
     let cluster = InitialCluster::parse(&pairs, &invocation.text("initial-cluster-token"))
         .map_err(|error| Failure::error(error.to_string()))?;
-    let described = cluster.members.iter().map(|member| {
+    let member_config = cluster.members.iter().map(|member| {
         let urls: Vec<String> = member.peer_urls.iter().map(ToString::to_string).collect();
-        Ok(*described(invocation, &member.name, &urls.join(","))?)
+        Ok(*member_config(invocation, &member.name, &urls.join(","))?)
     });
-    described.collect()
+    member_config.collect()
 }
 
-/// The member as the server would read it from the same flags.
-fn described(invocation: &Invocation, name: &str, urls: &str) -> Result<Box<Config>, Failure> {
+/// Builds a member's configuration as the server would from the same flags.
+fn member_config(invocation: &Invocation, name: &str, urls: &str) -> Result<Box<Config>, Failure> {
     let (cluster, token) =
         (invocation.text("initial-cluster"), invocation.text("initial-cluster-token"));
     let flags = [
@@ -196,7 +197,7 @@ fn described(invocation: &Invocation, name: &str, urls: &str) -> Result<Box<Conf
     ];
     match Config::from_args_and_environment(flags.into_iter().map(Into::into), std::iter::empty()) {
         Ok(ServerInvocation::Serve(config)) => Ok(config),
-        Ok(_) => Err(Failure::error("no member is described")),
+        Ok(_) => Err(Failure::error("the flags do not describe a member")),
         Err(error) => Err(Failure::error(error.to_string())),
     }
 }
@@ -220,28 +221,28 @@ fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
     }
     logging::log(
         "warn",
-        "the log moves when the server is started with --wal-dir",
+        "--wal-dir has no effect here: pass it to the server, which then moves the log",
         &[("wal-dir", &wal_dir)],
     );
     Ok(data_dir)
 }
 
-/// Compares the SHA-256 behind the pages with what they are.
-fn check_sum(file: &File) -> Result<(), Failure> {
+/// Verifies the SHA-256 at the end of the file.
+fn verify_checksum(file: &File) -> Result<(), Failure> {
     let bytes = file.metadata()?.len();
     if bytes % SECTOR_BYTES != CHECKSUM_BYTES as u64 {
         let message = "snapshot missing hash but --skip-hash-check=false";
-        let hint = "a file from a data directory has none: give --skip-hash-check";
+        let hint = "a file copied from a data directory has no hash: pass --skip-hash-check";
         return Err(Failure::error(message).with_hint(hint));
     }
     let mut digest = Context::new(&SHA256);
     let mut buffer = vec![0; READ_BYTES];
     let (mut at, end) = (0, bytes - CHECKSUM_BYTES as u64);
     while at < end {
-        let portion = &mut buffer[..(end - at).min(READ_BYTES as u64) as usize];
-        file.read_exact_at(portion, at)?;
-        digest.update(&*portion);
-        at += portion.len() as u64;
+        let chunk = &mut buffer[..(end - at).min(READ_BYTES as u64) as usize];
+        file.read_exact_at(chunk, at)?;
+        digest.update(&*chunk);
+        at += chunk.len() as u64;
     }
     let mut expected = [0; CHECKSUM_BYTES];
     file.read_exact_at(&mut expected, end)?;
@@ -252,14 +253,14 @@ fn check_sum(file: &File) -> Result<(), Failure> {
     let numbers = |bytes: &[u8]| bytes.iter().map(u8::to_string).collect::<Vec<String>>().join(" ");
     let (expected, found) = (numbers(&expected), numbers(found.as_ref()));
     let message = format!("expected sha256 [{expected}], got [{found}]");
-    Err(Failure::error(message).with_hint(where_damaged(file)))
+    Err(Failure::error(message).with_hint(locate_damage(file)))
 }
 
-/// A hash says that a file is damaged; where, its pages tell.
-fn where_damaged(file: &File) -> String {
+/// Locates the damage after a checksum mismatch, by verifying the pages.
+fn locate_damage(file: &File) -> String {
     let opened = file.try_clone().map_err(bolt::ReadError::from).and_then(Database::open);
     match opened.and_then(|database| database.verify()) {
-        Ok(()) => "every page is sound: keys, values or the hash itself were changed".to_owned(),
+        Ok(()) => "all pages are valid: keys, values or the hash itself were modified".to_owned(),
         Err(damage) => damage.to_string(),
     }
 }

@@ -1,4 +1,4 @@
-//! `module logs` and `top`: what modules do on the member that is asked.
+//! `module logs` and `module top`: the logs and resource usage of modules on one member.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use super::name;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::support::interrupts::interrupted;
-use crate::commands::{ask, connect_to_stay, no_arguments};
+use crate::commands::{connect_without_deadline, no_arguments, rpc};
 use crate::failure::Failure;
 use crate::output::{Format, Object, array, line};
 
-/// Puts the cursor at the top of an empty screen.
+/// Clears the screen and moves the cursor to the top.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
 pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
@@ -23,18 +23,21 @@ pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
         name: name(&invocation)?,
         follow: invocation.flag("follow"),
         tail: u32::try_from(invocation.integer("tail"))
-            .map_err(|_| Failure::arguments("--tail is a number of lines"))?,
+            .map_err(|_| Failure::arguments("--tail must be a number of lines"))?,
     };
-    let (client, output) = connect_to_stay(&mut invocation).await?;
-    let mut pages = ask!(client, Reading, module.logs(request))?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
+    let mut pages = rpc!(client, Read, module.logs(request))?;
     loop {
         let page = tokio::select! {
             page = pages.message() => page?,
-            ended = interrupted() => return ended,
+            result = interrupted() => return result,
         };
         let Some(page) = page else { return Ok(()) };
         if page.dropped > 0 {
-            eprintln!("{} lines are lost: they came faster than they were read", page.dropped);
+            eprintln!(
+                "{} lines were dropped because they were logged faster than they were read",
+                page.dropped
+            );
         }
         for logged in &page.lines {
             let pb::ModuleLogLine { level, text, index } = logged;
@@ -53,13 +56,13 @@ pub async fn top(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let interval = invocation.duration("interval").max(Duration::from_millis(100));
     let mut rounds = invocation.integer("count");
-    let (client, output) = connect_to_stay(&mut invocation).await?;
+    let (client, output) = connect_without_deadline(&mut invocation).await?;
     let mut before = statistics(&client).await?;
     let clears = output.format != Format::Json && std::io::stdout().is_terminal();
     loop {
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
-            ended = interrupted() => return ended,
+            result = interrupted() => return result,
         }
         let after = statistics(&client).await?;
         let rates = rates(&before, &after, interval);
@@ -76,10 +79,10 @@ pub async fn top(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 pub(crate) async fn statistics(client: &Client) -> Result<Vec<pb::ModuleWork>, Failure> {
-    Ok(ask!(client, Reading, module.statistics(pb::ModuleStatisticsRequest {}))?.works)
+    Ok(rpc!(client, Read, module.statistics(pb::ModuleStatisticsRequest {}))?.works)
 }
 
-/// What one export of a module did in a while.
+/// The usage of one module export during an interval.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Rate {
     name: String,
@@ -87,7 +90,7 @@ pub(crate) struct Rate {
     pub(crate) runs: u64,
     failures: u64,
     runs_per_s: f64,
-    /// Of the thread that applies entries.
+    /// The share of the apply thread's time.
     busy_percent: f64,
     us_per_run: f64,
     fuel_per_run: f64,
@@ -102,11 +105,11 @@ pub(crate) fn rates(
     let rate = |now: &pb::ModuleWork| {
         let is_same = |it: &&pb::ModuleWork| it.name == now.name && it.export == now.export;
         let then = before.iter().find(is_same).cloned().unwrap_or_default();
-        // A member that was restarted begins again.
+        // The counters reset when the member restarts.
         let since = |now: u64, then: u64| now.checked_sub(then).unwrap_or(now);
         let runs = since(now.runs, then.runs);
         let time_us = since(now.time_us, then.time_us) as f64;
-        let of_each = |sum: f64| if runs == 0 { 0.0 } else { sum / runs as f64 };
+        let per_run = |sum: f64| if runs == 0 { 0.0 } else { sum / runs as f64 };
         Rate {
             name: now.name.clone(),
             export: now.export.clone(),
@@ -114,8 +117,8 @@ pub(crate) fn rates(
             failures: since(now.failures, then.failures),
             runs_per_s: runs as f64 / seconds,
             busy_percent: time_us / 1e4 / seconds,
-            us_per_run: of_each(time_us),
-            fuel_per_run: of_each(since(now.fuel, then.fuel) as f64),
+            us_per_run: per_run(time_us),
+            fuel_per_run: per_run(since(now.fuel, then.fuel) as f64),
         }
     };
     after.iter().map(rate).collect()
@@ -174,13 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_the_time_between() {
+    fn rates_cover_the_interval_between_samples() {
         let two = Duration::from_secs(2);
         let found = rates(&[work(10, 100, 1_000)], &[work(30, 500, 21_000)], two);
         let [rate] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!((rate.runs, rate.failures, rate.runs_per_s), (20, 0, 10.0));
         assert_eq!((rate.us_per_run, rate.fuel_per_run, rate.busy_percent), (1000.0, 20.0, 1.0));
-        // The member was restarted meanwhile: its counts began again.
+        // The member restarted, which reset its counters.
         assert_eq!(rates(&[work(10, 100, 1_000)], &[work(4, 8, 40)], two)[0].runs, 4);
         assert!(text(&found).contains("1000"), "{}", text(&found));
     }

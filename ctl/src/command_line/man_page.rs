@@ -1,14 +1,14 @@
-//! A program with all its commands, as one page of the manual.
+//! Generates a man page for a program and all its commands.
 
 use roff::{Roff, bold, italic, roman};
 
 use super::help::{described, kind};
 use super::{Command, Flag};
 
-/// What `man` shows. The flags that all commands share stand once, at the end.
-pub fn manual(root: &Command, version: &str) -> String {
+/// Renders the man page. Global flags are listed once, at the end.
+pub fn man_page(root: &Command, version: &str) -> String {
     let mut page = Roff::new();
-    // The date, which there is none of, has to be there all the same.
+    // The date field is required, so leave it empty.
     page.control("TH", [root.name.to_uppercase().as_str(), "1", "\"\"", version]);
     page.control("SH", ["NAME"]);
     page.text([roman(format!("{} - {}", root.name, root.about.trim_end_matches('.')))]);
@@ -27,7 +27,7 @@ pub fn manual(root: &Command, version: &str) -> String {
     page.render()
 }
 
-/// Those that do something, each under the words that lead to it.
+/// Adds a section for each runnable command, titled with its path.
 fn commands(page: &mut Roff, parent: &Command, path: &str) {
     let mut children: Vec<&Command> = parent.children.iter().collect();
     children.sort_by_key(|child| child.name);

@@ -1,0 +1,203 @@
+//! Turns measurements into findings with advice. This module does no I/O.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use proto::AlarmKind;
+
+use super::clock::Difference;
+use crate::go;
+
+/// Each client connection uses a file descriptor.
+const OPEN_FILES_MIN: u64 = 16_384;
+/// etcd's recommended limit for the 99th percentile of fsync latency.
+const FSYNC_MAX: Duration = Duration::from_millis(10);
+/// Allows for the one-second resolution of `Date`, and for delays on a busy host.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3);
+/// Free space required beyond what a member may need at once, so that operators have time to react.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Finding {
+    Ok(String),
+    /// The problem, and how to fix it.
+    Problem(String, &'static str),
+}
+
+/// Checks the open file limit in the text of `/proc/self/limits`.
+pub fn open_files(limits: &str) -> Finding {
+    let row = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+    // The columns are soft, then hard. The server raises its soft limit to the hard one.
+    let hard = row.and_then(|row| row.split_whitespace().nth(1));
+    match hard.map(|hard| (hard, hard.parse::<u64>())) {
+        None => Finding::Ok("open files: limit unknown on this system".to_owned()),
+        Some((_, Ok(count))) if count < OPEN_FILES_MIN => Finding::Problem(
+            format!("open files: limited to {count}, and each client needs one"),
+            "raise the limit: LimitNOFILE= in the systemd unit, `ulimits` in Compose, or ulimit \
+             -Hn",
+        ),
+        Some((hard, _)) => Finding::Ok(format!("open files: {hard}")),
+    }
+}
+
+/// Checks fsync latency.
+pub fn disk(directory: &Path, took: Duration) -> Finding {
+    let (shown, how_long) = (directory.display(), go::duration(took));
+    let text = format!("disk: fsync in {shown} takes {how_long} (second slowest)");
+    match took <= FSYNC_MAX {
+        true => Finding::Ok(text),
+        false => Finding::Problem(
+            text,
+            "more than 10 ms slows down every write: use a dedicated local SSD",
+        ),
+    }
+}
+
+/// Checks free disk space. Defragmenting or receiving a snapshot needs as much space again as the
+/// state uses.
+pub fn disk_space(place: &str, free_bytes: u64, state_bytes: u64) -> Finding {
+    let text = format!("{place}: its disk has {} free", go::size(free_bytes));
+    match free_bytes >= state_bytes.saturating_add(FREE_BYTES_MIN) {
+        true => Finding::Ok(text),
+        false => Finding::Problem(
+            text,
+            "free up space: a member exits when its disk is full, without losing data",
+        ),
+    }
+}
+
+/// Reports a directory that is not writable.
+pub fn unwritable(directory: &Path, error: &io::Error) -> Finding {
+    let advice = match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            "free up space: a member exits when its disk is full, without losing data"
+        }
+        ErrorKind::ReadOnlyFilesystem => {
+            "mount it read-write, and check the kernel log for disk errors"
+        }
+        _ => "pass the intended data directory with --data-dir",
+    };
+    let (shown, why) = (directory.display(), go::io_error(error));
+    Finding::Problem(format!("disk: cannot write in {shown} ({why})"), advice)
+}
+
+/// Advice for a port that is in use but does not respond. `hint` is the connection error, if any.
+pub fn port_in_use(by: &str, hint: &str) -> String {
+    let advice = match hint {
+        "" => {
+            "if that is the server, check its log and whether its URL is https://; otherwise \
+             stop it, or move the server to another port"
+        }
+        hint => hint,
+    };
+    format!("the port is in use by {by}: {advice}")
+}
+
+/// Reports an error from a member's status.
+pub fn member_error(address: &str, error: &str) -> Finding {
+    let advice = match error.contains(AlarmKind::Stalled.name()) {
+        true => {
+            "see that member's log for the cause; the alarm clears automatically once it is fixed"
+        }
+        false => "see `alarm list`; fix the cause, then run `alarm disarm`",
+    };
+    Finding::Problem(format!("{address}: {}", error.trim_end()), advice)
+}
+
+pub fn clock(address: &str, clock: &Difference) -> Finding {
+    if clock.apart <= CLOCK_SKEW_MAX {
+        return Finding::Ok(format!("{address}: its clock matches this host's"));
+    }
+    let apart = go::duration(Duration::from_secs(clock.apart.as_secs()));
+    let place = if clock.is_ahead { "ahead of" } else { "behind" };
+    Finding::Problem(
+        format!("{address}: its clock is {apart} {place} this host's"),
+        "synchronise both with the same time servers: certificates and logs depend on the clock",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_ok(finding: &Finding) -> bool {
+        matches!(finding, Finding::Ok(_))
+    }
+
+    #[test]
+    fn low_open_file_limit_is_a_problem() {
+        let limits = |hard: &str| {
+            format!(
+                "Limit                     Soft Limit           Hard Limit           Units     \n\
+                 Max processes             100                  100                  processes \n\
+                 Max open files            1024                 {hard:<21}files     \n"
+            )
+        };
+        let Finding::Problem(summary, _) = open_files(&limits("4096")) else {
+            panic!("4096 is too low")
+        };
+        assert_eq!(summary, "open files: limited to 4096, and each client needs one");
+        for (hard, expected) in
+            [("524288", "open files: 524288"), ("unlimited", "open files: unlimited")]
+        {
+            assert_eq!(open_files(&limits(hard)), Finding::Ok(expected.to_owned()));
+        }
+        assert!(is_ok(&open_files("")));
+    }
+
+    #[test]
+    fn slow_disk_is_a_problem() {
+        let disk = |took_ms| disk(Path::new("/data"), Duration::from_millis(took_ms));
+        assert!(is_ok(&disk(2)));
+        let Finding::Problem(summary, _) = disk(25) else { panic!("25 ms is too slow") };
+        assert_eq!(summary, "disk: fsync in /data takes 25ms (second slowest)");
+    }
+
+    #[test]
+    fn nearly_full_disk_is_a_problem() {
+        let room = |free_mb: u64, state_mb: u64| {
+            disk_space("a:1", free_mb * 1_000_000, state_mb * 1_000_000)
+        };
+        assert_eq!(room(2_000, 100), Finding::Ok("a:1: its disk has 2.0 GB free".to_owned()));
+        assert!(!is_ok(&room(2_000, 1_900)), "it cannot be defragmented");
+        assert!(!is_ok(&room(300, 0)));
+    }
+
+    #[test]
+    fn advice_matches_the_cause() {
+        let advice = |finding| match finding {
+            Finding::Problem(_, advice) => advice,
+            Finding::Ok(summary) => panic!("expected a problem: {summary}"),
+        };
+        let disk = |kind| advice(unwritable(Path::new("/data"), &io::Error::from(kind)));
+        assert!(disk(ErrorKind::StorageFull).starts_with("free up space"));
+        assert!(disk(ErrorKind::ReadOnlyFilesystem).starts_with("mount it read-write"));
+        assert!(disk(ErrorKind::PermissionDenied).contains("--data-dir"));
+        assert!(advice(member_error("a:1", "memberID:7 alarm:NOSPACE ")).contains("alarm disarm"));
+        assert!(advice(member_error("a:1", "memberID:7 alarm:STALLED ")).contains("automatically"));
+    }
+
+    /// For an expired certificate, the advice must not be to stop the server.
+    #[test]
+    fn connection_error_replaces_the_generic_port_advice() {
+        let expired = "cannot connect to https://a:1: certificate expired";
+        let by = "instar (process 7)";
+        assert_eq!(port_in_use(by, expired), format!("the port is in use by {by}: {expired}"));
+        assert!(port_in_use(by, "").contains("https://"), "{}", port_in_use(by, ""));
+    }
+
+    #[test]
+    fn clock_skew_is_a_problem() {
+        let clock = |apart_ms, is_ahead| {
+            clock("a:1", &Difference { apart: Duration::from_millis(apart_ms), is_ahead })
+        };
+        assert!(is_ok(&clock(1_200, true)));
+        for (is_ahead, place) in [(true, "ahead of"), (false, "behind")] {
+            let Finding::Problem(summary, _) = clock(90_500, is_ahead) else {
+                panic!("expected a problem")
+            };
+            assert_eq!(summary, format!("a:1: its clock is 1m30s {place} this host's"));
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! `doctor`: checks this host and the cluster, prints one line per check, and suggests fixes.
+//!
+//! It writes and removes one small file to measure the disk, and changes nothing else. Scripts rely
+//! on the `ok` and `MEND` prefixes, the summary line and the exit code.
+
+mod clock;
+mod finding;
+mod free_space;
+mod instar_checks;
+mod ports;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use instar_config::logging::one_line;
+use proto::etcdserverpb as pb;
+use tokio::net::TcpStream;
+
+use self::finding::Finding;
+use self::ports::Port;
+use super::cluster::endpoint;
+use super::rpc;
+use crate::command_line::Invocation;
+use crate::failure::{self, Failure};
+use crate::go;
+use crate::output::line;
+use crate::settings::Settings;
+
+/// The number of fsyncs in the disk check. Each follows a write of `SYNC_BYTES`.
+const SYNCS: usize = 50;
+const SYNC_BYTES: usize = 4096;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The default peer port.
+const PEER_PORT: u16 = 2380;
+/// The status error for a missing leader, which has its own check.
+const NO_LEADER: &str = "no leader";
+/// The quota usage above which a problem is reported, in percent.
+const QUOTA_PERCENT: i64 = 80;
+
+/// Prints findings and counts the problems.
+#[derive(Debug, Default)]
+struct Report {
+    problems: usize,
+}
+
+impl Report {
+    fn ok(&self, summary: impl AsRef<str>) -> Result<(), Failure> {
+        line(format!("ok    {}", one_line(summary.as_ref())))
+    }
+
+    fn problem(&mut self, summary: impl AsRef<str>, advice: &str) -> Result<(), Failure> {
+        self.problems += 1;
+        line(format!("MEND  {}", one_line(summary.as_ref())))?;
+        line(format!("      {advice}"))
+    }
+
+    fn add(&mut self, finding: Finding) -> Result<(), Failure> {
+        match finding {
+            Finding::Ok(summary) => self.ok(summary),
+            Finding::Problem(summary, advice) => self.problem(summary, advice),
+        }
+    }
+}
+
+pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    let mut report = Report::default();
+    let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    report.add(finding::open_files(&limits))?;
+    check_disk(Path::new(&invocation.text("data-dir")), &mut report)?;
+    let settings = Settings::read(&mut invocation)?;
+    let (mut statuses, mut serving) = (Vec::new(), None);
+    for address in &settings.endpoints {
+        let request = async {
+            let client = endpoint::connect(&invocation, &settings, address).await?;
+            let status = rpc!(client, Read, maintenance.status(pb::StatusRequest {}))?;
+            let members = rpc!(
+                client,
+                Read,
+                cluster.member_list(pb::MemberListRequest { linearizable: false })
+            )?;
+            Ok::<_, Failure>((client, status, members.members))
+        };
+        match request.await {
+            Ok((client, status, members)) => {
+                check_status(address, &status, &mut report)?;
+                check_clock(address, &mut report).await?;
+                check_disk_space(address, status.db_size, &mut report).await?;
+                if status.leader != 0 && !status.is_learner {
+                    serving.get_or_insert(client);
+                }
+                statuses.push((status, members));
+            }
+            Err(why) => check_unreachable(address, &why, &mut report).await?,
+        }
+    }
+    check_cluster(&statuses, &mut report).await?;
+    if let Some(client) = serving {
+        for finding in instar_checks::check(&client).await {
+            report.add(finding)?;
+        }
+    }
+    match report.problems {
+        0 => line("nothing to mend"),
+        count => {
+            line(format!("{count} to mend"))?;
+            Err(Failure::silent(failure::ERROR))
+        }
+    }
+}
+
+fn check_disk(directory: &Path, report: &mut Report) -> Result<(), Failure> {
+    match measure_fsync(directory) {
+        Err(error) => return report.add(finding::unwritable(directory, &error)),
+        Ok(took) => report.add(finding::disk(directory, took))?,
+    }
+    match instar_storage::free_bytes(directory) {
+        Ok(free) => report.add(finding::disk_space(&directory.display().to_string(), free, 0)),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Returns the second slowest of `SYNCS` writes with fsync.
+fn measure_fsync(directory: &Path) -> std::io::Result<Duration> {
+    let path = directory.join(format!("doctor-{}.tmp", std::process::id()));
+    let mut file = File::create_new(&path)?;
+    let mut work = || {
+        let mut took = Vec::with_capacity(SYNCS);
+        for _ in 0..SYNCS {
+            let began = Instant::now();
+            file.write_all(&[0; SYNC_BYTES])?;
+            file.sync_data()?;
+            took.push(began.elapsed());
+        }
+        took.sort();
+        Ok(took.iter().rev().nth(1).copied().unwrap_or_default())
+    };
+    let measured = work();
+    fs::remove_file(&path)?;
+    measured
+}
+
+fn check_status(
+    address: &str,
+    status: &pb::StatusResponse,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let (version, term) = (&status.version, status.raft_term);
+    report.ok(format!("{address} is serving: version {version}, term {term}"))?;
+    if status.leader == 0 {
+        let advice =
+            "a majority of the members must be running and able to reach each other's peer URLs";
+        report.problem(format!("{address} has no leader"), advice)?;
+    }
+    for error in status.errors.iter().filter(|error| !error.ends_with(NO_LEADER)) {
+        report.add(finding::member_error(address, error))?;
+    }
+    let (used, quota) = (status.db_size, status.db_size_quota);
+    if quota > 0 && used.saturating_mul(100) > quota.saturating_mul(QUOTA_PERCENT) {
+        let share = used.saturating_mul(100) / quota;
+        let advice = "compact and run `defrag`, or restart with a larger --quota-backend-bytes";
+        report.problem(format!("{address}: {share} % of the quota is used"), advice)?;
+    }
+    Ok(())
+}
+
+async fn check_clock(address: &str, report: &mut Report) -> Result<(), Failure> {
+    let (scheme, authority) = address.split_once("://").unwrap_or(("http", address));
+    if scheme != "http" {
+        return report.ok(format!("{address}: clock not checked (needs plain HTTP)"));
+    }
+    let compared = tokio::time::timeout(PROBE_TIMEOUT, clock::compare(authority)).await;
+    match compared {
+        Ok(Ok(Some(clock))) => report.add(finding::clock(address, &clock)),
+        _ => report.ok(format!("{address}: clock not checked (no Date header received)")),
+    }
+}
+
+/// Skips TLS endpoints, whose metrics may need a client certificate. The local disk is checked in
+/// any case.
+async fn check_disk_space(address: &str, used: i64, report: &mut Report) -> Result<(), Failure> {
+    let (scheme, authority) = address.split_once("://").unwrap_or(("http", address));
+    if scheme != "http" {
+        return Ok(());
+    }
+    match tokio::time::timeout(PROBE_TIMEOUT, free_space::free_bytes(authority)).await {
+        Ok(Ok(Some(free))) => {
+            report.add(finding::disk_space(address, free, u64::try_from(used).unwrap_or(0)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Diagnoses an endpoint that does not respond. For a local one, checks what uses its ports.
+async fn check_unreachable(
+    address: &str,
+    why: &Failure,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let summary = format!("{address} does not respond ({why})");
+    let found = match resolve(address).await {
+        Ok(local) => ports::check(local),
+        Err(_) => Port::Remote,
+    };
+    match found {
+        Port::Remote => {
+            let advice = "start the server, check --endpoints, or look for a firewall in between";
+            report.problem(summary, advice)
+        }
+        Port::InUse(by) => report.problem(summary, &finding::port_in_use(&by, &why.hint)),
+        Port::Free => {
+            report.problem(summary, "its port is free: start the server")?;
+            // The server will need the peer port too.
+            match ports::check(SocketAddr::from((Ipv4Addr::LOCALHOST, PEER_PORT))) {
+                Port::InUse(by) => {
+                    let advice = "start the server with different --listen-peer-urls";
+                    report.problem(format!("peer port {PEER_PORT} is in use by {by}"), advice)
+                }
+                _ => report.ok(format!("peer port {PEER_PORT} is free")),
+            }
+        }
+    }
+}
+
+async fn check_cluster(
+    statuses: &[(pb::StatusResponse, Vec<pb::Member>)],
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let ids = |of: fn(&pb::StatusResponse) -> String| -> BTreeSet<String> {
+        statuses.iter().map(|(status, _)| of(status)).collect()
+    };
+    let cluster = |status: &pb::StatusResponse| {
+        format!("{:x}", status.header.as_ref().map_or(0, |header| header.cluster_id))
+    };
+    let clusters = ids(cluster);
+    if clusters.len() > 1 {
+        let names = clusters.into_iter().collect::<Vec<_>>().join(", ");
+        let advice =
+            "--initial-cluster and --initial-cluster-token must be the same on all members";
+        report.problem(format!("the endpoints belong to different clusters: {names}"), advice)?;
+    }
+    if ids(|status| format!("{:x}", status.leader)).len() > 1 {
+        let advice = "if this persists, check that the members can reach each other's peer URLs";
+        report.problem("the endpoints report different leaders", advice)?;
+    }
+    if ids(|status| status.version.clone()).len() > 1 {
+        report
+            .problem("the members run different versions", "run the same version on all members")?;
+    }
+    let Some((_, members)) = statuses.first() else { return Ok(()) };
+    let voters = members.iter().filter(|member| !member.is_learner).count();
+    if voters > 1 && voters % 2 == 0 {
+        let advice = "an even number of voters tolerates no more failures than one fewer: add or remove a \
+             member";
+        report.problem(format!("the cluster has {voters} voters"), advice)?;
+    }
+    for member in members {
+        if member.name.is_empty() {
+            let advice = match member.is_learner {
+                true => "start or remove it",
+                false => "start or remove it: until then it counts as a failed voter",
+            };
+            report.problem(format!("member {:x} was never started", member.id), advice)?;
+            continue;
+        }
+        for url in &member.peer_ur_ls {
+            match probe(url).await {
+                Ok(()) => report.ok(format!("{} is reachable at {url}", member.name))?,
+                Err(why) => report.problem(
+                    format!("{} is unreachable at {url} ({why})", member.name),
+                    "checked from this host: start the member, or check the network",
+                )?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Why a URL is unreachable.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("{}", go::io_error(.0))]
+    Io(#[from] std::io::Error),
+    #[error("timed out")]
+    Timeout,
+    #[error("no address found")]
+    NoAddress,
+    #[error(transparent)]
+    Resolver(#[from] tokio::task::JoinError),
+}
+
+async fn probe(url: &str) -> Result<(), ProbeError> {
+    let address = resolve(url).await?;
+    match tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.into()),
+        Err(_) => Err(ProbeError::Timeout),
+    }
+}
+
+/// Resolves a URL or `host:port` to its first address.
+async fn resolve(url: &str) -> Result<SocketAddr, ProbeError> {
+    let authority = url.split("://").nth(1).unwrap_or(url).trim_end_matches('/').to_owned();
+    let resolved = tokio::task::spawn_blocking(move || {
+        authority.to_socket_addrs().map(|mut addresses| addresses.next())
+    });
+    resolved.await??.ok_or(ProbeError::NoAddress)
+}

@@ -1,0 +1,131 @@
+//! `snapshot save`: downloads a snapshot and verifies its checksum.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use proto::etcdserverpb as pb;
+use ring::digest::{Context, SHA256};
+
+use super::{CHECKSUM_BYTES, SECTOR_BYTES};
+use crate::client::Client;
+use crate::command_line::Invocation;
+use crate::commands::rpc;
+use crate::failure::{self, Failure};
+use crate::output::line;
+use crate::settings::Settings;
+use crate::{go, logging};
+
+/// A snapshot contains all keys, so only its owner may read it.
+const FILE_MODE: u32 = 0o600;
+
+pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    let [path] = invocation
+        .arguments
+        .clone()
+        .try_into()
+        .map_err(|_| Failure::arguments("snapshot save expects one argument <filename>"))?;
+    let settings = Settings::read(&mut invocation)?;
+    if settings.endpoints.len() != 1 {
+        let endpoints = settings.endpoints.join(" ");
+        let message =
+            format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
+        return Err(Failure::new(failure::INTERRUPTED, message));
+    }
+    // A large store takes long, so there is no timeout unless one is given.
+    let given = invocation.is_given("command-timeout");
+    let timeout = given.then(|| invocation.duration("command-timeout"));
+    let part = format!("{path}.part");
+    let saved = save_to(&settings, timeout, &part, &path).await;
+    if saved.is_err() {
+        // The file may not have been created.
+        drop(fs::remove_file(&part));
+    }
+    let version = saved.map_err(|failure| failure.with_code(failure::INTERRUPTED))?;
+    line(format!("Snapshot saved at {path}"))?;
+    match version.as_str() {
+        "" => Ok(()),
+        version => line(format!("Server version {version}")),
+    }
+}
+
+/// Downloads a snapshot to `part`, then renames it to `path`. Returns the server's version.
+pub async fn save_to(
+    settings: &Settings,
+    timeout: Option<Duration>,
+    part: &str,
+    path: &str,
+) -> Result<String, Failure> {
+    let started = Instant::now();
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(FILE_MODE);
+    let mut file = options.open(part).map_err(|error| {
+        let why = go::path_error("open", part, &error);
+        Failure::error(format!("could not open {part} ({why})"))
+    })?;
+    logging::log("info", "created temporary db file", &[("path", part)]);
+    let receiving = async {
+        let client = Client::connect(settings, timeout).await?;
+        receive(&client, &mut file).await
+    };
+    let (bytes, version) = match timeout {
+        Some(timeout) => {
+            let received = tokio::time::timeout(timeout, receiving).await;
+            received.map_err(|_| Failure::deadline())??
+        }
+        None => receiving.await?,
+    };
+    file.sync_all()?;
+    fs::rename(part, path).map_err(|error| {
+        let why = go::io_error(&error);
+        Failure::error(format!("could not rename {part} to {path} ({why})"))
+    })?;
+    let (size, took) = (go::size(bytes), go::duration(started.elapsed()));
+    logging::log("info", "fetched snapshot", &[("size", &size), ("took", &took)]);
+    logging::log("info", "saved", &[("path", path)]);
+    Ok(version)
+}
+
+/// Writes the stream to a file and verifies the trailing checksum.
+async fn receive(client: &Client, file: &mut File) -> Result<(u64, String), Failure> {
+    let mut stream = rpc!(client, Read, maintenance.snapshot(pb::SnapshotRequest {}))?;
+    let (mut bytes, mut version) = (0u64, String::new());
+    let mut digest = Context::new(&SHA256);
+    // The last bytes received, which are the checksum if the stream ends here.
+    let mut tail: Vec<u8> = Vec::new();
+    let mut bar = None;
+    while let Some(chunk) = stream.message().await? {
+        let bar = bar.get_or_insert_with(|| progress(chunk.remaining_bytes));
+        if !chunk.version.is_empty() {
+            version = chunk.version;
+        }
+        file.write_all(&chunk.blob)?;
+        bytes += chunk.blob.len() as u64;
+        tail.extend_from_slice(&chunk.blob);
+        let hashable = tail.len().saturating_sub(CHECKSUM_BYTES);
+        digest.update(&tail[..hashable]);
+        tail.drain(..hashable);
+        bar.inc(chunk.blob.len() as u64);
+    }
+    if let Some(bar) = bar {
+        bar.finish_and_clear();
+    }
+    if bytes % SECTOR_BYTES != CHECKSUM_BYTES as u64 {
+        return Err(Failure::error(format!("sha256 checksum not found [bytes: {bytes}]")));
+    }
+    match digest.finish().as_ref() == tail {
+        true => Ok((bytes, version)),
+        false => Err(Failure::error("the snapshot was corrupted in transit: SHA-256 mismatch")),
+    }
+}
+
+fn progress(remaining: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{bytes}/{total_bytes} {wide_bar} {eta}");
+    let bar = ProgressBar::new(remaining);
+    match style {
+        Ok(style) => bar.with_style(style),
+        Err(_) => bar,
+    }
+}

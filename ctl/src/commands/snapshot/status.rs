@@ -1,0 +1,74 @@
+//! `snapshot status`: verifies a snapshot file and summarises it.
+
+use std::collections::HashSet;
+use std::fs::File;
+
+use bolt::Database;
+use crc::{CRC_32_ISCSI, Crc};
+use prost::Message;
+use proto::mvccpb::KeyValue;
+
+use super::extra_buckets;
+use crate::backup::Revision;
+use crate::command_line::Invocation;
+use crate::failure::Failure;
+use crate::go;
+use crate::output::{Format, Output, Reply, SnapshotStatus};
+
+pub async fn run(invocation: Invocation) -> Result<(), Failure> {
+    let [path] = invocation.arguments.as_slice() else {
+        return Err(Failure::arguments("snapshot status requires exactly one argument"));
+    };
+    let opened = File::open(path);
+    let file = opened.map_err(|error| Failure::error(go::path_error("stat", path, &error)))?;
+    let format = Format::parse(&invocation.text("write-out"))?;
+    if invocation.flag("list-extra-buckets") {
+        return extra_buckets::list(file, format);
+    }
+    let status = examine(file).map_err(|error| Failure::error(error.to_string()))?;
+    Output::new(format, false).print(&Reply::SnapshotStatus(status))
+}
+
+/// Verifies every page and hashes every row.
+fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
+    let database = Database::open(file)?;
+    database.verify()?;
+    let crc = Crc::<u32>::new(&CRC_32_ISCSI);
+    let mut hash = crc.digest();
+    let mut status = SnapshotStatus {
+        hash: 0,
+        revision: 0,
+        keys: 0,
+        bytes: database.bytes(),
+        version: String::new(),
+    };
+    let mut keys = HashSet::new();
+    for name in database.buckets() {
+        hash.update(name);
+        let Some(mut rows) = database.rows(name)? else { continue };
+        while let Some((key, value)) = rows.next()? {
+            hash.update(key);
+            hash.update(value);
+            match name {
+                b"meta" if key == b"storageVersion" => {
+                    status.version = String::from_utf8_lossy(value).into_owned();
+                }
+                b"key" => {
+                    let revision =
+                        Revision::decode(key).ok_or("invalid revision key in bucket \"key\"")?;
+                    status.revision = revision.main;
+                    let pair = KeyValue::decode(value)
+                        .map_err(|why| format!("invalid key-value in bucket \"key\": {why}"))?;
+                    match revision.is_tombstone {
+                        true => keys.remove(&pair.key),
+                        false => keys.insert(pair.key),
+                    };
+                }
+                _ => {}
+            }
+        }
+    }
+    status.hash = hash.finalize();
+    status.keys = keys.len() as u64;
+    Ok(status)
+}

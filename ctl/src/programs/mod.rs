@@ -1,0 +1,18 @@
+//! The command tables of `etcdctl`, `etcdutl` and `instarctl`: names, flags, help and handlers.
+
+mod etcdctl;
+mod etcdutl;
+mod instarctl;
+#[cfg(test)]
+mod tests;
+
+use crate::command_line::Command;
+
+/// Returns the root command for the name that the binary was invoked by.
+pub fn named(name: &str) -> &'static Command {
+    match name {
+        "etcdctl" => &etcdctl::ROOT,
+        "etcdutl" => &etcdutl::ROOT,
+        _ => &instarctl::ROOT,
+    }
+}

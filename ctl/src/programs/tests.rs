@@ -1,0 +1,37 @@
+//! Checks that `docs/instarctl.md` matches the command table.
+
+use std::path::Path;
+
+use super::instarctl;
+use crate::command_line::reference;
+
+const INTRODUCTION: &str = "\
+# instarctl reference
+
+`instarctl` is Instar's command-line client. It has the commands of `etcdctl` and `etcdutl`, plus
+`doctor`, `machine`, `module`, `upgrade` and its own `migrate`. Invoked through a link named
+`etcdctl` or `etcdutl`, it behaves as that program.
+
+- Flags can appear anywhere on the command line. Turn off a boolean flag with `--flag=false`.
+- A command name can be shortened to a unique prefix.
+- Each global flag has an environment variable: `--dial-timeout` is `ETCDCTL_DIAL_TIMEOUT`. Setting
+  both is an error.
+- `instarctl help <command>` prints the same information, and `instarctl help --man` a man page.
+
+This page is generated from the command table in `ctl/src/programs`. To update it, run
+`INSTAR_WRITE_DOCS=1 cargo test -p ctl reference_page`.
+
+";
+
+#[test]
+fn reference_page_is_up_to_date() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/instarctl.md");
+    let expected = INTRODUCTION.to_owned() + &reference(&instarctl::ROOT);
+    if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
+        std::fs::write(&path, &expected).expect("docs/instarctl.md is writable");
+    }
+    assert!(
+        std::fs::read_to_string(&path).is_ok_and(|page| page == expected),
+        "docs/instarctl.md is out of date; run INSTAR_WRITE_DOCS=1 cargo test -p ctl reference_page"
+    );
+}
