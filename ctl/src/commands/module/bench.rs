@@ -217,10 +217,10 @@ impl Load {
             let (seconds, failures) = (seconds.clone(), failures.clone());
             tasks.spawn_local(async move {
                 while started.elapsed() < duration {
-                    let begun = Instant::now();
+                    let sent_at = Instant::now();
                     let number = numbers.replace(numbers.get() + 1);
                     match request(client.clone(), number).await {
-                        Ok(()) => seconds.borrow_mut().push(begun.elapsed().as_secs_f64()),
+                        Ok(()) => seconds.borrow_mut().push(sent_at.elapsed().as_secs_f64()),
                         Err(failure) => failures.borrow_mut().push(failure.message),
                     }
                 }
