@@ -397,8 +397,9 @@ impl<'a> Responder<'a> {
 
     /// Ends the call.
     ///
-    /// Only a deadline ends one in the middle of a message. Trailers there would make a client report a truncated message
-    /// instead of the status, so the stream is reset: grpc-go reports a reset after its deadline as `DeadlineExceeded`.
+    /// Only a deadline ends a call in the middle of a message. Trailers there would make a client
+    /// report a truncated message instead of the status, so the stream is reset: grpc-go reports a
+    /// reset after its deadline as `DeadlineExceeded`.
     pub(crate) fn finish(mut self, result: Result<(), Status>) {
         if self.is_mid_message {
             return self.reset();

@@ -1,8 +1,9 @@
 //! Protection against requests from web pages: `--cors` and `--host-whitelist`. Texts and headers
 //! match etcd (server/embed/serve.go).
 //!
-//! CORS headers only keep a page from reading a response. A browser sends a `text/plain` POST or a websocket handshake to any
-//! server without asking first, so the server itself must reject those of an origin that is not listed.
+//! CORS headers only keep a page from reading a response. A browser sends a `text/plain` POST or a
+//! WebSocket handshake to any server without a preflight, so the server itself must reject those
+//! from an origin that is not listed.
 
 use http::header::{
     ACCEPT_LANGUAGE, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -13,7 +14,7 @@ use instar_config::HttpConfig;
 
 use super::response::{HttpResponse, error};
 
-/// Whether a request has headers that browsers add, and that health probes and metrics scrapers do not.
+/// Whether a request has headers that browsers add, but health probes and scrapers do not.
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
     headers.contains_key(ORIGIN)

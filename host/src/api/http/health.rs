@@ -11,7 +11,7 @@ use super::response::{HttpResponse, TEXT, error, reply, text_without_sniffing};
 use crate::api::backend::{Backend, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::wire::{self, EtcdRequest};
-use crate::api::identity::Asker;
+use crate::api::identity::Principal;
 use crate::metrics::metrics;
 
 /// `/health`: requires no alarm, a leader and a successful read. `?serializable=true` checks only

@@ -1,12 +1,14 @@
 //! HTTP/2 receive windows of a connection, which grow when its client sends a large request.
 //!
-//! A client sends one window per round trip, so small windows make large requests slow for a distant client. But a window is
-//! also memory that the client may fill. Connections therefore start small, and only a limited number get the wide windows.
+//! A client sends one window per round trip, so small windows make large requests slow for a
+//! distant client. But a window is also memory that the client may fill. Connections therefore
+//! start small, and only a limited number get the wide windows.
 //!
 //! Invariants:
-//! - A connection's window exceeds `CONNECTION_WINDOW_BYTES` only while it holds a permit. HTTP/2 cannot take back a window
-//!   that it has granted, so the permit is held until the connection closes.
-//! - A call's window is at most half of its connection's: one call that is not being read does not block the others.
+//! - A connection's window exceeds `CONNECTION_WINDOW_BYTES` only while it holds a permit. HTTP/2
+//!   cannot revoke a window, so the permit is held until the connection closes.
+//! - A call's window is at most half of its connection's, so one call that is not being read does
+//!   not block the others.
 
 use std::sync::Arc;
 
@@ -17,7 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) struct Windows {
-    /// One for each of the server's `WIDE_CONNECTIONS`. None for a connection within the process, which has no round trip.
+    /// The server's `WIDE_CONNECTIONS` permits. `None` for a loopback connection, which has no
+    /// latency.
     permits: Option<Arc<Semaphore>>,
     permit: Option<OwnedSemaphorePermit>,
     call_bytes: u32,
@@ -28,7 +31,7 @@ impl Windows {
         Windows { permits, permit: None, call_bytes: limits::CALL_WINDOW_BYTES }
     }
 
-    /// Makes the windows as wide as the limits allow now. To be called while a large request arrives.
+    /// Widens the windows as far as the limits allow. Call it while a large request arrives.
     pub(crate) fn widen(
         &mut self,
         connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
@@ -49,7 +52,7 @@ impl Windows {
         }
         match connection.set_initial_window_size(call_bytes) {
             Ok(()) => self.call_bytes = call_bytes,
-            // The client has not acknowledged the previous settings yet. The next chunk causes another attempt.
+            // The previous SETTINGS are not acknowledged yet. The next chunk causes a retry.
             Err(error) => logging::debug!(%error, "cannot widen the stream window yet"),
         }
     }

@@ -76,7 +76,7 @@ impl<C: Backend> LocalClient<'_, C> {
         let request = wire::etcd_request(kind, &message);
         let admission = backend.admit(&request)?;
         if admission.route == Route::Write {
-            let proposed = backend.propose(self.ask(request).await?).await?;
+            let proposed = backend.propose(self.with_identity(request).await?).await?;
             return Ok((proposed.revision, proposed.body));
         }
         if admission.route == Route::Read {
@@ -88,12 +88,12 @@ impl<C: Backend> LocalClient<'_, C> {
             true => self.service.local_queries.acquire().await.ok(),
             false => None,
         };
-        let answered = backend.query(self.ask(request).await?, admission.heavy).await?;
-        Ok((answered.revision, answered.body))
+        let response = backend.query(self.with_identity(request).await?, admission.heavy).await?;
+        Ok((response.revision, response.body))
     }
 
     /// Appends the caller's identity to a request.
-    async fn ask(&self, request: Bytes) -> Result<Bytes, Status> {
+    async fn with_identity(&self, request: Bytes) -> Result<Bytes, Status> {
         Ok(identity::principal(self.service, self.caller).await?.attach(request))
     }
 
@@ -147,7 +147,7 @@ impl<C: Backend> LocalClient<'_, C> {
     ) -> Result<(), Status> {
         loop {
             let range = pb::RangeRequest {
-                max_create_revision: max_create_revision,
+                max_create_revision,
                 ..first_or_last(prefix, SortOrder::Descend)
             };
             let before = self.range(range).await?;

@@ -14,7 +14,7 @@ use crate::api::backend::Backend;
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
-use crate::api::identity::Asker;
+use crate::api::identity::Principal;
 use crate::api::settings::Settings;
 
 /// etcd's estimate of the overhead per key.

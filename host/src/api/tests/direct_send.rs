@@ -27,7 +27,7 @@ async fn call() -> (ResponseFuture, SendResponse<Bytes>) {
     builder.initial_window_size(WINDOW_BYTES as u32);
     let (mut client, connection) = builder.handshake::<_, Bytes>(near).await.unwrap();
     tokio::spawn(connection);
-    let (response, _) = client.send_request(grpc_request("/Lend"), true).unwrap();
+    let (response, _) = client.send_request(grpc_request("/Direct"), true).unwrap();
     (response, calls.recv().await.unwrap())
 }
 
@@ -43,7 +43,7 @@ fn numbered(number: usize) -> Frame {
 async fn direct_sends_exceed_the_window_by_a_bounded_amount() {
     let (client, response) = call().await;
     let (backlog, calls) = (SendBacklog::new(), Calls::new(Arc::default(), 1, false));
-    let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Lend"));
+    let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Direct"));
     let mut responses = Responses::new(&mut responder);
     let mut sent = 0;
     loop {
@@ -73,7 +73,7 @@ async fn direct_sends_exceed_the_window_by_a_bounded_amount() {
 async fn disconnect_is_detected_while_the_stream_is_shared() {
     let (client, response) = call().await;
     let (backlog, calls) = (SendBacklog::new(), Calls::new(Arc::default(), 1, false));
-    let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Lend"));
+    let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Direct"));
     let mut responses = Responses::new(&mut responder);
     responses.push_later(numbered(0));
     let mut sender = responses.direct_sender().expect("there is room");

@@ -508,17 +508,17 @@ async fn invalid_grpc_errors_match_grpc_go() {
 async fn content_subtype_is_echoed() {
     let running = start();
     let sender = connect(running.address).await;
-    for (asked, answered) in [
+    for (sent, echoed) in [
         ("application/grpc", "application/grpc"),
         ("application/grpc+proto", "application/grpc+proto"),
         ("application/grpc;x", "application/grpc+x"),
         ("application/grpc+", "application/grpc"),
     ] {
         let mut request = grpc_request(RANGE);
-        request.headers_mut().insert("content-type", HeaderValue::from_static(asked));
+        request.headers_mut().insert("content-type", HeaderValue::from_static(sent));
         let reply = exchange(&sender, request, &[frame(&range("k"))]).await.unwrap();
         assert_eq!(reply.grpc(), (0, ""));
-        assert_eq!(reply.headers["content-type"], answered);
+        assert_eq!(reply.headers["content-type"], echoed);
     }
     running.server.stop(Duration::ZERO);
 }

@@ -1,4 +1,4 @@
-//! Receive windows, as a client sees them: how much of a request it may send without waiting for a round trip.
+//! Tests of receive windows: how much a client may send without waiting for a round trip.
 
 use instar_config::limits;
 
@@ -22,7 +22,7 @@ async fn window(sender: &Sender) -> usize {
     stream.capacity()
 }
 
-/// A connection that has sent a large request. The client's own send buffer does not limit what `window` reports.
+/// A connection that has sent a large request. Its send buffer is too large to limit `window`.
 async fn widened(address: SocketAddr) -> Sender {
     let stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();

@@ -95,7 +95,8 @@ impl Deadline {
         Deadline(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
     }
 
-    /// The status of a stream that broke. The server resets one whose deadline passes in the middle of a message.
+    /// The status of a broken stream. The server resets a stream whose deadline passes in the
+    /// middle of a message.
     fn explain(self, error: h2::Error) -> Status {
         match self.0 {
             Some(deadline) if error.is_reset() && deadline <= Instant::now() => {

@@ -1,7 +1,7 @@
 //! Loads the JWT keys that `--auth-token` names.
 //!
 //! Private keys are PEM files in PKCS #1, PKCS #8 or SEC 1 format. Public keys are PEM files with a
-//! SubjectPublicKeyInfo, a PKCS #1 RSA key or a certificate. An HMAC secret is the file's raw bytes.
+//! SubjectPublicKeyInfo, a PKCS #1 RSA key or a certificate. An HMAC secret is a file's raw bytes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
