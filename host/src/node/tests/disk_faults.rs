@@ -97,9 +97,9 @@ fn acknowledged_without_its_disk(
 ) -> bool {
     stalls[leader].set(StallState::Hanging);
     let running = cluster.running(leader);
-    let shard = running.shard();
+    let handle = running.handle();
     let command = put("b", "not on the leader's disk");
-    let outcome = running.runtime.block_on(shard.propose(command));
+    let outcome = running.runtime.block_on(handle.propose(command));
     stalls[leader].set(StallState::Dead);
     cluster.crash(leader);
     stalls[leader].set(StallState::Working);
@@ -174,8 +174,8 @@ fn disk_failure_stops_only_that_member() {
     stall.set(StallState::Dead);
     let propose = |member: usize, key: &str| {
         let running = cluster.running(member);
-        let shard = running.shard();
-        let proposed = shard.propose(put(key, "on two disks"));
+        let handle = running.handle();
+        let proposed = handle.propose(put(key, "on two disks"));
         running.runtime.block_on(async { tokio::time::timeout(TIMEOUT, proposed).await })
     };
     let deadline = Instant::now() + TIMEOUT;

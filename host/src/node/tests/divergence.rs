@@ -61,8 +61,8 @@ fn diverged_member_detects_it_and_resyncs_from_the_leader() {
         cluster.propose(leader, put("b", &number.to_string()));
     }
     assert_eq!(running.views.latest().mark().applied, before);
-    let shard = running.shard();
-    let rejected = running.runtime.block_on(shard.propose(put("c", "1")));
+    let handle = running.handle();
+    let rejected = running.runtime.block_on(handle.propose(put("c", "1")));
     assert_eq!(rejected.map(|_| ()), Err(crate::raft::OutOfService::Corrupt.into()));
 
     wait_until("the member has the leader's state", || {

@@ -88,7 +88,7 @@ struct Running {
 
 impl Running {
     /// The handle of the only client runtime.
-    fn shard(&self) -> Arc<Handle> {
+    fn handle(&self) -> Arc<Handle> {
         self.node.shard(0).expect("there is a client handle")
     }
 }
@@ -227,9 +227,9 @@ impl TestCluster {
     /// Proposes through one member, and returns the revision.
     fn propose(&self, number: usize, command: Bytes) -> u64 {
         let running = self.running(number);
-        let shard = running.shard();
+        let handle = running.handle();
         let outcome =
-            running.runtime.block_on(shard.propose(command)).expect("the command is applied");
+            running.runtime.block_on(handle.propose(command)).expect("the command is applied");
         outcome.response.expect("the command is accepted");
         outcome.revision
     }
@@ -237,8 +237,8 @@ impl TestCluster {
     /// Reads a key linearizably through one member.
     fn get(&self, number: usize, key: &str) -> Option<Bytes> {
         let running = self.running(number);
-        let shard = running.shard();
-        running.runtime.block_on(shard.read_index()).expect("a quorum responds");
+        let handle = running.handle();
+        running.runtime.block_on(handle.read_index()).expect("a quorum responds");
         let range = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
         let query =
             request(InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() });
@@ -301,8 +301,8 @@ fn run(
             vec![listener],
         ))
         .expect("the member starts");
-    let shard = node.shard(0).expect("there is a client handle");
-    runtime.spawn(async move { shard.run().await });
+    let handle = node.shard(0).expect("there is a client handle");
+    runtime.spawn(async move { handle.run().await });
     Running { node, views, machines, runtime, _data: data }
 }
 

@@ -79,14 +79,14 @@ fn is_purged(cut: &Cut) -> bool {
 /// Makes every writer put its next `PUTS` numbers.
 fn write(cluster: &TestCluster, disks: &Disks) {
     let running = cluster.running(0);
-    let shard = running.shard();
+    let handle = running.handle();
     let writers = (0..WRITERS).map(|writer| {
-        let (shard, acknowledged) = (shard.clone(), disks.acknowledged.clone());
+        let (handle, acknowledged) = (handle.clone(), disks.acknowledged.clone());
         running.runtime.spawn(async move {
             let last = acknowledged[writer].load(Ordering::SeqCst);
             for number in last + 1..=last + PUTS {
                 let put = put(&key(writer), &number.to_string());
-                shard.propose(put).await.expect("the put is applied");
+                handle.propose(put).await.expect("the put is applied");
                 acknowledged[writer].store(number, Ordering::SeqCst);
             }
         })

@@ -75,8 +75,8 @@ fn term_bound_command_has_no_effect_in_another_term() {
     // Returns whether the command was applied, or `None` if a leader change lost the response.
     let submit = |cluster: &TestCluster, number: usize, command, term| {
         let running = cluster.running(number);
-        let shard = running.shard();
-        let outcome = shard.submit(command, term).expect("the queue has room");
+        let handle = running.handle();
+        let outcome = handle.submit(command, term).expect("the queue has room");
         match running.runtime.block_on(outcome) {
             Ok(_) => Some(true),
             Err(ProposeError::TermOver) => Some(false),

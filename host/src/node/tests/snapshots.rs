@@ -32,8 +32,8 @@ impl TestCluster {
     /// Writes until the leader has purged entries that a stopped member needs.
     fn write_until_purged(&self) {
         let running = self.running(self.leader());
-        let shard = running.shard();
-        let puts = (0..MISSED_PUTS).map(|number| shard.propose(put("a", &number.to_string())));
+        let handle = running.handle();
+        let puts = (0..MISSED_PUTS).map(|number| handle.propose(put("a", &number.to_string())));
         for outcome in running.runtime.block_on(join_all(puts)) {
             outcome.expect("the put is applied").response.expect("the put is accepted");
         }
@@ -114,10 +114,10 @@ fn restart_purges_only_what_the_state_on_disk_covers() {
         Box::new(move || RaftOptions { kept_entries: kept.get(), ..options() });
     cluster.start(0, &files());
     let running = cluster.running(cluster.leader());
-    let shard = running.shard();
-    let puts = (0..MISSED_PUTS).map(|_| shard.propose(put("a", "after")));
+    let handle = running.handle();
+    let puts = (0..MISSED_PUTS).map(|_| handle.propose(put("a", "after")));
     assert!(running.runtime.block_on(join_all(puts)).iter().all(Result::is_ok));
-    drop(shard);
+    drop(handle);
     cluster.crash(0);
 
     std::fs::write(&state, earlier_state).expect("a state");

@@ -13,8 +13,8 @@ impl TestCluster {
     /// Proposes a host command and expects it to succeed.
     pub(super) fn propose_for_host(&self, number: usize, kind: Kind) {
         let running = self.running(number);
-        let shard = running.shard();
-        let outcome = running.runtime.block_on(shard.propose_for_host(kind));
+        let handle = running.handle();
+        let outcome = running.runtime.block_on(handle.propose_for_host(kind));
         outcome.expect("the command is applied").response.expect("the command is accepted");
     }
 

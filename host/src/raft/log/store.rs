@@ -378,13 +378,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let chunks =
             stream::unfold((self.clone(), bounds(&range)), |(store, (start, end))| async move {
-                let portion = match store.next_chunk(start, end) {
+                let chunk = match store.next_chunk(start, end) {
                     Ok(entries) if entries.is_empty() => return None,
                     Ok(entries) => entries,
                     Err(error) => return Some((vec![Err(error)], (store, (end, end)))),
                 };
-                let next = portion.last().map_or(end, |entry| entry.log_id.index + 1);
-                Some((portion.into_iter().map(Ok).collect(), (store, (next, end))))
+                let next = chunk.last().map_or(end, |entry| entry.log_id.index + 1);
+                Some((chunk.into_iter().map(Ok).collect(), (store, (next, end))))
             });
         Box::pin(chunks.flat_map(stream::iter))
     }
