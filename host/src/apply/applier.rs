@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use instar_storage::host_table::digest_name;
-use instar_storage::{AppliedId, Defragmentation, State, StorageError, View, snapshot};
+use instar_storage::{AppliedId, Defragmentation, State, StorageError, View, Writes, snapshot};
 use proto::instar::log::Slots;
 
 use super::active::{ActiveComponents, RecoveredState, rebuild};
@@ -45,7 +45,7 @@ use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::membership::AppliedMembership;
 use crate::raft::status::{CATCHING_UP, EvictionReason, MemberStatus, OutOfService};
 use crate::raft::types::{self, Entry, StoredMembership};
-use crate::runtime::{Applied, ComponentRegistry, Machine};
+use crate::runtime::{self, Applied, ComponentRegistry, Cost, Machine, Outcome};
 
 /// The longest time that applied entries stay unpersisted. Until then the log covers them.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
@@ -342,18 +342,7 @@ impl Applier {
         let (time_ms, revision) = (mark.time_ms, mark.revision);
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
-        let batch = || ShadowBatch {
-            view: self.state.view(),
-            commands: commands.clone(),
-            outcomes: outcomes.clone(),
-            writes: writes.clone(),
-            cost,
-        };
-        self.outputs.shadows.observe(
-            entries,
-            |entry| self.active.modules.are_involved_in(entry),
-            batch,
-        );
+        self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost);
         let timer = metrics().state_commit_seconds.start_timer();
         self.state.commit(writes, mark).map_err(io::Error::other)?;
         timer.observe_duration();
@@ -385,6 +374,24 @@ impl Applier {
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
         self.active.machine.stand_by(spent, &self.state.view());
         self.state.make_room().map_err(io::Error::other)
+    }
+
+    fn feed_shadow_run(
+        &self,
+        entries: &[Entry],
+        commands: &[runtime::Entry],
+        outcomes: &[Outcome],
+        writes: &Writes,
+        cost: Cost,
+    ) {
+        let involves_modules = |entry: &Entry| self.active.modules.are_involved_in(entry);
+        self.outputs.shadows.observe(entries, involves_modules, || ShadowBatch {
+            view: self.state.view(),
+            commands: commands.to_vec(),
+            outcomes: outcomes.to_vec(),
+            writes: writes.clone(),
+            cost,
+        });
     }
 
     /// Skips entries while this member is out of service. They stay in the log for a later replay.

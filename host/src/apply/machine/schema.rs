@@ -26,12 +26,12 @@ pub enum Incompatible {
     Name { own: String, other: String },
     #[error(
         "it has schema {own}, and the rows have schema {rows} since a machine of that schema was finalised: there is \
-             no way back"
+         no way back"
     )]
     OlderSchema { own: u32, rows: u32 },
     #[error(
         "it has schema {own}, and the rows are still being brought to schema {rows}: wait until `instarctl machine \
-             list` shows no migration"
+         list` shows no migration"
     )]
     MigrationInProgress { own: u32, rows: u32 },
     #[error(
@@ -57,7 +57,7 @@ pub enum Incompatible {
     StaleDryRun { member: u64, rows: u32 },
     #[error(
         "members {other:x} and {own:x} came to different answers or rows when they rehearsed it on the same state: \
-                 compare them with `instarctl endpoint hashkv --cluster`, and put another machine"
+         compare them with `instarctl endpoint hashkv --cluster`, and put another machine"
     )]
     DryRunsDiffer { other: u64, own: u64 },
 }

@@ -46,7 +46,7 @@ enum Step {
     Disable(usize),
     Remove(usize),
     /// A removal step from the leader, possibly a late one.
-    RemoveStep(usize),
+    ContinueRemoval(usize),
     /// A call that writes a key.
     Configure(u32),
     /// A put that counts against the quota.
@@ -63,7 +63,7 @@ const CRASH_POINTS: [fn(Step) -> bool; 7] = [
     |step| matches!(step, Step::Chunk(..) | Step::Ready(..)),
     |step| matches!(step, Step::Activate(_)),
     |step| matches!(step, Step::Disable(_)),
-    |step| matches!(step, Step::Remove(_) | Step::RemoveStep(_)),
+    |step| matches!(step, Step::Remove(_) | Step::ContinueRemoval(_)),
     |step| matches!(step, Step::Configure(_) | Step::PutForTenant(_)),
     |step| matches!(step, Step::Call(_) | Step::Put(_)),
     |step| matches!(step, Step::Switch),
@@ -200,7 +200,7 @@ impl Run {
         let slot = &self.model.slots[which];
         // The operator's next correct step. The first cases below are mistakes.
         let next = match (slot.chunks, slot.ready.len() as u64) {
-            _ if slot.removing => Step::RemoveStep(which),
+            _ if slot.removing => Step::ContinueRemoval(which),
             (chunks @ 0..CHUNKS, _) => Step::Chunk(which, chunks),
             (_, ready @ 0..MEMBERS) => Step::Ready(which, ready + 1),
             _ => Step::Activate(which),
@@ -217,7 +217,7 @@ impl Run {
             14..17 => Step::Put(random.random_bool(0.8)),
             17..20 => Step::Call(random.random_bool(0.8)),
             20 => Step::Remove(which),
-            _ => Step::RemoveStep(which),
+            _ => Step::ContinueRemoval(which),
         }
     }
 
@@ -252,7 +252,7 @@ impl Run {
             }
             Step::Disable(which) => (log.disable_module(MODULES[which].0), model.disable(which)),
             Step::Remove(which) => (log.remove_module(MODULES[which].0), model.remove(which)),
-            Step::RemoveStep(which) => {
+            Step::ContinueRemoval(which) => {
                 (log.remove_module_step(MODULES[which].0), model.remove_step(which))
             }
             Step::Configure(name) => {

@@ -21,6 +21,23 @@ use crate::server::ServerError;
 /// The member id in an alarm if the corrupt member is unknown.
 const UNKNOWN_MEMBER: u64 = 0;
 
+/// The startup check found a peer whose keys have a different hash at this revision.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the keys of member {member:x} differ from those of member {peer:x} at revision {revision}"
+)]
+pub struct InconsistentHash {
+    pub member: u64,
+    pub peer: u64,
+    pub revision: i64,
+}
+
+impl From<InconsistentHash> for ServerError {
+    fn from(InconsistentHash { member, peer, revision }: InconsistentHash) -> Self {
+        Self::Inconsistent { member, peer, revision }
+    }
+}
+
 /// The checks of one member.
 pub struct HashChecks {
     pub node: Arc<Node>,
@@ -60,7 +77,7 @@ impl HashChecks {
             let (own_id, own) = comparison.hashes[0];
             if let Some((peer, _)) = comparison.hashes.iter().find(|(_, hash)| *hash != own) {
                 let revision = comparison.revision;
-                return Err(ServerError::Inconsistent { member: own_id, peer: *peer, revision });
+                return Err(InconsistentHash { member: own_id, peer: *peer, revision }.into());
             }
             let peers = comparison.hashes.len() - 1;
             tracing::info!(peers, "initial corruption checking passed; no corruption");
