@@ -1,7 +1,5 @@
 //! The `instar` binary: parses the configuration and runs the server.
 
-mod allocator;
-
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +8,7 @@ use host::{panics, server};
 use instar_config::{Config, Invocation, logging};
 
 #[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let invocation =

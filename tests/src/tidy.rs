@@ -22,14 +22,13 @@ const LONG_FILES: [(&str, &str); 0] = [];
 /// A function must fit a screen.
 const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FUNCTIONS: [(&str, &str); 1] = [(
-    "host/src/api/tests/grpc.rs::what_is_no_grpc_is_refused_as_grpc_go_does",
+    "host/src/api/tests/grpc.rs::invalid_grpc_errors_match_grpc_go",
     "one table of requests and responses",
 )];
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 4] = [
-    ("host/src/allocator.rs", "an allocator"),
+const UNSAFE_FILES: [(&str, &str); 3] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     (
         "host/src/runtime/engine/cache.rs",

@@ -13,7 +13,7 @@ use proto::instar::v1::{
 use tokio::sync::mpsc;
 
 use crate::apply::{Standby, TokenKey, WatchEvent};
-use crate::metrics::MachineFigure;
+use crate::metrics::MachineGauge;
 use crate::raft::{ChangeRefused, MembershipChange};
 use crate::runtime::{Admission, Rejection, Telemetry};
 use crate::watch::Hub;
@@ -78,11 +78,11 @@ pub trait Backend: Send + Sync + 'static {
     fn snapshot(&self) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
 
     /// This member's term, leader and role. Called for every call, so it must be cheap.
-    fn standing(&self) -> RaftStatus;
+    fn raft_status(&self) -> RaftStatus;
 
     /// The term alone, for every response header. Cheaper than `raft_status`, which reads a clock.
     fn raft_term(&self) -> u64 {
-        self.standing().raft_term
+        self.raft_status().raft_term
     }
 
     /// Waits until this member is out of service. Returns the error that ends client streams, so
@@ -104,7 +104,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// The metrics that the state machine reports.
-    fn machine_figures(&self) -> Vec<MachineFigure> {
+    fn machine_metrics(&self) -> Vec<MachineGauge> {
         Vec::new()
     }
 
@@ -138,7 +138,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Refuses to enable authentication if an automatic rollback could disable it again.
-    fn check_way_back(&self) -> Result<(), RequestError> {
+    fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
         Ok(())
     }
 
@@ -215,7 +215,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Logs and usage of modules on this member.
-    fn module_journal(&self) -> Option<Arc<Telemetry>> {
+    fn module_telemetry(&self) -> Option<Arc<Telemetry>> {
         None
     }
 
@@ -287,7 +287,7 @@ pub struct RaftStatus {
 /// The data behind `Maintenance.Status` and the health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    pub standing: RaftStatus,
+    pub raft_status: RaftStatus,
     /// The key-value store's revision.
     pub revision: u64,
     /// The commit index.

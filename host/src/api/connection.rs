@@ -55,7 +55,7 @@ impl<C> InFlightCall<C> {
     fn new(calls: &Arc<AtomicUsize>, service: &Arc<Service<C>>) -> Option<InFlightCall<C>> {
         let own = calls.load(Ordering::Relaxed);
         let others = service.open_calls.load(Ordering::Relaxed) - own;
-        if own >= limits::fair_share(limits::OPEN_CALLS, others, limits::LEAST_CALLS) {
+        if own >= limits::fair_share(limits::OPEN_CALLS, others, limits::MIN_CALLS) {
             return None;
         }
         calls.fetch_add(1, Ordering::Relaxed);

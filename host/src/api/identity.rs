@@ -22,7 +22,7 @@ use super::auth::tokens::Cluster;
 use super::backend::{Backend, RequestError};
 use super::context::Service;
 use super::grpc::status::{Code, Status};
-use crate::apply::{Standby, host_mark, internal_request};
+use crate::apply::{Standby, internal_identity, internal_request};
 use crate::runtime::QueryError;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -65,7 +65,7 @@ pub(crate) struct Principal {
 impl Principal {
     /// The host itself, which needs no permission.
     pub(crate) fn host() -> Principal {
-        Principal { encoded: host_mark().into() }
+        Principal { encoded: internal_identity().into() }
     }
 
     fn user(identity: kv::Identity) -> Principal {

@@ -229,7 +229,7 @@ async fn accept(
             Err(error) => {
                 if is_persistent(&error) {
                     tracing::warn!(%error, "failed to accept a client connection; retrying");
-                    sleep(limits::ACCEPT_PAUSE).await;
+                    sleep(limits::ACCEPT_BACKOFF).await;
                 }
                 continue;
             }

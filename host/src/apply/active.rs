@@ -33,7 +33,7 @@ impl ActiveComponents {
         let view = state.view();
         let slots = host_table::slots(&*view)?;
         environment::check(&slots)?;
-        let machine = match active(&slots, view.mark()) {
+        let machine = match active(&slots, view.applied_state()) {
             Some(digest) => load::obtain(&*view, machines, &digest)?,
             None => load::first(machines)?,
         };

@@ -61,7 +61,7 @@ const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
 pub struct RaftLinks {
     pub member_id: u64,
     pub handles: Arc<Handles>,
-    pub progress: Arc<MemberStatus>,
+    pub status: Arc<MemberStatus>,
     pub clock: Arc<ReplicatedClock>,
     /// The state on disk covers the log up to this index. The log is never purged beyond it.
     pub durable_applied_index: Arc<AtomicU64>,
@@ -90,7 +90,7 @@ pub struct Applier {
     slow_apply: Duration,
     unpersisted: Unpersisted,
     /// The last entry that was skipped while this member was out of service.
-    skipped_index: u64,
+    skipped_index: Option<u64>,
     /// Set while this member cannot run the active components, or is replaying skipped entries.
     stall: Option<Stall>,
 }
@@ -119,12 +119,12 @@ impl Applier {
     ) -> Self {
         let RecoveredState { state, machines: registry, running: active, stall } = recovered;
         let (stall, reason) = stall.unzip();
-        raft.progress.set_stalled(reason);
+        raft.status.set_stalled(reason);
         let view = state.view();
-        let mark = view.mark();
+        let mark = view.applied_state();
         let outputs = ApplyOutputs {
             digests: Arc::default(),
-            feed: Arc::new(EventFeed::new(mark.revision, raft.handles.of_clients())),
+            feed: Arc::new(EventFeed::new(mark.revision, raft.handles.client_count())),
             shadows: Arc::default(),
             upload_views: Arc::default(),
         };
@@ -138,7 +138,7 @@ impl Applier {
             observers,
             slow_apply,
             unpersisted: Unpersisted::default(),
-            skipped_index: 0,
+            skipped_index: None,
             stall,
         }
     }
@@ -149,8 +149,8 @@ impl Applier {
 
     /// Takes this member out of service as soon as any reader finds the state damaged.
     pub(super) fn report_damage(&mut self) {
-        let progress = self.raft.progress.clone();
-        self.state.on_damage(move |damage| progress.set_damaged(damage));
+        let status = self.raft.status.clone();
+        self.state.on_damage(move |damage| status.set_damaged(damage));
     }
 
     /// How long the thread may wait for a task before it must call `tick`.
@@ -173,7 +173,7 @@ impl Applier {
     pub(super) fn tick(&mut self) {
         // The caller of a failed task may only retry it, so report the failure here too.
         if let Some(failure) = self.state.failure() {
-            self.raft.progress.storage_failed(failure);
+            self.raft.status.storage_failed(failure);
         }
         if self.until_resumption() == Some(Duration::ZERO) {
             let before = self.applied_index();
@@ -188,7 +188,7 @@ impl Applier {
             && let Err(error) = self.start_checkpoint()
         {
             if self.damage().is_none() {
-                self.raft.progress.fail(error.to_string());
+                self.raft.status.fail(error.to_string());
             }
             // Do not retry: every later task fails with the same error.
             self.unpersisted = Unpersisted::default();
@@ -231,16 +231,16 @@ impl Applier {
     pub(super) fn apply(&mut self, entries: Vec<Entry>) -> io::Result<()> {
         self.unpersisted.add(entries.len() as u64);
         // openraft would notice the error only with the next batch.
-        self.apply_or_skip(entries).inspect_err(|error| self.raft.progress.fail(error.to_string()))
+        self.apply_or_skip(entries).inspect_err(|error| self.raft.status.fail(error.to_string()))
     }
 
     fn apply_or_skip(&mut self, mut entries: Vec<Entry>) -> io::Result<()> {
-        if let Some(why) = self.raft.progress.out_of_service() {
+        if let Some(why) = self.raft.status.out_of_service() {
             self.skip(&entries, why);
             return Ok(());
         }
         // A reinstalled snapshot may be ahead of the entries that Raft has delivered.
-        let covered = self.state.view().mark().applied.map(|applied| applied.index);
+        let covered = self.state.view().applied_state().applied.map(|applied| applied.index);
         if entries.first().is_some_and(|first| Some(first.log_id.index) <= covered) {
             let (before, rest) =
                 entries.into_iter().partition(|entry| Some(entry.log_id.index) <= covered);
@@ -265,13 +265,14 @@ impl Applier {
 
     /// If the state is damaged, takes this member out of service and returns the reason.
     fn damage(&self) -> Option<OutOfService> {
-        self.raft.progress.set_damaged(self.state.damage()?);
-        self.raft.progress.out_of_service()
+        self.raft.status.set_damaged(self.state.damage()?);
+        self.raft.status.out_of_service()
     }
 
     /// Applies `entries`. On failure, the vector holds those that were not applied.
     fn apply_all(&mut self, entries: &mut Vec<Entry>) -> Result<(), ApplyFailure> {
-        if let (Some(applied), Some(first)) = (self.state.view().mark().applied, entries.first())
+        if let (Some(applied), Some(first)) =
+            (self.state.view().applied_state().applied, entries.first())
             && first.log_id.index != applied.index + 1
         {
             let gap = SequenceError::Gap { applied: applied.index, next: first.log_id.index };
@@ -284,7 +285,7 @@ impl Applier {
             let (execution, modules) = dispatch::execute(
                 self.context(),
                 &self.active.modules,
-                &self.raft.progress,
+                &self.raft.status,
                 entries,
             )?;
             timer.observe_duration();
@@ -322,7 +323,7 @@ impl Applier {
         let Execution { commands, applied, switch, .. } = execution;
         let Applied { overlay, outcomes, spent, cost } = applied;
         let view = self.state.view();
-        let mut mark = view.mark().clone();
+        let mut mark = view.applied_state().clone();
         let keys = view.table_named(feed::KEYS);
         drop(view);
         assert_continues(&mark, entries, &commands, &outcomes);
@@ -368,12 +369,12 @@ impl Applier {
             // A host command is always committed alone.
             self.outputs.upload_views.record(entry, || self.state.view());
         }
-        self.raft.progress.set_applied(applied_index, task_pending);
+        self.raft.status.set_applied(applied_index, task_pending);
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
         self.raft.handles.complete(origins.zip(outcomes.into_iter().map(Ok)));
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
-        self.active.machine.stand_by(spent, &self.state.view());
-        self.state.make_room().map_err(io::Error::other)
+        self.active.machine.keep_warm(spent, &self.state.view());
+        self.state.flush_if_half_full().map_err(io::Error::other)
     }
 
     fn feed_shadow_run(
@@ -397,7 +398,7 @@ impl Applier {
     /// Skips entries while this member is out of service. They stay in the log for a later replay.
     fn skip(&mut self, entries: &[Entry], why: OutOfService) {
         if let Some(last) = entries.last() {
-            self.skipped_index = last.log_id.index;
+            self.skipped_index = Some(last.log_id.index);
         }
         self.fail_waiters(entries, &why.into());
     }
@@ -414,7 +415,7 @@ impl Applier {
         for entry in entries {
             if let Some(membership) = types::membership(entry) {
                 let next = StoredMembership::new(Some(entry.log_id), membership.clone());
-                let before = || (*self.raft.progress.applied_membership()).clone();
+                let before = || (*self.raft.status.applied_membership()).clone();
                 changed.get_or_insert_with(before).advance(next);
             }
         }
@@ -423,9 +424,9 @@ impl Applier {
 
     fn publish_membership(&self, membership: AppliedMembership) {
         let is_removed = membership.removed.contains(&self.raft.member_id);
-        self.raft.progress.set_applied_membership(membership);
+        self.raft.status.set_applied_membership(membership);
         if is_removed {
-            self.raft.progress.set_expelled(EvictionReason::Removed);
+            self.raft.status.set_evicted(EvictionReason::Removed);
         }
     }
 
@@ -433,10 +434,10 @@ impl Applier {
         if self.unpersisted.since.is_some() {
             // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
             // lagging members then need a snapshot.
-            self.raft.sync_scheduler.hurry();
-            let (started, persisting) = (Instant::now(), self.raft.progress.persisting());
-            let (durable_index, progress) =
-                (self.raft.durable_applied_index.clone(), self.raft.progress.clone());
+            self.raft.sync_scheduler.flush_now();
+            let (started, persisting) = (Instant::now(), self.raft.status.begin_checkpoint());
+            let (durable_index, status) =
+                (self.raft.durable_applied_index.clone(), self.raft.status.clone());
             let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {
                 drop(persisting);
                 metrics().backend_commit_seconds.observe(started.elapsed().as_secs_f64());
@@ -448,10 +449,10 @@ impl Applier {
                     }
                     // Fail now instead of at the next entry, so that clients stop using this
                     // member.
-                    Err(error) => progress.fail(error.to_string()),
+                    Err(error) => status.fail(error.to_string()),
                 }
             };
-            self.state.persist_behind(on_disk).map_err(io::Error::other)?;
+            self.state.persist_in_background(on_disk).map_err(io::Error::other)?;
             self.unpersisted = Unpersisted::default();
         }
         Ok(())
@@ -459,9 +460,11 @@ impl Applier {
 
     /// Like `install`, but rejects a snapshot that is older than the applied state.
     pub(super) fn reinstall(&mut self, path: &Path) -> io::Result<()> {
-        let index =
-            snapshot::SnapshotReader::open(path).map_err(io::Error::other)?.mark().applied_index();
-        let applied_index = self.raft.progress.applied_index();
+        let index = snapshot::SnapshotReader::open(path)
+            .map_err(io::Error::other)?
+            .applied_state()
+            .applied_index();
+        let applied_index = self.raft.status.applied_index();
         // The log may no longer have the entries in between.
         if index < applied_index {
             return Err(
@@ -477,7 +480,7 @@ impl Applier {
 
     pub(super) fn finish_defragment(&mut self, work: Defragmentation) -> io::Result<()> {
         let view = self.state.finish_defragment(work).map_err(io::Error::other)?;
-        let applied_index = view.mark().applied_index();
+        let applied_index = view.applied_state().applied_index();
         self.raft.durable_applied_index.store(applied_index, Ordering::Release);
         self.unpersisted = Unpersisted::default();
         Ok(())
@@ -494,7 +497,7 @@ impl Applier {
     fn install_file(&mut self, path: &Path) -> io::Result<()> {
         self.state.install_snapshot(path).map_err(io::Error::other)?;
         match self.load_active(true) {
-            Ok(()) if self.applied_index() < self.skipped_index => self.catch_up(),
+            Ok(()) if self.unreplayed().is_some() => self.catch_up(),
             Ok(()) => self.end_stall(),
             Err(ApplyFailure::Fatal(error)) => return Err(error),
             Err(ApplyFailure::CannotRun(reason)) => {
@@ -505,28 +508,28 @@ impl Applier {
             }
         }
         let view = self.state.view();
-        let applied_index = view.mark().applied_index();
+        let applied_index = view.applied_state().applied_index();
         self.raft.durable_applied_index.store(applied_index, Ordering::Release);
-        self.outputs.feed.publish(view.mark().revision, None);
-        self.raft.clock.observe(view.mark().time_ms);
+        self.outputs.feed.publish(view.applied_state().revision, None);
+        self.raft.clock.observe(view.applied_state().time_ms);
         self.outputs
             .digests
-            .restart_from(Digest { index: applied_index, digest: view.mark().digest });
-        let membership =
-            AppliedMembership::decode(&view.mark().membership).map_err(io::Error::other)?;
+            .restart_from(Digest { index: applied_index, digest: view.applied_state().digest });
+        let membership = AppliedMembership::decode(&view.applied_state().membership)
+            .map_err(io::Error::other)?;
         tracing::info!(
             index = applied_index,
-            revision = view.mark().revision,
+            revision = view.applied_state().revision,
             "applied a snapshot from the leader"
         );
         self.publish_membership(membership);
         self.outputs.upload_views.reset();
-        self.raft.progress.set_applied(applied_index, None);
-        if self.raft.progress.out_of_service() == Some(OutOfService::Corrupt) {
+        self.raft.status.set_applied(applied_index, None);
+        if self.raft.status.out_of_service() == Some(OutOfService::Corrupt) {
             tracing::info!(index = applied_index, "replaced the diverged state with a peer's");
-            self.raft.progress.set_corrupt(false);
+            self.raft.status.set_corrupt(false);
         }
-        if self.raft.progress.set_repaired() {
+        if self.raft.status.set_repaired() {
             tracing::info!(index = applied_index, "repaired the damaged state from a peer");
         }
         Ok(())
@@ -573,27 +576,27 @@ impl Applier {
              requests: {reason}"
         );
         self.stall = Some(stall);
-        self.raft.progress.set_stalled(Some(reason.into()));
+        self.raft.status.set_stalled(Some(reason.into()));
     }
 
     /// Starts replaying the skipped entries. The member serves no requests until that is done.
     fn catch_up(&mut self) {
         self.stall = Some(Stall::replaying());
-        self.raft.progress.set_stalled(Some(CATCHING_UP.into()));
+        self.raft.status.set_stalled(Some(CATCHING_UP.into()));
     }
 
     fn end_stall(&mut self) {
         if self.stall.take().is_some() {
             tracing::info!("member recovered from the stall and serves requests again");
         }
-        self.raft.progress.set_stalled(None);
+        self.raft.status.set_stalled(None);
     }
 
     /// The time until the next recovery step. `None` if the member is not stalled, or if its state
     /// is waiting to be replaced by a peer's.
     fn until_resumption(&self) -> Option<Duration> {
         let stall = self.stall.as_ref()?;
-        match self.raft.progress.out_of_service() {
+        match self.raft.status.out_of_service() {
             Some(OutOfService::Corrupt | OutOfService::Damaged(_)) => None,
             _ => Some(stall.remaining()),
         }
@@ -606,7 +609,7 @@ impl Applier {
             Ok(()) => {}
             Err(_) if self.damage().is_some() => {}
             Err(ApplyFailure::CannotRun(reason)) => self.stall(&reason, false),
-            Err(ApplyFailure::Fatal(error)) => self.raft.progress.fail(error.to_string()),
+            Err(ApplyFailure::Fatal(error)) => self.raft.status.fail(error.to_string()),
         }
     }
 
@@ -618,22 +621,29 @@ impl Applier {
                 stall.start_replay();
             }
         }
-        let applied_index = self.applied_index();
-        if applied_index < self.skipped_index {
-            let mut entries = (self.raft.read_log)(applied_index + 1, self.skipped_index)?;
+        if let Some((first, last)) = self.unreplayed() {
+            let mut entries = (self.raft.read_log)(first, last)?;
             if entries.is_empty() {
-                return Err(ApplyFailure::Fatal(SequenceError::Purged(applied_index + 1).into()));
+                return Err(ApplyFailure::Fatal(SequenceError::Purged(first).into()));
             }
             self.apply_all(&mut entries)?;
         }
-        if self.applied_index() >= self.skipped_index {
+        if self.unreplayed().is_none() {
             self.end_stall();
         }
         Ok(())
     }
 
+    /// The first and last index of the skipped entries that the state does not cover yet. The log
+    /// starts at index 0, with the initial membership.
+    fn unreplayed(&self) -> Option<(u64, u64)> {
+        let applied = self.state.view().applied_state().applied;
+        let first = applied.map_or(0, |applied| applied.index + 1);
+        self.skipped_index.filter(|last| first <= *last).map(|last| (first, last))
+    }
+
     fn applied_index(&self) -> u64 {
-        self.state.view().mark().applied_index()
+        self.state.view().applied_state().applied_index()
     }
 }
 
@@ -651,8 +661,8 @@ impl Applier {
         &self.active.machine
     }
 
-    pub(crate) fn progress(&self) -> &Arc<MemberStatus> {
-        &self.raft.progress
+    pub(crate) fn status(&self) -> &Arc<MemberStatus> {
+        &self.raft.status
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

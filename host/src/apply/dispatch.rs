@@ -26,7 +26,7 @@ use crate::runtime::Outcome;
 pub(super) fn execute(
     context: MachineContext<'_>,
     modules: &ActiveModules,
-    progress: &MemberStatus,
+    status: &MemberStatus,
     entries: &[Entry],
 ) -> Result<(Execution, Option<ActiveModules>), ApplyFailure> {
     let entry = &entries[0];
@@ -35,7 +35,7 @@ pub(super) fn execute(
             return Ok((migration::execute_step(context, entry, &step)?, None));
         }
         Some(Some(Kind::CallModule(call))) => hooks::execute_call(context, modules, entry, &call)?,
-        Some(command) => execute_host_command(context, progress, entry, command)?,
+        Some(command) => execute_host_command(context, status, entry, command)?,
         None if modules.are_involved_in(entry) => hooks::execute_request(context, modules, entry)?,
         None => {
             let is_barrier =
@@ -50,13 +50,13 @@ pub(super) fn execute(
 
 fn execute_host_command(
     context: MachineContext<'_>,
-    progress: &MemberStatus,
+    status: &MemberStatus,
     entry: &Entry,
     command: Option<Kind>,
 ) -> Result<Execution, ApplyFailure> {
     let view = context.view();
-    let revision = view.mark().revision;
-    let membership = progress.applied_membership();
+    let revision = view.applied_state().revision;
+    let membership = status.applied_membership();
     let command_context = CommandContext {
         active: context.machine.digest(),
         description: context.machine.description(),
@@ -65,7 +65,7 @@ fn execute_host_command(
     };
     let mut overlay = Overlay::new(view);
     let response = host_commands::execute(command, &mut overlay, &command_context)?;
-    let mut outcome = Outcome::of_host(response, &mut overlay, revision, context.environment());
+    let mut outcome = Outcome::from_host(response, &mut overlay, revision, context.environment());
     let slots = host_table::slots(&overlay)?;
     outcome.task_pending =
         schema::next_step(&slots).is_some() || removal::next_step(&overlay)?.is_some();

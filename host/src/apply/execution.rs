@@ -22,7 +22,7 @@ pub struct Execution {
 impl Execution {
     /// The execution of an entry that did not run the machine.
     pub fn of_host(entry: &Entry, overlay: Overlay, outcome: Outcome) -> Self {
-        let commands = commands_of(slice::from_ref(entry), overlay.base().mark().time_ms);
+        let commands = commands_of(slice::from_ref(entry), overlay.base().applied_state().time_ms);
         let (spent, cost) = (ReusableInstance::default(), Cost::default());
         let applied = Applied { overlay, outcomes: vec![outcome], spent, cost };
         Self { entries: 1, commands, applied, switch: None }

@@ -43,14 +43,12 @@ pub use auth_state::{
     is_known_everywhere as is_authentication_known, is_known_to as knows_authentication, token_key,
 };
 pub use digests::DigestComparison;
-#[cfg(test)]
-pub(crate) use entries::advance;
 pub use events::event::WatchEvent;
 pub use events::feed::{EventBatch, EventFeed};
 pub use events::prefix_filter::PrefixFilter;
 pub use handles::Handle;
 pub use host_table::{MachineDigest, blobs, component, readiness, slots};
-pub use internal_request::{internal_identity as host_mark, internal_request};
+pub use internal_request::{internal_identity, internal_request};
 pub use machine::environment::{command as settle_command, of as environment_of};
 pub use machine::load::as_activated;
 pub use machine::schema::{check_rehearsed, check_successor};

@@ -52,7 +52,7 @@ impl LeaseClient {
     /// member has applied everything that the leader had when it responded.
     pub async fn remaining(&self, id: i64) -> Result<Option<i64>, ProposeError> {
         let (seconds, applied_index) = self.ask(TtlRequest { id, renew: false }).await?;
-        let applied = self.links.progress.wait_applied(applied_index);
+        let applied = self.links.status.wait_applied(applied_index);
         tokio::time::timeout(self.request_timeout, applied)
             .await
             .map_err(|_| ProposeError::TimedOut)?;
@@ -77,7 +77,7 @@ impl LeaseClient {
     async fn request_once(&self, ask: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
         let answer = {
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            if waiting.len() >= limits::LEASE_ASKS_PER_SHARD {
+            if waiting.len() >= limits::TTL_REQUESTS_PER_WORKER {
                 return Err(ProposeError::TooManyRequests);
             }
             let (reply, answer) = oneshot::channel();
@@ -93,7 +93,7 @@ impl LeaseClient {
         loop {
             let mut round = {
                 let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-                let count = waiting.len().min(limits::LEASE_ROUND_ASKS);
+                let count = waiting.len().min(limits::TTL_BATCH_REQUESTS);
                 waiting.drain(..count).collect::<Vec<_>>()
             };
             // Skip requests whose client has disconnected.

@@ -18,7 +18,7 @@ pub fn expiry(leases: &[(i64, u64)]) -> Bytes {
 
 /// The number of leases that an expiry command handled. `None` if the response does not decode.
 pub fn handled(body: &Bytes) -> Option<usize> {
-    LeaseExpiryProgress::decode(body.clone()).ok().map(|progress| progress.handled as usize)
+    LeaseExpiryProgress::decode(body.clone()).ok().map(|status| status.handled as usize)
 }
 
 /// Checkpoints the remaining TTL of leases, in seconds. 0 clears the checkpoint.

@@ -32,7 +32,7 @@ pub struct Lessor {
     extension: Duration,
     timers: Mutex<Option<Timers>>,
     /// Provides the clock of the timers. Set when the lessor starts running.
-    progress: OnceLock<Arc<MemberStatus>>,
+    status: OnceLock<Arc<MemberStatus>>,
     /// The term of the timers, or 0 if there are none.
     term: watch::Sender<u64>,
     /// Notified when the next deadline may have moved earlier.
@@ -43,7 +43,7 @@ pub struct Lessor {
 #[derive(Clone)]
 pub struct LessorLinks {
     pub shard: Arc<Handle>,
-    pub progress: Arc<MemberStatus>,
+    pub status: Arc<MemberStatus>,
     pub views: Views,
 }
 
@@ -80,7 +80,7 @@ impl Lessor {
             minimum_ttl_s,
             extension,
             timers: Mutex::default(),
-            progress: OnceLock::new(),
+            status: OnceLock::new(),
             term: watch::Sender::new(0),
             due: Notify::new(),
         }
@@ -92,12 +92,12 @@ impl Lessor {
 
     /// The current time on a clock that stops while there is no quorum.
     fn now(&self) -> Instant {
-        self.progress.get().map_or_else(Instant::now, |progress| progress.quorum_clock.now())
+        self.status.get().map_or_else(Instant::now, |status| status.quorum_clock.now())
     }
 
     /// Runs until Raft shuts down.
     pub async fn run(self: Arc<Self>, links: LessorLinks, peers: mpsc::Receiver<PeerTtlBatch>) {
-        self.progress.get_or_init(|| links.progress.clone());
+        self.status.get_or_init(|| links.status.clone());
         tokio::select! {
             () = self.follow_leadership(&links) => {}
             () = self.propose_due(&links) => {}
@@ -106,7 +106,7 @@ impl Lessor {
     }
 
     async fn follow_leadership(&self, links: &LessorLinks) {
-        let mut changes = links.progress.subscribe_leadership();
+        let mut changes = links.status.subscribe_leadership();
         loop {
             let Leadership { term, leads } = *changes.borrow_and_update();
             let known = *self.term.borrow();
@@ -132,7 +132,7 @@ impl Lessor {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         if let Err(error) = self.make_timers(tables, term, &links.views).await {
-            links.progress.storage_failed(&error);
+            links.status.storage_failed(&error);
             std::future::pending().await
         }
     }
@@ -263,7 +263,7 @@ impl Lessor {
                     reason = rejection.message,
                     "the state machine rejected a lease expiry"
                 );
-                tokio::time::sleep(limits::LEASES_REFUSED_RETRY).await;
+                tokio::time::sleep(limits::LEASES_REJECTED_RETRY).await;
                 Ok(true)
             }
             Err(error) => Err(error),
@@ -312,11 +312,11 @@ impl Lessor {
                 open.extend(unknown);
             } else if !applied && !unknown.is_empty() {
                 // The lease may be granted but not yet applied here.
-                links.progress.wait_applied(index).await;
+                links.status.wait_applied(index).await;
                 applied = true;
                 open = unknown;
             } else {
-                return Some(Ttls { times, applied_index: links.progress.applied_index() });
+                return Some(Ttls { times, applied_index: links.status.applied_index() });
             }
         }
     }
@@ -378,7 +378,7 @@ impl Lessor {
     /// Waits for the timers of `term`. `None` if that term has ended.
     async fn wait_for_timers(&self, term: u64, links: &LessorLinks) -> Option<()> {
         let mut begun = self.term.subscribe();
-        let mut leadership = links.progress.subscribe_leadership();
+        let mut leadership = links.status.subscribe_leadership();
         loop {
             if *begun.borrow_and_update() == term {
                 return Some(());

@@ -31,18 +31,18 @@ pub struct Gauges {
     /// The other members.
     pub peers: Vec<u64>,
     /// The gauges that the state machine exports.
-    pub machine: Vec<MachineFigure>,
+    pub machine: Vec<MachineGauge>,
 }
 
 /// A gauge defined by the state machine. Its name is a valid metric name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MachineFigure {
+pub struct MachineGauge {
     pub name: String,
     pub help: String,
     pub value: i64,
 }
 
-impl MachineFigure {
+impl MachineGauge {
     /// Inserts the gauge into the sorted `metrics`, unless its name is taken.
     pub(super) fn add_to(&self, metrics: &mut Vec<MetricFamily>) {
         let place = metrics.binary_search_by(|it| it.name().cmp(&self.name));

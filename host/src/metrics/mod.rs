@@ -28,7 +28,7 @@ use prometheus::{
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use gauges::SampledGauges;
-pub use gauges::{Gauges, MachineFigure};
+pub use gauges::{Gauges, MachineGauge};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;

@@ -76,7 +76,7 @@ fn client_version_series_are_bounded() {
 
 #[test]
 fn machine_gauge_is_exported_unless_its_name_is_taken() {
-    let figure = |name: &str, value| MachineFigure { name: name.into(), help: "?".into(), value };
+    let figure = |name: &str, value| MachineGauge { name: name.into(), help: "?".into(), value };
     let machine = vec![
         figure("aardvarks", 7),
         figure("etcd_server_id", 8),

@@ -29,7 +29,7 @@ pub async fn run(config: AutoCompaction, node: Arc<Node>, views: Views) {
     loop {
         schedule.sample(revision(&views));
         tokio::time::sleep(schedule.interval()).await;
-        if !node.progress.leads() {
+        if !node.status.leads() {
             continue;
         }
         let Some(revision) = schedule.due(started.elapsed(), revision(&views)) else { continue };
@@ -50,7 +50,7 @@ pub async fn run(config: AutoCompaction, node: Arc<Node>, views: Views) {
 
 /// The current revision. An empty store has revision 1.
 fn revision(views: &Views) -> i64 {
-    i64::try_from(views.latest().mark().revision).unwrap_or(i64::MAX).max(1)
+    i64::try_from(views.latest().applied_state().revision).unwrap_or(i64::MAX).max(1)
 }
 
 /// What to compact, and when.

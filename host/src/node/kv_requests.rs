@@ -63,5 +63,5 @@ pub fn compaction_progress() -> Bytes {
 /// Decodes the response to `compaction_progress`: the last revision whose compaction has removed
 /// all its rows.
 pub fn finished_compaction(body: &[u8]) -> Option<i64> {
-    kv::CompactionProgress::decode(body).ok().map(|progress| progress.finished_revision)
+    kv::CompactionProgress::decode(body).ok().map(|status| status.finished_revision)
 }

@@ -32,7 +32,7 @@ const MAX_STEPS_PER_CHECKPOINT: u32 = 16;
 pub struct LeaderTasks {
     reader: ActiveQuerier,
     views: Views,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     /// The node's own handle, on the Raft runtime.
     handle: Arc<Handle>,
 }
@@ -46,13 +46,13 @@ struct DiskThrottle {
 
 impl DiskThrottle {
     /// Waits until another step is allowed.
-    async fn step(&mut self, progress: &MemberStatus) {
-        let on_disk = progress.wait_persisted();
+    async fn step(&mut self, status: &MemberStatus) {
+        let on_disk = status.wait_persisted();
         match self.steps < MAX_STEPS_PER_CHECKPOINT {
             true => drop(tokio::time::timeout(DISK_WAIT, on_disk).await),
             false => on_disk.await,
         }
-        let persisted = progress.persisted();
+        let persisted = status.persisted();
         if persisted != self.persisted {
             *self = Self { persisted, steps: 0 };
         }
@@ -64,19 +64,19 @@ impl LeaderTasks {
     pub fn new(
         reader: ActiveQuerier,
         views: Views,
-        progress: Arc<MemberStatus>,
+        status: Arc<MemberStatus>,
         handle: Arc<Handle>,
     ) -> Self {
-        Self { reader, views, progress, handle }
+        Self { reader, views, status, handle }
     }
 
     pub async fn run(mut self) {
         let mut throttle = DiskThrottle::default();
-        let mut pending = self.progress.subscribe_task_pending();
+        let mut pending = self.status.subscribe_task_pending();
         loop {
             // `|` gives removals and the machine's tasks one step each per round, so that none
             // starves.
-            if self.progress.leads()
+            if self.status.leads()
                 && (self.migrate().await
                     | self.remove_modules().await
                     | self.remove_superseded().await
@@ -115,7 +115,7 @@ impl LeaderTasks {
             Ok(Some(command)) => command,
             Ok(None) => return false,
             Err(error) => {
-                self.progress.storage_failed(&error);
+                self.status.storage_failed(&error);
                 return false;
             }
         };
@@ -134,7 +134,7 @@ impl LeaderTasks {
             Ok(Some(command)) => command,
             Ok(None) => return false,
             Err(QueryError::Failed(CallError::Local(LocalFailure::Storage(error)))) => {
-                self.progress.storage_failed(&error);
+                self.status.storage_failed(&error);
                 return false;
             }
             Err(error) => {
@@ -143,7 +143,7 @@ impl LeaderTasks {
             }
         };
         // If the wait makes the command stale, it is a no-op, as when two leaders propose it.
-        throttle.step(&self.progress).await;
+        throttle.step(&self.status).await;
         match self.handle.propose(command).await.map(|outcome| outcome.response) {
             Ok(Ok(_)) => true,
             Ok(Err(rejection)) => {

@@ -99,7 +99,7 @@ pub async fn run(
     while let Some(first) = rounds.recv().await {
         let mut count = first.asks.len();
         let mut waiting = vec![first];
-        while count < limits::LEASE_ROUND_ASKS
+        while count < limits::TTL_BATCH_REQUESTS
             && let Ok(more) = rounds.try_recv()
         {
             count += more.asks.len();
@@ -133,8 +133,8 @@ async fn ask(leader: &LeaderClient, asks: &[TtlRequest]) -> TtlResponse {
     let leads = |ReadState { term, index }| TtlResponse::Leads { term, index };
     let forward = |leader_id| async move {
         let asks = asks.iter().map(|ask| pb::LeaseAsk { id: ask.id, renew: ask.renew }).collect();
-        let response = leader.peers.lease_times(leader_id, asks).await?;
+        let response = leader.peers().lease_times(leader_id, asks).await?;
         Ok(response.map(|response| TtlResponse::Told(Ttls::from_pb(&response))))
     };
-    leader.ask(leads, forward).await
+    leader.request(leads, forward).await
 }

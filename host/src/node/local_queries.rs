@@ -18,28 +18,24 @@ use crate::runtime::ComponentRegistry;
 pub struct LocalQueries {
     views: Views,
     machines: Arc<ComponentRegistry>,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     permit: Arc<Mutex<()>>,
 }
 
 impl LocalQueries {
-    pub fn new(
-        views: Views,
-        machines: Arc<ComponentRegistry>,
-        progress: Arc<MemberStatus>,
-    ) -> Self {
-        Self { views, machines, progress, permit: Arc::default() }
+    pub fn new(views: Views, machines: Arc<ComponentRegistry>, status: Arc<MemberStatus>) -> Self {
+        Self { views, machines, status, permit: Arc::default() }
     }
 
     /// Waits briefly for `applied_index`, then queries the machine. Returns `None` if this member
     /// is out of service or the machine rejects the query, as it does for a compacted or future
     /// revision.
     pub async fn answer(&self, query: Bytes, applied_index: u64) -> Option<Bytes> {
-        let applied = self.progress.wait_applied(applied_index);
+        let applied = self.status.wait_applied(applied_index);
         // Ignore a timeout: a lagging member may still have the revision.
-        drop(tokio::time::timeout(limits::PEER_ANSWER, applied).await);
+        drop(tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, applied).await);
         let permit = self.permit.clone().lock_owned().await;
-        if self.progress.out_of_service().is_some() {
+        if self.status.out_of_service().is_some() {
             return None;
         }
         let (view, machines) = (self.views.latest(), self.machines.clone());

@@ -60,7 +60,7 @@ pub struct NodeOptions {
 /// A running member: consensus, the apply thread and the background tasks.
 pub struct Node {
     pub raft: Arc<Consensus>,
-    pub progress: Arc<MemberStatus>,
+    pub status: Arc<MemberStatus>,
     /// The events of applied entries.
     pub feed: Arc<EventFeed>,
     pub shadows: Arc<ShadowSlot>,
@@ -90,19 +90,19 @@ impl Node {
             (replica.views(), replica.machines.clone(), log.1.clone());
         let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
         let shared = builder.shared();
-        let (progress, shards) = (shared.progress.clone(), shared.shards.clone());
+        let (status, shards) = (shared.status.clone(), shared.handles.clone());
         let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let ApplyOutputs { digests, feed, shadows, upload_views } = applier.outputs().clone();
         let (apply, thread) = ApplyThread::start(applier)?;
         let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
 
-        let (peer_lease_sender, peer_lease_rounds) = mpsc::channel(limits::PEER_LEASE_ROUNDS);
+        let (peer_lease_sender, peer_lease_rounds) = mpsc::channel(limits::PEER_TTL_BATCHES);
         let handler = NodePeerHandler {
             digests: digests.clone(),
             views: views.clone(),
             reader: Mutex::new(machines.reader()),
-            local_queries: LocalQueries::new(views.clone(), machines.clone(), progress.clone()),
+            local_queries: LocalQueries::new(views.clone(), machines.clone(), status.clone()),
             lease_rounds: peer_lease_sender,
             first_machine: machines.first().unwrap_or_default(),
             upgrade: upgrade.clone(),
@@ -110,17 +110,17 @@ impl Node {
         let raft =
             builder.start(Arc::new(apply.clone()), Arc::new(handler), peer_listeners).await?;
 
-        let (lease_rounds, lease_requests) = mpsc::channel(limits::READ_ROUNDS);
+        let (lease_rounds, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
         let (leader, timeout) = (raft.leader_client(), raft.request_timeout());
         tokio::spawn(lease_queries::run(leader, timeout, lease_requests));
         let (handle, reader) = (shards.own(), machines.reader());
         tokio::spawn(auto_rollback::roll_back_on_query_fault(machines, handle.clone()));
         tokio::spawn(preparer.run());
-        tokio::spawn(LeaderTasks::new(reader, views, progress.clone(), handle).run());
+        tokio::spawn(LeaderTasks::new(reader, views, status.clone(), handle).run());
 
         Ok(Arc::new(Self {
             raft,
-            progress,
+            status,
             apply: Mutex::new(Some(apply)),
             digests,
             defragmenting: tokio::sync::Mutex::new(()),
@@ -141,7 +141,7 @@ impl Node {
 
     /// The number of client runtimes.
     pub fn shard_count(&self) -> usize {
-        self.shards.of_clients()
+        self.shards.client_count()
     }
 
     /// The Raft handle for this member's internal requests, on the Raft runtime.
@@ -181,14 +181,14 @@ impl Node {
 
     /// Compares this member's state digests with those of the voters.
     pub async fn compare_digests(&self) -> DigestComparison {
-        peer_queries::compare_digests(&self.raft, &self.progress, &self.digests).await
+        peer_queries::compare_digests(&self.raft, &self.status, &self.digests).await
     }
 
     /// Takes this member out of service because its state has diverged. It keeps replicating the
     /// log, but applies nothing until `reinstall`.
     pub async fn quarantine(&self) {
-        self.progress.set_corrupt(true);
-        self.raft.hand_over().await;
+        self.status.set_corrupt(true);
+        self.raft.start_leadership_transfer().await;
     }
 
     /// Replaces this member's diverged state with the leader's. The member serves again once it has
@@ -197,7 +197,7 @@ impl Node {
     /// # Errors
     /// There is no leader, or its snapshot is incomplete or too old. The caller should retry.
     pub async fn reinstall(&self) -> Result<(), PeerError> {
-        let leader_id = self.progress.leader_id().filter(|id| *id != self.member_id());
+        let leader_id = self.status.leader_id().filter(|id| *id != self.member_id());
         let leader_id = leader_id.ok_or(PeerError::NoLeader)?;
         let received = self.raft.peers().fetch_snapshot(leader_id).await?;
         let SnapshotData::File(file) = received.snapshot.snapshot else {
@@ -219,14 +219,14 @@ impl Node {
     }
 
     /// Returns unused space in the state file to the file system, while the member keeps serving.
-    pub async fn defragment(self: &Arc<Self>) -> Result<(), String> {
+    pub async fn defragment(self: &Arc<Self>) -> Result<(), DefragmentError> {
         let node = self.clone();
         // Spawned, so that it completes even if the caller is cancelled.
         let task = tokio::spawn(async move {
             let _exclusive = node.defragmenting.lock().await;
             defragment::run(|| node.apply()).await
         });
-        task.await.unwrap_or(Err(DefragmentError::Stopping)).map_err(|error| error.to_string())
+        task.await.unwrap_or(Err(DefragmentError::Stopping))
     }
 
     /// A handle to the apply thread, unless the member is stopping.
@@ -257,11 +257,11 @@ fn raft_links(shared: &Shared<Outcome>) -> RaftLinks {
     let log = shared.log.clone();
     RaftLinks {
         member_id: shared.peers.own_id(),
-        handles: shared.shards.clone(),
-        progress: shared.progress.clone(),
+        handles: shared.handles.clone(),
+        status: shared.status.clone(),
         clock: shared.clock.clone(),
         durable_applied_index: shared.durable_applied_index.clone(),
-        sync_scheduler: shared.log_pace.clone(),
-        read_log: Box::new(move |first, last| log.portion(first, last)),
+        sync_scheduler: shared.sync_scheduler.clone(),
+        read_log: Box::new(move |first, last| log.read_chunk(first, last)),
     }
 }

@@ -14,10 +14,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Fetches the other voters' digests and compares this member's with them.
 pub async fn compare_digests(
     raft: &Consensus,
-    progress: &MemberStatus,
+    status: &MemberStatus,
     history: &DigestHistory,
 ) -> DigestComparison {
-    let membership = progress.membership();
+    let membership = status.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
     let own = history.sample();
     let indices: Vec<u64> = own.iter().map(|digest| digest.index).collect();
@@ -35,12 +35,8 @@ pub async fn compare_digests(
 
 /// Runs a linearizable query on the leader. Returns `None` if there is no leader, it does not
 /// respond, or this member is the leader.
-pub async fn query_leader(
-    raft: &Consensus,
-    progress: &MemberStatus,
-    query: Bytes,
-) -> Option<Bytes> {
-    let leader_id = progress.leader_id().filter(|id| *id != raft.member_id())?;
+pub async fn query_leader(raft: &Consensus, status: &MemberStatus, query: Bytes) -> Option<Bytes> {
+    let leader_id = status.leader_id().filter(|id| *id != raft.member_id())?;
     match tokio::time::timeout(RESPONSE_TIMEOUT, raft.peers().query(leader_id, query)).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
@@ -55,11 +51,11 @@ pub async fn query_leader(
 /// if it did not respond in time.
 pub async fn query_each_peer(
     raft: &Consensus,
-    progress: &MemberStatus,
+    status: &MemberStatus,
     query: &Bytes,
     extra_time: Duration,
 ) -> Vec<(u64, Option<Bytes>)> {
-    let (membership, applied_index) = (progress.membership(), progress.applied_index());
+    let (membership, applied_index) = (status.membership(), status.applied_index());
     let ask = async |id: u64| {
         let request = raft.peers().local_query(id, query.clone(), applied_index);
         let response = tokio::time::timeout(raft.request_timeout() + extra_time, request).await;

@@ -16,10 +16,10 @@ fn own(node: &Node) -> Alarm {
 
 /// Transfers leadership away and raises the alarm, unless it is active already.
 pub async fn raise(node: &Node) {
-    node.raft.hand_over().await;
+    node.raft.start_leadership_transfer().await;
     // Without another leader, no member could apply the alarm. Clients of this member still get the
     // stall error.
-    let Some(body) = query_leader(&node.raft, &node.progress, kv_requests::list_alarms()).await
+    let Some(body) = query_leader(&node.raft, &node.status, kv_requests::list_alarms()).await
     else {
         return;
     };

@@ -56,7 +56,7 @@ impl Upgrade {
         views: &Views,
         log: &LogState,
     ) -> Arc<Self> {
-        let membership = shared.progress.applied_membership();
+        let membership = shared.status.applied_membership();
         // A restored member has a record already. One that joins has neither a record nor initial members.
         let is_initial = match membership.stored.get_node(&options.own.member_id) {
             Some(own) => !is_published(own),
@@ -69,7 +69,7 @@ impl Upgrade {
             uploads: OnceLock::new(),
             started: Notify::new(),
         });
-        tokio::spawn(upgrade.clone().settle(views.clone(), shared.shards.own(), is_founder));
+        tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_founder));
         tokio::spawn(upgrade.clone().compare_uploads());
         upgrade
     }
@@ -98,7 +98,7 @@ impl Upgrade {
 
     /// Asks all members, including learners, what their binaries support.
     pub async fn survey(self: &Arc<Self>) -> Vec<UpgradeMember> {
-        let membership = self.peers.progress.applied_membership();
+        let membership = self.peers.status().applied_membership();
         let ask = |(&id, member): (&u64, &Member)| {
             let (upgrade, record) = (self.clone(), member.clone());
             let asking = self.runtime.spawn(async move { upgrade.ask(id).await });
@@ -112,7 +112,7 @@ impl Upgrade {
         if id == self.peers.own_id() {
             return Reply::Described(self.describe());
         }
-        match tokio::time::timeout(limits::PEER_ANSWER, self.peers.describe(id)).await {
+        match tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, self.peers.describe(id)).await {
             Ok(Ok(Some(description))) => Reply::Described(description),
             Ok(Ok(None)) => Reply::OlderBinary,
             Ok(Err(_)) | Err(_) => Reply::None,
@@ -121,9 +121,9 @@ impl Upgrade {
 
     /// While the state has no environment, proposes one whenever this member is the leader.
     async fn settle(self: Arc<Self>, views: Views, handle: Arc<Handle>, is_founder: bool) {
-        let progress = &self.peers.progress;
+        let status = self.peers.status();
         loop {
-            let applied_index = progress.applied_index();
+            let applied_index = status.applied_index();
             let slots = match host_table::slots(&*views.latest()) {
                 Ok(slots) if environment::is_settled(&slots) => return self.started.notify_one(),
                 Ok(slots) => slots,
@@ -133,7 +133,7 @@ impl Upgrade {
                     continue;
                 }
             };
-            let membership = progress.applied_membership();
+            let membership = status.applied_membership();
             // Each member writes the first membership itself, and an older binary writes a
             // different one. A published record shows that the membership came from a leader, so
             // that all members check a `Settle` against the same one.
@@ -144,12 +144,12 @@ impl Upgrade {
                 tokio::time::sleep(IDLE_INTERVAL).await;
                 continue;
             }
-            if is_shared && progress.leads() {
+            if is_shared && status.leads() {
                 self.propose_due(&slots, &handle, is_founder).await;
             }
             // The timeout covers a change of leadership, which need not coincide with an entry.
             drop(
-                tokio::time::timeout(STARTING_INTERVAL, progress.wait_applied(applied_index + 1))
+                tokio::time::timeout(STARTING_INTERVAL, status.wait_applied(applied_index + 1))
                     .await,
             );
         }
@@ -158,7 +158,7 @@ impl Upgrade {
     async fn propose_due(self: &Arc<Self>, slots: &Slots, handle: &Handle, is_founder: bool) {
         let is_older = |member: &UpgradeMember| member.reachable && !has_newest(member);
         let is_new = is_founder && !self.survey().await.iter().any(is_older);
-        let membership = self.peers.progress.applied_membership();
+        let membership = self.peers.status().applied_membership();
         let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
         if let Err(error) = handle.propose_for_host(Kind::Settle(settle)).await {
             logging::debug!(%error, "the execution environment is not settled yet");

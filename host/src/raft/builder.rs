@@ -42,12 +42,12 @@ use super::types::{Member, MemberAttributes, Proposal};
 
 /// What the state machine shares with consensus. `R` is the reply to a proposal.
 pub struct Shared<R> {
-    pub progress: Arc<MemberStatus>,
-    pub shards: Arc<RaftHandles<R>>,
+    pub status: Arc<MemberStatus>,
+    pub handles: Arc<RaftHandles<R>>,
     pub peers: Arc<Peers>,
     pub clock: Arc<ReplicatedClock>,
     pub log: LogStore,
-    pub log_pace: Arc<SyncScheduler>,
+    pub sync_scheduler: Arc<SyncScheduler>,
     /// The state on disk covers the log up to this index. The log is never purged beyond it.
     pub durable_applied_index: Arc<AtomicU64>,
 }
@@ -71,55 +71,50 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         views: Views,
     ) -> Result<(Self, JoinHandle<()>), StartError> {
         let view = views.latest();
-        let applied_index = view.mark().applied_index();
-        let membership =
-            AppliedMembership::decode(&view.mark().membership).map_err(StartError::Membership)?;
+        let applied_index = view.applied_state().applied_index();
+        let membership = AppliedMembership::decode(&view.applied_state().membership)
+            .map_err(StartError::Membership)?;
         if membership.removed.contains(&options.own.member_id) {
             return Err(StartError::Removed);
         }
-        let progress = Arc::new(MemberStatus::new(applied_index));
-        progress.set_membership(Arc::new(membership.stored.clone()));
-        progress.set_applied_membership(membership.clone());
+        let status = Arc::new(MemberStatus::new(applied_index));
+        status.set_membership(Arc::new(membership.stored.clone()));
+        status.set_applied_membership(membership.clone());
 
         let (log, recovered) = prepare_log(&options, log, &views, membership)?;
-        let (log_pace, flushes) =
+        let (sync_scheduler, flushes) =
             (Arc::<SyncScheduler>::default(), Arc::<FlushCallbacks>::default());
         let durable_applied_index = Arc::new(AtomicU64::new(applied_index));
         let reader = log.reader();
         let (writer, thread) =
-            LogWriter::start(log, log_pace.clone(), flushes.clone(), progress.clone())?;
-        let log = LogStore::new(
-            writer,
-            reader,
-            recovered,
-            durable_applied_index.clone(),
-            progress.clone(),
-        );
+            LogWriter::start(log, sync_scheduler.clone(), flushes.clone(), status.clone())?;
+        let log =
+            LogStore::new(writer, reader, recovered, durable_applied_index.clone(), status.clone());
 
         let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
-        let (read_rounds, reads) = mpsc::channel(limits::READ_ROUNDS);
+        let (read_rounds, reads) = mpsc::channel(limits::READ_INDEX_BATCHES);
         let channels = RaftChannels {
             member_id: options.own.member_id,
             incarnation: options.process_incarnation,
             request_timeout: options.request_timeout,
-            progress: progress.clone(),
+            status: status.clone(),
             proposals: proposal_sender.clone(),
             read_rounds,
         };
         let peers = Peers::new(
             options.own.clone(),
-            progress.clone(),
+            status.clone(),
             options.election_timeout(),
             options.snapshot_directory.clone(),
             options.connector.clone(),
         );
         let shared = Shared {
-            progress,
-            shards: Arc::new(RaftHandles::new(options.shards, &channels)),
+            status,
+            handles: Arc::new(RaftHandles::new(options.client_runtimes, &channels)),
             peers: Arc::new(peers),
-            clock: Arc::new(ReplicatedClock::starting_at(view.mark().time_ms)),
+            clock: Arc::new(ReplicatedClock::starting_at(view.applied_state().time_ms)),
             log,
-            log_pace,
+            sync_scheduler,
             durable_applied_index,
         };
         Ok((Self { options, views, shared, flushes, proposal_sender, proposals, reads }, thread))
@@ -142,14 +137,14 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
     ) -> Result<Arc<Consensus>, StartError> {
         let raft = self.start_openraft(apply).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
-        let Shared { progress, shards, peers, clock, log, log_pace, .. } = shared;
+        let Shared { status, handles, peers, clock, log, sync_scheduler, .. } = shared;
         let (election_timeout, request_timeout) =
             (options.election_timeout(), options.request_timeout);
         let leader = LeaderClient::new(raft.clone(), peers.clone());
         let membership = Arc::new(MembershipChanger::new(
             peers.own_id(),
             raft.clone(),
-            progress.clone(),
+            status.clone(),
             options.change_policy,
             election_timeout,
         ));
@@ -159,11 +154,11 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
         tokio::spawn(elections.clone().run(membership.clone()));
         tokio::spawn(Retention::new(raft.clone(), log, peers.clone(), options.kept_entries).run());
-        disk_watchdog::start(&shards, progress)?;
+        disk_watchdog::start(&handles, status)?;
 
         let inputs = ServiceInputs {
             elections: elections.clone(),
-            log_pace,
+            sync_scheduler,
             membership: membership.clone(),
             proposals: proposal_sender,
             request_timeout,
@@ -174,8 +169,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 
         // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
-        let (own_handle, published) = (shards.own(), Arc::new(Notify::new()));
-        let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), shards);
+        let (own_handle, published) = (handles.own(), Arc::new(Notify::new()));
+        let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), handles);
         tokio::spawn(proposer.run(proposals, drains));
         tokio::spawn(read_index::serve_reads(leader.clone(), request_timeout, reads));
         tokio::spawn(async move { own_handle.run().await });
@@ -190,9 +185,9 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
     }
 
     async fn start_openraft(&self, apply: Arc<dyn Apply>) -> Result<Raft, StartError> {
-        let Self { options, shared: Shared { progress, peers, log, .. }, .. } = self;
+        let Self { options, shared: Shared { status, peers, log, .. }, .. } = self;
         let network = Network::new(peers.clone(), self.flushes.clone());
-        let state_machine = StateMachine::new(apply, self.views.clone(), progress.clone());
+        let state_machine = StateMachine::new(apply, self.views.clone(), status.clone());
         Raft::new(peers.own_id(), openraft_config(options)?, network, log.clone(), state_machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))
@@ -207,7 +202,7 @@ fn prepare_log(
     membership: AppliedMembership,
 ) -> Result<(Log, Recovered), StartError> {
     let own_id = options.own.member_id;
-    let (applied, _) = applied_state(views.latest().mark())?;
+    let (applied, _) = applied_state(views.latest().applied_state())?;
     let mut recovered = recover(&log, &state)?;
     if options.force_new_cluster {
         recovered = force_new_cluster(&mut log, recovered, own_id, applied, membership)?;

@@ -34,7 +34,7 @@ pub struct RaftOptions {
     /// The directory for snapshots that are being sent or received.
     pub snapshot_directory: PathBuf,
     /// The number of client runtimes.
-    pub shards: usize,
+    pub client_runtimes: usize,
     pub request_timeout: Duration,
     /// A random number, different for each start of the process.
     pub process_incarnation: u64,

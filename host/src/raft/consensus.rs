@@ -34,7 +34,7 @@ pub struct Consensus {
     leader: LeaderClient,
     runtime: tokio::runtime::Handle,
     own_id: u64,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     clock: Arc<ReplicatedClock>,
     peers: Arc<Peers>,
     membership: Arc<MembershipChanger>,
@@ -56,13 +56,13 @@ impl Consensus {
         published: Arc<Notify>,
         request_timeout: Duration,
     ) -> Self {
-        let peers = leader.peers.clone();
+        let peers = leader.peers().clone();
         Self {
             raft: leader.raft().clone(),
             leader,
             runtime: tokio::runtime::Handle::current(),
             own_id: peers.own_id(),
-            progress: peers.status().clone(),
+            status: peers.status().clone(),
             election_timeout: peers.election_timeout(),
             clock,
             peers,
@@ -121,22 +121,22 @@ impl Consensus {
     /// The current leader. `None` if this member has lost contact with it, or cannot follow it
     /// because its own disk is stalled.
     pub fn leader_id(&self) -> Option<u64> {
-        let can_follow = self.progress.is_leader() || self.progress.disk.stall().is_none();
-        self.progress.leader_id_within(self.election_timeout * 3).filter(|_| can_follow)
+        let can_follow = self.status.is_leader() || self.status.disk.stall().is_none();
+        self.status.leader_id_within(self.election_timeout * 3).filter(|_| can_follow)
     }
 
     /// Whether this member is a non-voting learner.
     pub fn is_learner(&self) -> bool {
-        self.progress.is_learner()
+        self.status.is_learner()
     }
 
     /// The members as of the last entry applied on this member.
     pub fn members(&self) -> Vec<MemberRecord> {
-        self.progress.applied_membership().records()
+        self.status.applied_membership().records()
     }
 
     /// Whether a member responds to a probe. Always true for this member.
-    pub async fn is_answering(self: &Arc<Self>, id: u64) -> bool {
+    pub async fn is_responding(self: &Arc<Self>, id: u64) -> bool {
         if id == self.own_id {
             return true;
         }
@@ -144,7 +144,7 @@ impl Consensus {
         let probe = self.runtime.spawn(async move {
             // An empty digest request serves as a ping.
             let response = this.peers.digests(id, &[]);
-            matches!(tokio::time::timeout(limits::PEER_ANSWER, response).await, Ok(Ok(_)))
+            matches!(tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, response).await, Ok(Ok(_)))
         });
         probe.await.unwrap_or(false)
     }
@@ -172,9 +172,9 @@ impl Consensus {
             let changed = attempts.map_err(|_| ChangeError::from(ProposeError::TimedOut))??;
             let applied = async {
                 tokio::select! {
-                    () = this.progress.wait_applied(changed.log_index) => {}
+                    () = this.status.wait_applied(changed.log_index) => {}
                     // A removed member may never apply its own removal.
-                    _ = this.progress.wait_evicted() => {}
+                    _ = this.status.wait_evicted() => {}
                 }
             };
             drop(tokio::time::timeout(this.election_timeout, applied).await);
@@ -184,7 +184,7 @@ impl Consensus {
     }
 
     async fn attempt_change(&self, change: &MembershipChange) -> Result<Attempt, ChangeError> {
-        match self.progress.leader_id() {
+        match self.status.leader_id() {
             _ if self.raft.is_leader() => Ok(self.membership.change(change).await),
             Some(leader_id) if leader_id != self.own_id => {
                 let attempt = self.peers.change_membership(leader_id, change).await;
@@ -202,7 +202,7 @@ impl Consensus {
         if !self.raft.is_leader() {
             return Err(MoveLeaderError::NotLeader);
         }
-        let membership = self.progress.membership();
+        let membership = self.status.membership();
         let is_voter = membership.voter_ids().any(|voter| voter == to);
         let leads = membership.get_node(&to).is_some_and(|member| !member.attributes().is_learner);
         if !is_voter || !leads {
@@ -241,7 +241,7 @@ impl Consensus {
     ///
     /// An out-of-service member cannot run leader tasks, and must call this repeatedly: the
     /// transfer may fail, or a later election may return leadership to it.
-    pub async fn hand_over(&self) {
+    pub async fn start_leadership_transfer(&self) {
         if self.raft.is_leader()
             && let Some(successor) = self.membership.successor()
             && let Err(error) = self.raft.trigger().transfer_leader(successor).await
@@ -251,10 +251,10 @@ impl Consensus {
     }
 
     /// Waits until this member fails or is removed from the cluster.
-    pub async fn ended(&self) -> ExitReason {
+    pub async fn wait_exit(&self) -> ExitReason {
         tokio::select! {
-            reason = self.progress.wait_failure() => ExitReason::Failed(reason),
-            reason = self.progress.wait_evicted() => match reason {
+            reason = self.status.wait_failure() => ExitReason::Failed(reason),
+            reason = self.status.wait_evicted() => match reason {
                 EvictionReason::Removed => ExitReason::Removed,
                 EvictionReason::LostData => ExitReason::Failed(LOST_DATA.to_owned()),
             },

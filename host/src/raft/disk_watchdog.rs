@@ -12,22 +12,22 @@ use crate::metrics::metrics;
 
 /// Starts the thread, which exits when the handles are dropped.
 pub fn start<R: Send + 'static>(
-    shards: &Arc<RaftHandles<R>>,
-    progress: Arc<MemberStatus>,
+    handles: &Arc<RaftHandles<R>>,
+    status: Arc<MemberStatus>,
 ) -> io::Result<()> {
-    let shards = Arc::downgrade(shards);
-    std::thread::Builder::new().name("disk".into()).spawn(move || run(&shards, &progress)).map(drop)
+    let handles = Arc::downgrade(handles);
+    std::thread::Builder::new().name("disk".into()).spawn(move || run(&handles, &status)).map(drop)
 }
 
-fn run<R: Send + 'static>(shards: &Weak<RaftHandles<R>>, progress: &MemberStatus) {
+fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus) {
     let mut detector = StallDetector::default();
     loop {
         std::thread::sleep(TICK);
-        let Some(shards) = shards.upgrade() else { return };
-        let is_stalled = detector.tick(&progress.disk);
+        let Some(handles) = handles.upgrade() else { return };
+        let is_stalled = detector.tick(&status.disk);
         metrics().disk_stalled.set(is_stalled.into());
-        if is_stalled && !progress.is_leader() {
-            shards.time_out_all();
+        if is_stalled && !status.is_leader() {
+            handles.time_out_all();
         }
     }
 }

@@ -21,7 +21,7 @@ pub async fn detect_eviction(peers: Arc<Peers>) {
             continue;
         }
         if let Some(reason) = check_eviction(&peers).await {
-            return peers.status().set_expelled(reason);
+            return peers.status().set_evicted(reason);
         }
     }
 }
@@ -38,7 +38,7 @@ pub async fn poll_for_removal(peers: Arc<Peers>) {
         }
     };
     if let Ok(reason) = tokio::time::timeout(peers.election_timeout() * 2, probe).await {
-        peers.status().set_expelled(reason);
+        peers.status().set_evicted(reason);
     }
 }
 

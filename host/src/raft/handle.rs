@@ -43,7 +43,7 @@ pub struct RaftChannels {
     pub member_id: u64,
     pub incarnation: u64,
     pub request_timeout: Duration,
-    pub progress: Arc<MemberStatus>,
+    pub status: Arc<MemberStatus>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
     pub read_rounds: mpsc::Sender<ReadIndexBatch>,
 }
@@ -103,11 +103,10 @@ impl<R: Send + 'static> RaftHandle<R> {
         command: Command,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.check_disk()?;
-        let progress = &self.channels.progress;
-        let apply_lag = progress.committed_index().saturating_sub(progress.applied_index());
+        let status = &self.channels.status;
+        let apply_lag = status.committed_index().saturating_sub(status.applied_index());
         // An out-of-service member applies nothing, but must still be able to propose its alarm.
-        let is_lagging =
-            apply_lag > limits::APPLY_LAG_ENTRIES && progress.out_of_service().is_none();
+        let is_lagging = apply_lag > limits::APPLY_LAG_ENTRIES && status.out_of_service().is_none();
         if is_lagging || self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
@@ -130,8 +129,8 @@ impl<R: Send + 'static> RaftHandle<R> {
 
     /// Fails fast on a follower with a stalled disk, whose clients would otherwise time out.
     fn check_disk(&self) -> Result<(), ProposeError> {
-        let progress = &self.channels.progress;
-        match progress.disk.stall().filter(|_| !progress.is_leader()) {
+        let status = &self.channels.status;
+        match status.disk.stall().filter(|_| !status.is_leader()) {
             Some(reason) => Err(ProposeError::DiskStalled(reason)),
             None => Ok(()),
         }
@@ -203,7 +202,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     async fn gather_readers(&self) {
         let since = Instant::now();
         let mut seen = 0;
-        while since.elapsed() < limits::GATHER_TIME {
+        while since.elapsed() < limits::BATCH_DELAY {
             let waiting = lock(&self.readers).len();
             if waiting == seen {
                 return;
@@ -239,48 +238,48 @@ impl<R: Send + 'static> RaftHandle<R> {
 pub struct RaftHandles<R> {
     member_id: u64,
     incarnation: u64,
-    shards: Vec<Arc<RaftHandle<R>>>,
+    handles: Vec<Arc<RaftHandle<R>>>,
 }
 
 impl<R: Send + 'static> RaftHandles<R> {
     /// Creates one handle for each of `count` client runtimes, and one for internal use.
     pub fn new(count: usize, channels: &RaftChannels) -> Self {
-        let shards =
+        let handles =
             (0..=count as u64).map(|number| Arc::new(RaftHandle::new(number, channels.clone())));
         Self {
             member_id: channels.member_id,
             incarnation: channels.incarnation,
-            shards: shards.collect(),
+            handles: handles.collect(),
         }
     }
 
-    pub fn of_clients(&self) -> usize {
-        self.shards.len() - 1
+    pub fn client_count(&self) -> usize {
+        self.handles.len() - 1
     }
 
     /// The handle of a client runtime.
     pub fn get(&self, number: usize) -> Option<Arc<RaftHandle<R>>> {
-        let of_clients = self.shards.split_last().map_or(&[][..], |(_, rest)| rest);
-        of_clients.get(number).cloned()
+        let client_count = self.handles.split_last().map_or(&[][..], |(_, rest)| rest);
+        client_count.get(number).cloned()
     }
 
     /// The handle for this member's internal requests.
     pub fn own(&self) -> Arc<RaftHandle<R>> {
-        self.shards[self.shards.len() - 1].clone()
+        self.handles[self.handles.len() - 1].clone()
     }
 
     /// Delivers results to their waiters, with one message per handle. Skips proposals from other
     /// members and from before this member's last restart.
     pub fn complete(&self, results: impl IntoIterator<Item = (ProposalId, Completion<R>)>) {
         let mut batches: Vec<Vec<(u64, Completion<R>)>> = Vec::new();
-        batches.resize_with(self.shards.len(), Vec::new);
+        batches.resize_with(self.handles.len(), Vec::new);
         for (origin, completion) in results {
             let Some((handle, number)) = self.locate(origin) else { continue };
             if let Some(batch) = batches.get_mut(handle) {
                 batch.push((number, completion));
             }
         }
-        for (handle, batch) in self.shards.iter().zip(batches) {
+        for (handle, batch) in self.handles.iter().zip(batches) {
             if !batch.is_empty() {
                 // A handle whose runtime has stopped has no clients left.
                 drop(handle.completions.send(batch));
@@ -298,12 +297,12 @@ impl<R: Send + 'static> RaftHandles<R> {
     /// Removes a waiter whose caller is gone. Returns false if it still waits or is not local.
     pub fn forget_if_abandoned(&self, origin: ProposalId) -> bool {
         let Some((handle, number)) = self.locate(origin) else { return false };
-        self.shards.get(handle).is_some_and(|handle| handle.waiters.forget_if_abandoned(number))
+        self.handles.get(handle).is_some_and(|handle| handle.waiters.forget_if_abandoned(number))
     }
 
     /// Times out all pending proposals immediately.
     pub fn time_out_all(&self) {
-        for handle in &self.shards {
+        for handle in &self.handles {
             handle.waiters.expire(Instant::now() + handle.channels.request_timeout);
         }
     }
@@ -325,30 +324,30 @@ mod tests {
     #[test]
     fn commands_are_rejected_while_apply_lags() {
         const APPLIED: u64 = 7;
-        let progress = Arc::new(MemberStatus::new(APPLIED));
+        let status = Arc::new(MemberStatus::new(APPLIED));
         let (proposals, _proposed) = mpsc::channel(1);
         let (read_rounds, _asked) = mpsc::channel(1);
         let channels = RaftChannels {
             member_id: 1,
             incarnation: 2,
             request_timeout: Duration::from_secs(1),
-            progress: progress.clone(),
+            status: status.clone(),
             proposals,
             read_rounds,
         };
         let handle = RaftHandle::<()>::new(0, channels);
         let rejection = || handle.submit(Bytes::new(), 0).err();
 
-        progress.set_committed(APPLIED + 5_000);
+        status.set_committed(APPLIED + 5_000);
         assert_eq!(rejection(), None);
-        progress.set_committed(APPLIED + 5_001);
+        status.set_committed(APPLIED + 5_001);
         assert_eq!(rejection(), Some(ProposeError::TooManyRequests));
         assert_eq!(handle.pending(), 1, "a rejected command has no waiter");
         // An out-of-service member must still be able to propose its alarm.
-        progress.set_corrupt(true);
+        status.set_corrupt(true);
         assert_eq!(rejection(), None);
-        progress.set_corrupt(false);
-        progress.set_applied(APPLIED + 1, None);
+        status.set_corrupt(false);
+        status.set_applied(APPLIED + 1, None);
         assert_eq!(rejection(), None);
     }
 }

@@ -104,7 +104,7 @@ pub fn join(
 
 /// Fails if a member that is about to bootstrap a new cluster was started before, which means that
 /// it has lost its data and its votes. Succeeds if no peer responds, as during a real bootstrap.
-pub fn was_started_before(
+pub fn check_not_bootstrapped(
     flags: &InitialCluster,
     name: &str,
     connector: &Arc<PeerConnector>,

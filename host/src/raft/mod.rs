@@ -47,7 +47,7 @@ pub use builder::ConsensusBuilder;
 pub use config::RaftOptions;
 pub use consensus::Consensus;
 pub use error::{ExitReason, MoveLeaderError, ProposeError, StartError};
-pub use join::{JoinError, Joined, join, was_started_before};
+pub use join::{JoinError, Joined, check_not_bootstrapped, join};
 pub use membership::{
     ChangePolicy, ChangeRefused, MemberRecord, MembershipChange, recorded_members, removed_members,
 };

@@ -157,11 +157,11 @@ impl StartRepair {
         (log, log_state): &mut (Log, LogState),
     ) -> Result<u64, RepairError> {
         let (membership, ids) = self.find_members().await?;
-        let progress = Arc::new(MemberStatus::new(0));
-        progress.set_membership(Arc::new(StoredMembership::new(None, membership)));
+        let status = Arc::new(MemberStatus::new(0));
+        status.set_membership(Arc::new(StoredMembership::new(None, membership)));
         let peers = Peers::new(
             self.own.clone(),
-            progress,
+            status,
             self.election_timeout,
             self.snapshot_directory.clone(),
             self.connector.clone(),
@@ -179,7 +179,10 @@ impl StartRepair {
     /// The membership according to the first peer that responds, and the other members' IDs.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
         let ask = |url| {
-            tokio::time::timeout(limits::PEER_ANSWER, join::fetch_members(url, &self.connector))
+            tokio::time::timeout(
+                limits::PEER_PROBE_TIMEOUT,
+                join::fetch_members(url, &self.connector),
+            )
         };
         let mut responses: FuturesUnordered<_> = self.urls.iter().map(ask).collect();
         let mut failure = "no peer responded".to_owned();
@@ -254,7 +257,7 @@ mod tests {
     /// the purged ID, the last index and the vote's term.
     fn aligned(last: LogId) -> (Option<LogId>, Option<u64>, u64) {
         let disk = Disk::default();
-        let open = || Log::open(Path::new(""), &disk.backends()).unwrap();
+        let open = || Log::open(Path::new(""), &disk.opener()).unwrap();
         let row = |index| {
             let entry: Entry =
                 openraft::Entry { log_id: id(2, index), payload: EntryPayload::Blank };

@@ -7,7 +7,7 @@
 //! - a lagging follower, for as long as it keeps acknowledging entries;
 //! - a follower that is sent a snapshot, during the transfer and while it catches up afterwards.
 //!
-//! Invariant: at most `limits::LOG_HELD_BYTES` of the log are held for a follower.
+//! Invariant: at most `limits::LOG_RETAINED_BYTES` of the log are held for a follower.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl Follower {
         now: Instant,
     ) -> bool {
         let timeout = if had_snapshot { limits::TRANSFER_STALL } else { lag_timeout };
-        now < self.advanced + timeout && missing_bytes <= limits::LOG_HELD_BYTES
+        now < self.advanced + timeout && missing_bytes <= limits::LOG_RETAINED_BYTES
     }
 
     fn has_timed_out(&mut self, now: Instant) -> bool {
@@ -196,8 +196,8 @@ mod tests {
         let mut follower = Follower::new(now);
         follower.observe(10, 9_000, None, now);
         for had_snapshot in [false, true] {
-            assert!(follower.holds_log(limits::LOG_HELD_BYTES, had_snapshot, LAG, now));
-            assert!(!follower.holds_log(limits::LOG_HELD_BYTES + 1, had_snapshot, LAG, now));
+            assert!(follower.holds_log(limits::LOG_RETAINED_BYTES, had_snapshot, LAG, now));
+            assert!(!follower.holds_log(limits::LOG_RETAINED_BYTES + 1, had_snapshot, LAG, now));
         }
     }
 }

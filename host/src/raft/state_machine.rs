@@ -54,14 +54,14 @@ pub enum SnapshotData {
 pub struct StateMachine {
     apply: Arc<dyn Apply>,
     views: Views,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     /// The last queued batch, until it is known to be applied.
     in_flight: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
 impl StateMachine {
-    pub fn new(apply: Arc<dyn Apply>, views: Views, progress: Arc<MemberStatus>) -> Self {
-        Self { apply, views, progress, in_flight: None }
+    pub fn new(apply: Arc<dyn Apply>, views: Views, status: Arc<MemberStatus>) -> Self {
+        Self { apply, views, status, in_flight: None }
     }
 
     /// Waits until all queued entries are applied.
@@ -103,7 +103,7 @@ pub fn snapshot_of(view: Arc<View>) -> io::Result<Option<Snapshot>> {
 }
 
 fn any_snapshot_of(view: Arc<View>) -> io::Result<Snapshot> {
-    let (last_log_id, last_membership) = applied_state(view.mark())?;
+    let (last_log_id, last_membership) = applied_state(view.applied_state())?;
     let meta = SnapshotMeta { last_log_id, last_membership };
     Ok(Snapshot { meta, snapshot: SnapshotData::View(view) })
 }
@@ -114,7 +114,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         self.wait_applied().await?;
-        applied_state(self.views.latest().mark())
+        applied_state(self.views.latest().applied_state())
     }
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
@@ -161,7 +161,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.wait_applied().await?;
         self.apply.install(file).await?;
         if let Some(last) = meta.last_log_id {
-            self.progress.set_committed(last.index);
+            self.status.set_committed(last.index);
         }
         Ok(())
     }

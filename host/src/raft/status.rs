@@ -324,7 +324,7 @@ impl MemberStatus {
     }
 
     /// Returns a guard to hold while the state is being persisted.
-    pub(crate) fn persisting(self: &Arc<Self>) -> CheckpointGuard {
+    pub(crate) fn begin_checkpoint(self: &Arc<Self>) -> CheckpointGuard {
         self.disk.state_writes().begin();
         self.checkpoints.send_modify(|checkpoints| checkpoints.begun += 1);
         CheckpointGuard(self.clone())
@@ -428,7 +428,7 @@ impl MemberStatus {
         self.applied_membership.store(Arc::new(membership));
     }
 
-    pub(crate) fn set_expelled(&self, reason: EvictionReason) {
+    pub(crate) fn set_evicted(&self, reason: EvictionReason) {
         self.eviction.send_replace(Some(reason));
     }
 

@@ -68,8 +68,8 @@ impl<R> Waiters<R> {
     /// Whether the limit on the number of waiters or on their request bytes is reached.
     pub fn is_full(&self) -> bool {
         let ring = self.ring();
-        ring.slots.len() >= limits::PROPOSALS_PER_SHARD
-            || ring.request_bytes >= limits::PROPOSALS_PER_SHARD_BYTES
+        ring.slots.len() >= limits::PROPOSALS_PER_WORKER
+            || ring.request_bytes >= limits::PROPOSALS_PER_WORKER_BYTES
     }
 
     /// Completes the given waiters. Skips those that have already expired or completed.
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn request_bytes_are_limited_and_released() {
         let (waiters, now) = (Waiters::default(), Instant::now());
-        let half = limits::PROPOSALS_PER_SHARD_BYTES / 2;
+        let half = limits::PROPOSALS_PER_WORKER_BYTES / 2;
         let (completed, _completed) = waiters.register(now, half);
         assert!(!waiters.is_full());
         let (_, _expired) = waiters.register(now, half);

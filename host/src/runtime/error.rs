@@ -203,7 +203,7 @@ pub enum StepError {
     /// A dry run showed that members running this state machine would diverge. The message is for
     /// the operator.
     #[error("{0}")]
-    Unfit(String),
+    Nondeterministic(String),
     #[error(transparent)]
     Failed(#[from] CallError),
 }
@@ -258,7 +258,7 @@ pub enum RuntimeError {
 impl RuntimeError {
     /// Whether the error is local and says nothing about the component: another member, or this one
     /// later, may be able to run it.
-    pub fn is_of_this_member(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         matches!(self, Self::Engine(_) | Self::CompileTime { .. } | Self::Call(CallError::Local(_)))
     }
 }

@@ -78,10 +78,10 @@ impl Runtime {
     pub fn load_module(
         &self,
         component: &[u8],
-        journal: &Arc<Telemetry>,
+        telemetry: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
         let (digest, compiled) = self.compiled(&self.module_engine, component)?;
-        Module::new(&self.module_engine, &self.module_linker, digest, &compiled, journal)
+        Module::new(&self.module_engine, &self.module_linker, digest, &compiled, telemetry)
     }
 
     /// Deletes the cache files of components for which `keep` returns false, unless the cache is

@@ -20,7 +20,7 @@ use instar_storage::{
 
 use super::machine::imports::put_varint;
 use super::machine::outcome;
-use crate::metrics::MachineFigure;
+use crate::metrics::MachineGauge;
 use crate::runtime::engine::fuel::Budgets;
 use crate::runtime::{
     Admission, Applied, ApplyError, Commit, Cost, Description, DryRun, Entry, LocalFailure,
@@ -117,7 +117,7 @@ impl Machine {
     }
 
     /// Does nothing: there are no instances.
-    pub fn stand_by(&self, _spent: ReusableInstance, _state: &View) {}
+    pub fn keep_warm(&self, _spent: ReusableInstance, _state: &View) {}
 
     pub fn apply(
         &self,
@@ -223,7 +223,7 @@ impl Machine {
     }
 
     /// Native code is not dry-run.
-    pub fn rehearse(
+    pub fn dry_run(
         &self,
         _from_schema: u32,
         _view: Arc<View>,
@@ -232,7 +232,7 @@ impl Machine {
         Ok(DryRun { is_whole: true, ..DryRun::default() })
     }
 
-    pub fn rehearse_rebuild(
+    pub fn dry_run_rebuild(
         &self,
         _overlay: &Overlay,
         _patience: Duration,
@@ -304,11 +304,11 @@ impl Querier {
         Ok((self.query(view, request)?, 0))
     }
 
-    pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineFigure>, QueryError> {
+    pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineGauge>, QueryError> {
         let rows = Rows::new(Source::View(view));
         let figures = guest_kv::figures(&rows);
         rows.finish()?;
-        let figure = |it: guest_kv::Figure| MachineFigure {
+        let figure = |it: guest_kv::Figure| MachineGauge {
             name: it.name.to_owned(),
             help: it.help.to_owned(),
             value: it.value,

@@ -19,7 +19,7 @@ use super::{
     Admission, BUILT_IN, CallError, Machine, Module, Querier, QueryError, QueryResponse, Runtime,
     RuntimeError, Telemetry,
 };
-use crate::metrics::{GuestClock, MachineFigure};
+use crate::metrics::{GuestClock, MachineGauge};
 
 /// The active state machine, and the rollback target during probation.
 struct Active {
@@ -35,7 +35,7 @@ pub struct ComponentRegistry {
     active: ArcSwap<Active>,
     failing: watch::Sender<Option<[u8; 32]>>,
     modules: Mutex<BTreeMap<[u8; 32], Module>>,
-    journal: Arc<Telemetry>,
+    telemetry: Arc<Telemetry>,
     /// The component that the log starts with, if known.
     first: Option<Bytes>,
     /// The first and the built-in component, by digest. Cached because hashing takes milliseconds.
@@ -61,7 +61,7 @@ impl ComponentRegistry {
             active,
             failing: watch::Sender::new(None),
             modules: Mutex::default(),
-            journal: Arc::default(),
+            telemetry: Arc::default(),
             first,
             bundled,
             #[cfg(test)]
@@ -114,7 +114,7 @@ impl ComponentRegistry {
     }
 
     /// Validates and compiles an untrusted component within a time limit, and registers it.
-    pub fn try_out(&self, component: Bytes) -> Result<Machine, RuntimeError> {
+    pub fn compile_untrusted(&self, component: Bytes) -> Result<Machine, RuntimeError> {
         check_functions(&component)?;
         let runtime = self.runtime.clone();
         let machine = self.compiler.run(move || runtime.load(&component))?;
@@ -123,10 +123,10 @@ impl ComponentRegistry {
     }
 
     /// Like [`Self::compile_untrusted`], for a module.
-    pub fn try_out_module(&self, component: Bytes) -> Result<Module, RuntimeError> {
+    pub fn compile_untrusted_module(&self, component: Bytes) -> Result<Module, RuntimeError> {
         check_functions(&component)?;
-        let (runtime, journal) = (self.runtime.clone(), self.journal.clone());
-        let module = self.compiler.run(move || runtime.load_module(&component, &journal))?;
+        let (runtime, telemetry) = (self.runtime.clone(), self.telemetry.clone());
+        let module = self.compiler.run(move || runtime.load_module(&component, &telemetry))?;
         self.lock_modules().insert(module.digest(), module.clone());
         Ok(module)
     }
@@ -164,14 +164,14 @@ impl ComponentRegistry {
 
     /// Like [`Self::compile`], for a module.
     pub fn compile_module(&self, component: &[u8]) -> Result<Module, RuntimeError> {
-        let module = self.runtime.load_module(component, &self.journal)?;
+        let module = self.runtime.load_module(component, &self.telemetry)?;
         self.lock_modules().insert(module.digest(), module.clone());
         Ok(module)
     }
 
     /// Resource usage and log lines of modules on this member.
-    pub fn journal(&self) -> Arc<Telemetry> {
-        self.journal.clone()
+    pub fn telemetry(&self) -> Arc<Telemetry> {
+        self.telemetry.clone()
     }
 
     fn lock_modules(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Module>> {
@@ -222,7 +222,7 @@ impl ActiveQuerier {
     }
 
     /// See [`Querier::figures`].
-    pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineFigure>, QueryError> {
+    pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineGauge>, QueryError> {
         self.switch_for(view).call_with_fallback(|reader, _| Ok((reader.figures(view)?, 0)))
     }
 
@@ -257,7 +257,7 @@ impl ActiveQuerier {
     /// Switches to the state machine that produced `view`. If that one is not compiled here, the
     /// active one is used: the member is then out of service, and only its alarms are queried.
     fn switch_for(&mut self, view: &View) -> &mut Self {
-        let wanted = view.mark().machine;
+        let wanted = view.applied_state().machine;
         if wanted != self.digest {
             let machine = self.machines.compiled(&wanted);
             let machine = machine.unwrap_or_else(|| self.machines.active());

@@ -97,7 +97,7 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
         };
         return Ok(DataDir::begin(&config.data_dir, identity, machine)?);
     }
-    raft::was_started_before(cluster, name, connector)?;
+    raft::check_not_bootstrapped(cluster, name, connector)?;
     Ok(DataDir::begin(&config.data_dir, fresh, BUILT_IN)?)
 }
 
@@ -115,7 +115,9 @@ fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), 
         ..*data.identity()
     };
     match data.compare(&described) {
-        Err(DataDirError::OtherCluster { found, expected, .. }) if !log.is_at_its_beginning() => {
+        Err(DataDirError::OtherCluster { found, expected, .. })
+            if !log.has_only_bootstrap_entry() =>
+        {
             tracing::warn!(
                 cluster = format!("{found:x}"),
                 described = format!("{expected:x}"),
@@ -133,7 +135,7 @@ fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), 
 /// Opens the log, honouring `--wal-dir` and `--unsafe-no-fsync`.
 fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
     if let Some(directory) = &config.wal_dir {
-        data.place_log(directory)?;
+        data.move_log(directory)?;
     }
     if config.unsafe_no_fsync {
         tracing::warn!(
@@ -150,7 +152,7 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
 /// As in etcd, a member may be renamed. Taking the name of another member is an error, because it
 /// suggests the wrong data directory.
 pub(super) fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerError> {
-    let members = raft::recorded_members(state.view().mark())?;
+    let members = raft::recorded_members(state.view().applied_state())?;
     let own = members.iter().find(|member| member.id == own_id);
     let Some(own) = own.filter(|own| !own.name.is_empty() && own.name != config.name) else {
         return Ok(());

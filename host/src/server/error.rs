@@ -6,6 +6,7 @@ use instar_storage::{DataDirError, REPLACE_MEMBER, StorageError};
 use thiserror::Error;
 
 use crate::api::{BindError, ServeError, TokenError};
+use crate::node::integrity::hash_checks::InconsistentHash;
 use crate::raft::error::StartError;
 use crate::raft::{JoinError, RepairError};
 use crate::runtime::RuntimeError;
@@ -62,4 +63,10 @@ pub enum ServerError {
     System(#[from] std::io::Error),
     #[error("member stopped after a fatal error: {0}")]
     Failed(String),
+}
+
+impl From<InconsistentHash> for ServerError {
+    fn from(InconsistentHash { member, peer, revision }: InconsistentHash) -> Self {
+        Self::Inconsistent { member, peer, revision }
+    }
 }

@@ -45,7 +45,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
     let clients = listen(&config)?;
-    let peers = Listeners::none(config.shares_ports);
+    let peers = Listeners::none(config.reuse_port);
     let peers = peers.and(&config.listen_peer_urls, "listen-peer-urls", Protocols::Everything)?;
     let clients = clients.secured(&config.security.clients, "client")?;
     let peers = peers.secured(&config.security.peers, "peer")?;
@@ -57,7 +57,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         Repair { config: &config, data: &data, connector: &connector, signals: &mut signals };
     let Some(replica) = open_state(repair, &mut log)? else { return Ok(()) };
     let identity = *data.identity();
-    if config.locks_memory {
+    if config.mlock {
         // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
         // fail with a misleading error.
         lock_memory().map_err(ServerError::LockMemory)?;
@@ -77,9 +77,9 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         peers,
         scrub: Scrub::new(data.files(), views.clone()),
         auto_compaction: config.auto_compaction,
-        defragment_from_bytes: config.upkeep.defragment_from_bytes,
+        defragment_from_bytes: config.maintenance.defragment_from_bytes,
     };
-    let hash_checks = config.upkeep.hash_checks;
+    let hash_checks = config.maintenance.hash_checks;
     let raft = RaftThread::start(start)?.start_hash_checks(hash_checks, &views, &machines)?;
     let leases = start_lessor(lessor, raft.node(), &views)?;
     let lease_rounds = raft.node().lease_rounds();
@@ -135,7 +135,7 @@ fn listen(config: &Config) -> Result<Listeners, BindError> {
         true => Protocols::Everything,
         false => Protocols::GrpcOnly,
     };
-    Listeners::none(config.shares_ports)
+    Listeners::none(config.reuse_port)
         .and(&config.listen_client_urls, "listen-client-urls", protocols)?
         .and(&http.listen_http_urls, "listen-client-http-urls", Protocols::HttpOnly)?
         .and(&http.listen_metrics_urls, "listen-metrics-urls", Protocols::MetricsOnly)
@@ -168,11 +168,8 @@ fn start_lessor(
     node: &Arc<Node>,
     views: &Views,
 ) -> Result<(Arc<Lessor>, LessorLinks), ServerError> {
-    let links = LessorLinks {
-        shard: node.own_shard(),
-        progress: node.progress.clone(),
-        views: views.clone(),
-    };
+    let links =
+        LessorLinks { shard: node.own_shard(), status: node.status.clone(), views: views.clone() };
     let Some(peers) = node.peer_lease_rounds() else { return Ok((lessor, links)) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let run = lessor.clone().run(links.clone(), peers);
@@ -202,7 +199,7 @@ fn wait_for_exit(
             tokio::select! {
                 () = &mut ready => {}
                 // This may last, so let clients connect and see the reason.
-                _ = node.progress.wait_out_of_service() => {
+                _ = node.status.wait_out_of_service() => {
                     server.open();
                     ready.await;
                 }
@@ -218,7 +215,7 @@ fn wait_for_exit(
         };
         let end = tokio::select! {
             () = stop_signal => Exit::Signal,
-            ended = node.raft.ended() => match ended {
+            ended = node.raft.wait_exit() => match ended {
                 ExitReason::Failed(reason) => Exit::Failed(reason),
                 ExitReason::Removed => Exit::Removed,
             },
@@ -240,7 +237,7 @@ fn wait_for_exit(
 /// Starts a watchdog that ends the process if shutdown hangs, for example on a stuck disk.
 fn start_shutdown_watchdog() -> std::io::Result<()> {
     let end = || {
-        std::thread::sleep(limits::STOP_BY_ITSELF);
+        std::thread::sleep(limits::STOP_UNSUPERVISED);
         panic!("shutdown timed out: a thread did not stop");
     };
     std::thread::Builder::new().name("end".to_owned()).spawn(end).map(drop)

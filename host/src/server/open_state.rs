@@ -32,7 +32,7 @@ pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredSt
     };
     let tables = instar_storage::host_table::with_host_tables(&machine.description().tables);
     let state = State::open(data.files(), &files(), &tables)?;
-    let made_by = state.view().mark().machine;
+    let made_by = state.view().applied_state().machine;
     let first = match kept {
         Some(component) => Some(component),
         // The directory was restored from a backup, or predates the file with the first state
@@ -117,7 +117,7 @@ mod tests {
         drop(state);
         let replica = open(&data, None).expect("it starts, out of service");
         let (_, reason) = replica.stall.expect("the state machine is missing");
-        assert!(reason.contains("start the Instar that made it"), "{reason}");
+        assert!(reason.contains("start the Instar version that wrote the state"), "{reason}");
         assert_eq!(data.first_machine().expect("a read"), None);
     }
 }

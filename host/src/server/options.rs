@@ -42,7 +42,7 @@ pub(super) fn uploads(config: &Config, settings: &api::Settings) -> Uploads {
 pub(super) fn node_options(
     config: &Config,
     data: &DataDir,
-    shards: usize,
+    client_runtimes: usize,
     connector: Arc<PeerConnector>,
 ) -> NodeOptions {
     let identity = data.identity();
@@ -66,9 +66,9 @@ pub(super) fn node_options(
         heartbeat_interval_ms: u64::from(config.heartbeat_interval_ms),
         election_timeout_ms,
         snapshot_entries: config.snapshot_count,
-        kept_entries: config.upkeep.kept_entries,
+        kept_entries: config.maintenance.kept_entries,
         snapshot_directory: data.snapshots(),
-        shards,
+        client_runtimes,
         // As in etcd: 5 s for a slow disk, plus time for an election.
         request_timeout: Duration::from_millis(5_000 + 2 * election_timeout_ms),
         process_incarnation: rand::random(),
@@ -79,7 +79,7 @@ pub(super) fn node_options(
         force_new_cluster: config.force_new_cluster && !data.is_new(),
         connector,
     };
-    NodeOptions { raft, slow_apply: config.upkeep.slow_apply }
+    NodeOptions { raft, slow_apply: config.maintenance.slow_apply }
 }
 
 /// Whether this member bootstraps the cluster with the other members named in its flags.

@@ -66,7 +66,7 @@ impl RaftThread {
                     tokio::spawn(repair::run(node.clone()));
                     tokio::spawn(crate::node::integrity::scrub::run(
                         start.scrub,
-                        node.progress.clone(),
+                        node.status.clone(),
                     ));
                     if let Some(bytes) = start.defragment_from_bytes {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
@@ -102,12 +102,12 @@ impl RaftThread {
         views: &Views,
         machines: &Arc<ComponentRegistry>,
     ) -> Result<Self, ServerError> {
-        let own = LocalQueries::new(views.clone(), machines.clone(), self.node.progress.clone());
+        let own = LocalQueries::new(views.clone(), machines.clone(), self.node.status.clone());
         match self.runtime.block_on(HashChecks { node: self.node.clone(), own }.start(config)) {
             Ok(()) => Ok(self),
             Err(error) => {
                 self.stop();
-                Err(error)
+                Err(error.into())
             }
         }
     }
@@ -133,6 +133,6 @@ async fn defragment_at_start(threshold_bytes: u64, node: Arc<Node>, views: Views
     if size_bytes.saturating_sub(in_use_bytes) < threshold_bytes {
         tracing::info!(size_bytes, in_use_bytes, threshold_bytes, "Skipping defragmentation");
     } else if let Err(error) = node.defragment().await {
-        tracing::warn!(error, "defragmentation at startup failed");
+        tracing::warn!(%error, "defragmentation at startup failed");
     }
 }

@@ -39,20 +39,20 @@ impl Backoff {
 /// Repairs damage found while the member runs. Lives as long as Raft's runtime.
 pub async fn run(node: Arc<Node>) {
     loop {
-        let damage = node.progress.wait_damaged().await;
+        let damage = node.status.wait_damaged().await;
         tracing::error!(error = %damage, "{DETECTED}");
-        node.raft.hand_over().await;
+        node.raft.start_leadership_transfer().await;
         let mut backoff = Backoff(Backoff::FIRST);
-        while node.progress.is_damaged() {
+        while node.status.is_damaged() {
             let repaired = tokio::select! {
                 repaired = node.repair() => repaired,
                 // The leader may send a snapshot unasked.
-                () = node.progress.wait_repaired() => Ok(()),
+                () = node.status.wait_repaired() => Ok(()),
             };
             match repaired {
                 Ok(()) => break,
                 Err(alone @ RepairError::Alone) => {
-                    return node.progress.fail(format!("{damage}; {alone}"));
+                    return node.status.fail(format!("{damage}; {alone}"));
                 }
                 Err(error) => tracing::warn!(%error, "{FAILED}"),
             }
@@ -94,13 +94,13 @@ impl Repair<'_> {
             &files(),
             &instar_storage::host_table::with_host_tables(&[]),
         );
-        let mark = state.ok().map(|state| state.view().mark().clone());
+        let mark = state.ok().map(|state| state.view().applied_state().clone());
         self.replace(damage, log, mark.as_ref())?.map(|()| self.load(&log.1)).transpose()
     }
 
     fn load(&self, log: &LogState) -> Result<RecoveredState, ServerError> {
         let replica = open_state::open(self.data, self.config.machine_cache_dir.clone())?;
-        let applied = replica.state.view().mark().applied.map(|applied| applied.index);
+        let applied = replica.state.view().applied_state().applied.map(|applied| applied.index);
         // One bit in redb's header selects which of two commits is current, and no checksum covers
         // it.
         match log.purged {

@@ -190,7 +190,7 @@ impl Hub {
         while let Some(page) = segment.pages.last() {
             read_bytes += page.events.iter().map(|event| event.bytes()).sum::<usize>();
             wanted_bytes += max_bytes_per_watcher(&index, &page.events);
-            let is_enough = read_bytes >= limits::WATCH_STRETCH_BYTES
+            let is_enough = read_bytes >= limits::WATCH_CATCH_UP_BYTES
                 || wanted_bytes >= limits::WATCH_RESPONSE_BYTES;
             let next = segment.next;
             let is_awaited = self.lock().lagging.range(segment.covered_range()).next().is_some();

@@ -70,7 +70,7 @@ impl HistoryCache {
         if let Some(slot) = slots.iter().find(|slot| slot.from == from) {
             return slot.clone();
         }
-        if slots.len() == limits::WATCH_PAST_PAGES {
+        if slots.len() == limits::WATCH_HISTORY_PAGES {
             slots.pop_front();
         }
         let slot = Arc::new(Slot { from, page: OnceCell::new() });

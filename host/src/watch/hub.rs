@@ -49,7 +49,7 @@ pub struct Hub {
 impl Hub {
     /// `history_cache` is shared by all hubs of the feed.
     pub fn new(feed: Arc<EventFeed>, number: usize, history_cache: Arc<HistoryCache>) -> Hub {
-        let (revision, prefix_filter) = (feed.revision(), feed.attention(number));
+        let (revision, prefix_filter) = (feed.revision(), feed.filter(number));
         let state = Mutex::new(State { revision, prefix_filter, ..State::default() });
         Hub { feed, number, state, lagging: Notify::new(), history_cache }
     }

@@ -92,7 +92,7 @@ impl Waiting {
     /// This stream's limit on waiting bytes. One message may exceed it.
     fn limit(&self) -> usize {
         let others = self.all.load(Ordering::Relaxed) - self.own;
-        let least = limits::WATCH_STREAM_LEAST_BYTES;
+        let least = limits::WATCH_STREAM_MIN_BYTES;
         limits::fair_share(limits::WATCH_QUEUES_BYTES, others, least)
             .min(limits::WATCH_STREAM_QUEUE_BYTES)
     }

@@ -38,9 +38,9 @@ impl Stream {
     pub fn may_watch(&self, another: &Watcher, watchers: usize, key_bytes: usize) -> bool {
         let others = watchers - self.watchers.len();
         let max_watchers =
-            limits::fair_share(limits::WATCHERS, others, limits::STREAM_LEAST_WATCHERS);
+            limits::fair_share(limits::WATCHERS, others, limits::STREAM_MIN_WATCHERS);
         let others_bytes = key_bytes - self.key_bytes;
-        let least_bytes = limits::STREAM_LEAST_KEYS_BYTES;
+        let least_bytes = limits::STREAM_MIN_KEYS_BYTES;
         let max_bytes = limits::fair_share(limits::WATCHER_KEYS_BYTES, others_bytes, least_bytes);
         self.watchers.len() < max_watchers && self.key_bytes + another.key_bytes() <= max_bytes
     }

@@ -494,7 +494,7 @@ async fn unread_bytes_are_bounded_across_streams() {
         while !hub.lock().lagging.is_empty() {
             tokio::task::yield_now().await;
         }
-        let least = limits::WATCH_STREAM_LEAST_BYTES + 2 * VALUE_BYTES;
+        let least = limits::WATCH_STREAM_MIN_BYTES + 2 * VALUE_BYTES;
         let limit = limits::WATCH_QUEUES_BYTES + STREAMS as usize * least;
         assert!(waiting_bytes() < limit, "{} bytes wait", waiting_bytes());
         // A client that reads still receives everything.

@@ -39,7 +39,7 @@ impl<'f> Throttle<'f> {
         let mut revision = self.feed.revision();
         let pause = Pause::after(busy, caught_up, revision - self.before, self.before);
         while !pause.has_ended(revision) {
-            sleep_until(pause.until.min(Instant::now() + limits::WATCH_LULL)).await;
+            sleep_until(pause.until.min(Instant::now() + limits::WATCH_IDLE_CHECK)).await;
             if std::mem::replace(&mut revision, self.feed.revision()) == revision {
                 break;
             }
@@ -66,7 +66,7 @@ impl Pause {
     fn after(busy: Duration, caught_up: i64, written: i64, revision: i64) -> Pause {
         // An idle server has no writers to yield to.
         let is_idle = written * 1_000 <= caught_up;
-        let pause = if is_idle { Duration::ZERO } else { busy * limits::WATCH_RESTS };
+        let pause = if is_idle { Duration::ZERO } else { busy * limits::WATCH_PAUSE_FACTOR };
         Pause { until: Instant::now() + pause, until_revision: revision + caught_up / 2 }
     }
 
@@ -106,8 +106,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pauses_only_while_gaining_on_active_writers() {
         assert_eq!(paused(0, 0).await, Duration::ZERO);
-        assert_eq!(paused(100, 0).await, limits::WATCH_LULL);
-        assert_eq!(paused(100, 1).await, WORK * limits::WATCH_RESTS);
+        assert_eq!(paused(100, 0).await, limits::WATCH_IDLE_CHECK);
+        assert_eq!(paused(100, 1).await, WORK * limits::WATCH_PAUSE_FACTOR);
         assert_eq!(paused(100, 10).await, Duration::from_millis(40));
         assert_eq!(paused(500, 10).await, Duration::ZERO);
     }

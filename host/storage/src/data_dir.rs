@@ -275,7 +275,7 @@ impl DataDir {
 
     /// Moves the log to another directory, such as a dedicated disk. Call it before opening the
     /// log.
-    pub fn place_log(&self, directory: &Path) -> Result<(), DataDirError> {
+    pub fn move_log(&self, directory: &Path) -> Result<(), DataDirError> {
         let failed = |error| DataDirError::Io { path: directory.to_owned(), error };
         // The name is unique, so members can share a WAL directory.
         let name = format!("{:032x}.wal", u128::from_be_bytes(self.identity.incarnation));

@@ -15,7 +15,7 @@ const LAYERS: [&[&str]; 8] = [
     &["node"],
     &["apply"],
     &["raft", "runtime"],
-    &["metrics", "panics", "allocator"],
+    &["metrics", "panics"],
 ];
 
 /// Foreign crates, and the modules of the host that may name them. Those that only
@@ -27,7 +27,7 @@ const WALLS: [(&[&str], &[&str]); 10] = [
     // `api` serves clients on h2 directly. Only peers talk through tonic.
     (&["tonic"], &["raft/transport", "raft/peer_service", "raft/join"]),
     (&["axum"], &["raft/peer_service"]),
-    (&["rustls", "jsonwebtoken"], &["api/auth/tokens/jwt"]),
+    (&["rustls", "jsonwebtoken", "x509_parser"], &["api/auth/tokens/jwt"]),
     (&["wasmtime"], &["runtime"]),
     (&["openraft"], &["raft"]),
     (&["prometheus"], &["metrics"]),

@@ -143,6 +143,8 @@ const CASES: &[Case] = &tests::cases![
     discovery::members_form_a_cluster,
     discovery::works_with_tls_and_auth,
     tutorial::tutorial_output_matches_page,
+    tutorial::manual_commands_run: early,
+    tutorial::migration_commands_run,
     tutorial::authentication_output_matches_page,
     fault_tolerance::kills_under_load_lose_no_writes,
     fault_tolerance::single_member_survives_kills,

@@ -456,7 +456,7 @@ pub fn corrupt(directory: &Path) -> Result<()> {
         kv.version += 1;
         overlay.put(KEY, &key, &kv.encode_to_vec())?;
     }
-    state.commit(overlay.into_writes(), view.mark().clone())?;
+    state.commit(overlay.into_writes(), view.applied_state().clone())?;
     state.persist()?;
     Ok(())
 }
@@ -525,7 +525,7 @@ pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Resul
     ensure!(rejected.code() == tonic::Code::DataLoss, "{rejected}");
     ensure!(client.get("a").await?.kvs[0].value == "2", "a healthy member returned a wrong value");
 
-    let log_line = "the alarm CORRUPT is raised for this member";
+    let log_line = "raised the CORRUPT alarm for this member";
     wait_until("the member logs the alarm", async || {
         Ok(cluster.members[diverged].log().contains(log_line))
     })

@@ -183,7 +183,7 @@ pub async fn failing_calls_are_isolated(ctx: TestContext) -> Result<Verdict> {
     let (cluster, mut modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
     let mut longest = Duration::ZERO;
     for (procedure, code, part) in [
-        ("loop", Code::Internal, "limit on computing; to read and write JSON"),
+        ("loop", Code::Internal, "limit on computing; parsing and writing JSON"),
         ("panic", Code::Internal, "it panicked"),
         ("recurse", Code::Internal, "out of bounds"),
         ("memory", Code::Internal, "more memory"),

@@ -406,7 +406,7 @@ pub async fn migration_replays_later_writes(ctx: TestContext) -> Result<Verdict>
     old.put("other", "1").await?;
     let rejected = run(&instarctl()?, &again).await?;
     let error = String::from_utf8_lossy(&rejected.stderr);
-    ensure!(!rejected.status.success() && error.contains("the new cluster is no copy"), "{error}");
+    ensure!(!rejected.status.success() && error.contains("the clusters have diverged"), "{error}");
     Ok(Verdict::Passed)
 }
 
@@ -427,7 +427,7 @@ async fn check_offline_commands(cluster: &mut Cluster) -> Result<()> {
     let doctor = run(&program, &words(&["doctor", &endpoint, "--data-dir=/nowhere"])).await?;
     let printed = String::from_utf8_lossy(&doctor.stdout);
     ensure!(
-        printed.contains("serves: version 3.7.1") && printed.contains("MEND  disk"),
+        printed.contains("is serving: version 3.7.1") && printed.contains("MEND  disk"),
         "{doctor:?}"
     );
     check_defrag_waits_for_stop(&mut cluster.members[2]).await?;

@@ -139,7 +139,7 @@ pub async fn different_machine_is_reported(ctx: TestContext) -> Result<Verdict> 
             output.status
         );
         let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(error.contains("does not do what the active machine does"), "{error}");
+        ensure!(error.contains("behaves differently from the active state machine"), "{error}");
         let differing = report["differing_entries"].as_u64().unwrap_or_default();
         ensure!((1..=triggers).contains(&differing), "{triggers} of {report}");
         let entries = report["entries"].as_u64().unwrap_or_default();
@@ -176,7 +176,7 @@ pub async fn run_is_exclusive_and_ends_with_caller(ctx: TestContext) -> Result<V
     let output = shadow_command(&cluster, 0, &digest, "1s")?.output().await?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        error.contains("another machine is being rehearsed"),
+        error.contains("another shadow run is in progress"),
         "a second shadow run started: {error}"
     );
 

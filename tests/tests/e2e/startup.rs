@@ -213,11 +213,11 @@ pub async fn name_change_is_validated(ctx: TestContext) -> Result<Verdict> {
     if ctx.is_instar() {
         let flags: Vec<String> = member.flags.iter().cloned().chain([other]).collect();
         let printed = combined_output(&fails(&ctx, &flags)?);
-        ensure!(printed.contains("is another member of its cluster"), "{printed}");
+        ensure!(printed.contains("is a different member of that cluster"), "{printed}");
     }
     member.flags.push("--name=renamed".to_owned());
     member.start().await?;
-    let warned = member.log().contains("is given another name");
+    let warned = member.log().contains("renaming the member of this data directory");
     ensure!(warned || !ctx.is_instar(), "{}", member.log());
     let members = member.client().members().await?;
     ensure!(members.iter().any(|member| member.name == "renamed"), "{members:?}");

@@ -23,7 +23,7 @@ use crate::ctl::runner::{finish, prepared};
 use crate::ctl::scenarios::{next_lines, printed};
 
 /// The log line with which a member reports reloaded certificates.
-const RELOADED: &str = "certificates were read again";
+const RELOADED: &str = "reloaded TLS certificates";
 
 /// Switches all listen and advertise URLs to https.
 fn secure(cluster: &mut Cluster) {
@@ -128,7 +128,7 @@ async fn rotate_certificate(cluster: &Cluster, authority: &Authority) -> Result<
         Ok(())
     };
     write(authority.directory.join("member.cert"), "broken")?;
-    wait_for("the new certificates cannot be used").await?;
+    wait_for("failed to reload TLS certificates").await?;
     authority.sign("member", |_| {})?;
     wait_for(RELOADED).await
 }

@@ -9,7 +9,7 @@ pub const ACCEPTED_CONNECTIONS: usize = 1_024;
 /// The kernel's queue of connections that are not yet accepted.
 pub const LISTEN_BACKLOG: i32 = 4_096;
 /// The backoff after `accept` fails, for example for lack of file descriptors.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The timeout for a connection's first bytes, and for the headers of an HTTP/1.1 request. Matches
 /// grpc-go.
 pub const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(120);
@@ -39,7 +39,7 @@ pub const CONCURRENT_CALLS: u32 = 65_536;
 /// rejected. A waiting call takes about 10 KiB.
 pub const OPEN_CALLS: usize = 262_144;
 /// Concurrent calls that a connection is always allowed.
-pub const LEAST_CALLS: usize = 64;
+pub const MIN_CALLS: usize = 64;
 /// Distinct client versions in the metrics, per worker thread. Further versions share one label.
 pub const CLIENT_VERSIONS: usize = 16;
 /// The length of a client version label.
@@ -63,7 +63,7 @@ pub const WIDE_CONNECTIONS: usize = 64;
 pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
 /// Small writes, such as a frame header, that a connection holds back to coalesce with the next
 /// write.
-pub const HELD_WRITE_BYTES: usize = 1 << 10;
+pub const COALESCED_WRITE_BYTES: usize = 1 << 10;
 /// The total size of messages larger than a call's window that are being received or processed.
 /// Further ones wait.
 pub const LARGE_MESSAGES_KIB: usize = 512 << 10;
@@ -76,12 +76,12 @@ pub const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Messages up to this size are queued without waiting for the client's window.
 pub const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 /// Unread responses on one connection. Above this size no new call starts.
-pub const UNREAD_ANSWERS_BYTES: usize = 4 << 20;
+pub const UNREAD_RESPONSES_BYTES: usize = 4 << 20;
 /// Unread messages on one stream. Above this size nothing more is queued; a single message may be
 /// larger.
 pub const STREAM_QUEUE_BYTES: usize = 64 << 10;
 /// Event bytes that a stream sends directly before it checks the client's window again.
-pub const LOAN_BYTES: usize = 8 << 10;
+pub const DIRECT_SEND_BYTES: usize = 8 << 10;
 /// Concurrent queries that may read many rows, per connection, counted until the response is sent.
 /// The same limit applies to all queries of Lock and Election calls on one worker thread.
 pub const HEAVY_QUERIES: usize = 16;
@@ -91,4 +91,4 @@ pub const TOKENS_IN_USE: usize = 100_000;
 /// The allowance for gRPC framing on top of `--max-request-bytes`: etcd's `grpcOverheadBytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// The largest message that gRPC's length prefix and its clients support.
-pub const ANSWER_MESSAGE_BYTES: usize = i32::MAX as usize;
+pub const RESPONSE_MESSAGE_BYTES: usize = i32::MAX as usize;

@@ -14,20 +14,20 @@ pub const APPEND_REQUEST_ENTRIES: u64 = 1_024;
 pub const LOG_TASKS: usize = 4_096;
 /// If the last log write took at most this long, the Raft task performs the next one inline,
 /// blocking meanwhile.
-pub const LOG_QUICK_WRITE: Duration = Duration::from_millis(1);
+pub const LOG_INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
 /// The maximum number of entries in an inline write.
-pub const LOG_QUICK_ENTRIES: usize = 2;
+pub const LOG_INLINE_ENTRIES: usize = 2;
 /// With lazy replication, how long a write waits to commit before it is also sent to followers
 /// outside the quorum. Timer granularity adds up to 1 ms.
-pub const THRIFT_PATIENCE: Duration = Duration::from_millis(2);
+pub const LAZY_REPLICATION_TIMEOUT: Duration = Duration::from_millis(2);
 /// Writes after which a lazily replicated follower gets one immediately, in case it has become the
 /// faster one.
-pub const THRIFT_WRITES: u32 = 256;
+pub const LAZY_REPLICATION_PROBE_WRITES: u32 = 256;
 /// How long a lazily replicated follower may defer syncing entries that are already durable on a
 /// quorum.
-pub const LOG_UNHURRIED_TIME: Duration = Duration::from_millis(100);
+pub const LOG_DEFERRED_SYNC_DELAY: Duration = Duration::from_millis(100);
 /// The number of appends that it may defer. openraft stops reading at 64 unacknowledged ones.
-pub const LOG_UNHURRIED_TASKS: u64 = 32;
+pub const LOG_DEFERRED_APPENDS: u64 = 32;
 /// The size at which the log writer stops adding to a frame.
 pub const LOG_FRAME_BYTES: usize = 2 << 20;
 /// Entries kept after a log purge for slightly lagging followers: etcd's
@@ -39,7 +39,7 @@ pub const LOG_PURGE_ENTRIES: u64 = 1_000;
 pub const LOG_PURGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The amount of log that a leader retains for a follower that is catching up or receiving a
 /// snapshot. Above it, the follower needs another snapshot.
-pub const LOG_HELD_BYTES: u64 = 1 << 30;
+pub const LOG_RETAINED_BYTES: u64 = 1 << 30;
 /// How long one write to the raft log may take before the disk counts as stalled.
 pub const LOG_STALL: Duration = Duration::from_secs(5);
 /// Like `LOG_STALL`, for a commit of the state, which may write far more.
@@ -56,32 +56,32 @@ pub const APPLY_UNAWAITED_ENTRIES: usize = 2;
 /// `maxGapBetweenApplyAndCommitIndex`.
 pub const APPLY_LAG_ENTRIES: u64 = 5_000;
 /// The number of commands at which a batch is proposed regardless of the batches in flight.
-pub const GATHERED_PROPOSALS: usize = 2_048;
+pub const PROPOSAL_BATCH_COMMANDS: usize = 2_048;
 /// How long commands wait to be batched while few are in flight. Also the maximum batching delay of
 /// reads on an overloaded CPU.
-pub const GATHER_TIME: Duration = Duration::from_millis(2);
+pub const BATCH_DELAY: Duration = Duration::from_millis(2);
 /// Each time this many more commands are in flight, the batching delay grows by its base value.
-pub const GATHER_UNHURRIED: usize = 16;
+pub const BATCH_DELAY_STEP_COMMANDS: usize = 16;
 /// The maximum batching delay of commands.
-pub const GATHER_TIME_MOST: Duration = Duration::from_millis(20);
+pub const MAX_BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Pending proposals per worker thread. Further ones are rejected. This also bounds queued results
 /// and retries.
-pub const PROPOSALS_PER_SHARD: usize = 100_000;
+pub const PROPOSALS_PER_WORKER: usize = 100_000;
 /// The total size of pending proposals per worker thread. At the limit every request is rejected,
 /// however small.
-pub const PROPOSALS_PER_SHARD_BYTES: usize = 256 << 20;
+pub const PROPOSALS_PER_WORKER_BYTES: usize = 256 << 20;
 /// Proposal batches queued for the proposer. At the limit, worker threads wait.
 pub const PROPOSAL_BATCHES: usize = 1_024;
 /// The size of the commands that wait for a leader or a quorum. Further ones are rejected.
-pub const PARKED_PROPOSALS_BYTES: usize = 256 << 20;
+pub const RETRY_QUEUE_BYTES: usize = 256 << 20;
 /// Proposal batches in flight from a follower to the leader. Further ones wait at the follower.
 pub const FORWARDED_BATCHES: usize = 64;
 /// Read batches that wait for a read index: one per worker thread.
-pub const READ_ROUNDS: usize = 256;
+pub const READ_INDEX_BATCHES: usize = 256;
 /// Followers' lease requests queued for the lessor. Each follower has at most one in flight.
-pub const PEER_LEASE_ROUNDS: usize = 64;
+pub const PEER_TTL_BATCHES: usize = 64;
 /// Leases in one request to the leader. Further ones wait for the next request.
-pub const LEASE_ROUND_ASKS: usize = 10_000;
+pub const TTL_BATCH_REQUESTS: usize = 10_000;
 /// The size of a peer message, and therefore of an entry.
 pub const PEER_MESSAGE_BYTES: usize = 64 << 20;
 /// The maximum of `--max-request-bytes`. A request must fit in a peer message with its log and
@@ -91,14 +91,14 @@ pub const REQUEST_BYTES: u32 = (PEER_MESSAGE_BYTES - (1 << 20)) as u32;
 /// five to each other member, and broken ones may linger.
 pub const PEER_CONNECTIONS: usize = 512;
 /// The timeout for the first bytes of a peer connection, which occupies a slot meanwhile.
-pub const PEER_SILENCE: Duration = Duration::from_secs(5);
+pub const PEER_FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the peer port waits for the response to a ping, which may queue behind a snapshot on a slow link.
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(600);
 /// Added to the timeouts of votes and forwarded proposals, for a slow disk or link. etcd adds the
 /// same to its request timeout.
 pub const SLOW_PEER_ALLOWANCE: Duration = Duration::from_secs(5);
 /// The timeout for checking, on an operator's request, whether a member responds.
-pub const PEER_ANSWER: Duration = Duration::from_secs(1);
+pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Concurrent streams on a peer connection; further requests wait. Each in-flight forwarded batch
 /// has a long-lived stream, and a few more are for other requests.
 pub const PEER_STREAMS: u32 = FORWARDED_BATCHES as u32 + 16;

@@ -36,7 +36,7 @@ pub const REJECTION_MESSAGE_BYTES: usize = 4 << 10;
 /// The data that one call passes between a state machine and the host.
 pub const MACHINE_CALL_BYTES: usize = 512 << 20;
 /// The body of a query response.
-pub const ANSWER_BYTES: usize = 512 << 20;
+pub const QUERY_RESPONSE_BYTES: usize = 512 << 20;
 /// A query continuation, a maintenance command, or a cursor.
 pub const CONTINUATION_BYTES: usize = 16 << 20;
 /// The size at which a page of a scan ends, as the WIT interface specifies.
@@ -85,9 +85,9 @@ pub const MODULE_FAILURES: u32 = 10;
 /// The size of one chunk of a component upload in the log.
 pub const MACHINE_CHUNK_BYTES: usize = 256 << 10;
 /// Metrics that a state machine reports.
-pub const MACHINE_FIGURES: usize = 64;
+pub const MACHINE_METRICS: usize = 64;
 /// The length of such a metric's help text.
-pub const MACHINE_FIGURE_HELP_BYTES: usize = 256;
+pub const MACHINE_METRIC_HELP_BYTES: usize = 256;
 /// The name of a procedure, in bytes.
 pub const MODULE_PROCEDURE_BYTES: usize = 256;
 /// Log lines that are kept per module.
@@ -103,13 +103,13 @@ pub const MODULE_INSTANCES: u32 = 8;
 /// checks and migrations.
 pub const MACHINE_INSTANCES: u32 = 128;
 /// Rows that a dry run of a state machine may hold. At the limit the dry run ends early.
-pub const REHEARSAL_ROWS: usize = 200_000;
+pub const DRY_RUN_ROWS: usize = 200_000;
 /// Recent log entries that a dry run replays.
 pub const REPLAYED_ENTRIES: u64 = 1_000;
 /// The size of their commands, excluding the last one. Later entries are skipped.
 pub const REPLAYED_BYTES: usize = 1 << 20;
 /// Queries that an instance serves before it is replaced.
-pub const READER_CALLS: u32 = 10_000;
+pub const QUERIES_PER_INSTANCE: u32 = 10_000;
 /// Batches that an instance applies before it is replaced.
 pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold

@@ -17,7 +17,7 @@ pub const STOP_WORK: Duration = Duration::from_millis(100);
 
 /// The timeout for the whole shutdown when the member stops on its own. No supervisor enforces one
 /// then, and the failed part may block the others.
-pub const STOP_BY_ITSELF: Duration = Duration::from_secs(30);
+pub const STOP_UNSUPERVISED: Duration = Duration::from_secs(30);
 
 /// The time to export the remaining trace spans.
 pub const STOP_SPANS: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ pub const QUERY_POOL_JOBS: usize = 1_024;
 pub const CLIENT_SNAPSHOTS: usize = 4;
 /// The disk space that they leave free in the data directory. The log and the state keep growing,
 /// and a member that cannot write them stops.
-pub const CLIENT_SNAPSHOT_SPARED_BYTES: u64 = 64 << 20;
+pub const CLIENT_SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
 
 /// Freed memory that a thread caches per size class. There are 32 classes.
 pub const KEPT_CLASS_BYTES: usize = 8 << 10;

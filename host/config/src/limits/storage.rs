@@ -52,8 +52,8 @@ pub const SCRUB_STEP_BYTES: u64 = 256 << 10;
 pub const SCRUB_STEP_PAUSE: Duration = Duration::from_millis(125);
 /// After a pass, the scrub pauses for this multiple of the pass's duration, and at least for the
 /// minimum below.
-pub const SCRUB_REST_FACTOR: u32 = 10;
-pub const SCRUB_MIN_REST: Duration = Duration::from_secs(10);
+pub const SCRUB_PAUSE_FACTOR: u32 = 10;
+pub const SCRUB_MIN_PAUSE: Duration = Duration::from_secs(10);
 /// How long a member that starts with a damaged state looks for a peer that can send one, before it exits.
 pub const REPAIR_AT_START: Duration = Duration::from_secs(60);
 /// How long a repairing member waits for its log to reach the snapshot that it has fetched, before it fetches another.

@@ -22,20 +22,20 @@ pub const WATCH_STREAM_QUEUE_BYTES: usize = 512 << 10;
 /// The send queues of all streams on one worker thread, divided by `fair_share`.
 pub const WATCH_QUEUES_BYTES: usize = 128 << 20;
 /// The queue size that a stream is always allowed.
-pub const WATCH_STREAM_LEAST_BYTES: usize = 16 << 10;
+pub const WATCH_STREAM_MIN_BYTES: usize = 16 << 10;
 /// The data that one query reads for lagging watchers. A single revision may exceed it.
 pub const WATCH_PAGE_BYTES: usize = 256 << 10;
 /// Such pages that are cached for the watchers of other worker threads.
-pub const WATCH_PAST_PAGES: usize = 16;
+pub const WATCH_HISTORY_PAGES: usize = 16;
 /// Under write load, catch-up pauses for this multiple of the time that it worked.
-pub const WATCH_RESTS: u32 = 29;
+pub const WATCH_PAUSE_FACTOR: u32 = 29;
 /// How often a paused catch-up checks for writes. If there were none, the pause ends.
-pub const WATCH_LULL: Duration = Duration::from_millis(10);
+pub const WATCH_IDLE_CHECK: Duration = Duration::from_millis(10);
 /// Under write load, how long catch-up runs without a pause, not counting its current step.
 pub const WATCH_SLICE: Duration = Duration::from_micros(500);
 /// Events that are read from storage before they are sent to lagging watchers. A response costs as
 /// much as ten events.
-pub const WATCH_STRETCH_BYTES: usize = 8 << 20;
+pub const WATCH_CATCH_UP_BYTES: usize = 8 << 20;
 /// The events in one response to a lagging watcher. A single revision may exceed it.
 pub const WATCH_RESPONSE_BYTES: usize = 256 << 10;
 /// The catch-up backoff after a storage read failed.
@@ -43,9 +43,9 @@ pub const WATCH_RETRY: Duration = Duration::from_millis(100);
 /// Watchers per worker thread, divided among streams by `fair_share`. Further ones are rejected.
 pub const WATCHERS: usize = 2_000_000;
 /// Watchers that a stream is always allowed.
-pub const STREAM_LEAST_WATCHERS: usize = 16;
+pub const STREAM_MIN_WATCHERS: usize = 16;
 /// The size of the keys and range ends of all watchers on one worker thread, divided by
 /// `fair_share`.
 pub const WATCHER_KEYS_BYTES: usize = 256 << 20;
 /// The size of keys and range ends that a stream is always allowed.
-pub const STREAM_LEAST_KEYS_BYTES: usize = 4 << 10;
+pub const STREAM_MIN_KEYS_BYTES: usize = 4 << 10;

@@ -126,11 +126,11 @@ pub struct Config {
     pub auto_compaction: Option<AutoCompaction>,
     /// In log entries.
     pub snapshot_count: u64,
-    pub upkeep: MaintenanceConfig,
+    pub maintenance: MaintenanceConfig,
     /// Whether to set `SO_REUSEPORT`.
-    pub shares_ports: bool,
+    pub reuse_port: bool,
     /// Whether to lock the process's memory with `mlockall`.
-    pub locks_memory: bool,
+    pub mlock: bool,
     pub heartbeat_interval_ms: u32,
     pub election_timeout_ms: u32,
     pub max_request_bytes: u32,
@@ -312,9 +312,9 @@ impl Config {
                 &text(given, "auto-compaction-retention"),
             )?,
             snapshot_count: snapshot_count(given),
-            upkeep: maintenance_config(given),
-            shares_ports: boolean(given, "socket-reuse-port"),
-            locks_memory: boolean(given, "memory-mlock"),
+            maintenance: maintenance_config(given),
+            reuse_port: boolean(given, "socket-reuse-port"),
+            mlock: boolean(given, "memory-mlock"),
             heartbeat_interval_ms,
             election_timeout_ms,
             max_request_bytes,

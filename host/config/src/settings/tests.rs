@@ -44,9 +44,9 @@ fn defaults_match_etcd() {
             rotation: None,
         }
     );
-    assert_eq!(config.upkeep.kept_entries, 5_000);
-    assert_eq!(config.upkeep.slow_apply, Duration::from_millis(100));
-    assert_eq!(config.upkeep.defragment_from_bytes, None);
+    assert_eq!(config.maintenance.kept_entries, 5_000);
+    assert_eq!(config.maintenance.slow_apply, Duration::from_millis(100));
+    assert_eq!(config.maintenance.defragment_from_bytes, None);
 }
 
 #[test]

@@ -33,7 +33,7 @@ impl SendBacklog {
     }
 
     fn is_below_limit(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) <= limits::UNREAD_ANSWERS_BYTES
+        self.bytes.load(Ordering::Relaxed) <= limits::UNREAD_RESPONSES_BYTES
     }
 
     fn wake_next(&self) {
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn waiting_calls_resume_one_at_a_time() {
         let backlog = SendBacklog::new();
-        let excess = backlog.add(limits::UNREAD_ANSWERS_BYTES + 1);
+        let excess = backlog.add(limits::UNREAD_RESPONSES_BYTES + 1);
         let (mut first, mut second) = (pin!(backlog.permit()), pin!(backlog.permit()));
         let none = poll_fn(|cx| {
             let waits =
@@ -121,7 +121,7 @@ mod tests {
         assert!(none.await);
         drop(excess);
         let permit = first.await;
-        let response = backlog.add(limits::UNREAD_ANSWERS_BYTES + 1);
+        let response = backlog.add(limits::UNREAD_RESPONSES_BYTES + 1);
         drop(permit);
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
         drop(response);

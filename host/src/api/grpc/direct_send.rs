@@ -1,7 +1,7 @@
 //! Lets another task send small messages on a stream without waking the call's own task.
 //!
 //! Direct sends ignore the client's window, so each `DirectSender` is limited to
-//! `limits::LOAN_BYTES`. The call reclaims the stream whenever it sends something itself; after
+//! `limits::DIRECT_SEND_BYTES`. The call reclaims the stream whenever it sends something itself; after
 //! that the `DirectSender` sends nothing.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,7 +37,10 @@ impl DirectSender {
         meter: SentMessages,
     ) -> (DirectSender, SharedSendStream) {
         let shared = SharedSendStream(Arc::new(Mutex::new(Some(stream))));
-        (DirectSender { shared: shared.clone(), left_bytes: limits::LOAN_BYTES, meter }, shared)
+        (
+            DirectSender { shared: shared.clone(), left_bytes: limits::DIRECT_SEND_BYTES, meter },
+            shared,
+        )
     }
 
     /// The number of bytes that can still be sent.

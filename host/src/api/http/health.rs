@@ -25,7 +25,7 @@ pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> H
     let alarm = { alarms }.find(|alarm| !query.has("exclude", alarm.kind.name()));
     let reason = if let Some(alarm) = alarm {
         format!("ALARM {}", alarm.kind.name())
-    } else if !serializable && status.standing.leader == 0 {
+    } else if !serializable && status.raft_status.leader == 0 {
         "RAFT NO LEADER".to_owned()
     } else {
         match read(service, serializable).await {
@@ -153,7 +153,7 @@ impl Check {
                     false => Ok(()),
                 }
             }
-            Check::NonLearner if backend.standing().is_learner => Err(CheckError::Learner),
+            Check::NonLearner if backend.raft_status().is_learner => Err(CheckError::Learner),
             Check::NonLearner => Ok(()),
         }
     }

@@ -36,9 +36,9 @@ fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
         etcd_version: ETCD_VERSION,
         cluster_version: ETCD_CLUSTER_VERSION,
         product_version: PRODUCT_VERSION,
-        has_leader: status.standing.leader != 0,
-        is_leader: status.standing.leader == own,
-        is_learner: status.standing.is_learner,
+        has_leader: status.raft_status.leader != 0,
+        is_leader: status.raft_status.leader == own,
+        is_learner: status.raft_status.is_learner,
         // An empty store is at revision 1, but the state machine reports that only after its first
         // entry.
         revision: status.revision.max(1),
@@ -52,7 +52,7 @@ fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
         disk_free_bytes: backend.disk_free_bytes(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),
-        machine: backend.machine_figures(),
+        machine: backend.machine_metrics(),
     }
 }
 
@@ -60,7 +60,7 @@ fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
 pub(crate) fn vars<C: Backend>(service: &Service<C>) -> HttpResponse {
     let status = service.backend.status();
     let hex = |id: u64| format!("{id:x}");
-    let (own, leader) = (service.settings.member_id, status.standing.leader);
+    let (own, leader) = (service.settings.member_id, status.raft_status.leader);
     let state = match leader == own {
         true => "StateLeader",
         false => "StateFollower",
@@ -73,7 +73,7 @@ pub(crate) fn vars<C: Backend>(service: &Service<C>) -> HttpResponse {
         "file_descriptor_limit": limit.unwrap_or(u64::MAX),
         "raft.status": {
             "id": hex(own),
-            "term": status.standing.raft_term,
+            "term": status.raft_status.raft_term,
             "lead": hex(leader),
             "raftState": state,
             "commit": status.raft_index,

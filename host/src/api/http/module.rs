@@ -32,7 +32,7 @@ pub(crate) async fn serve<C: Backend>(
         return gateway::refuse(&Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let served = async {
-        refuse_learner(service.backend.standing())?;
+        refuse_learner(service.backend.raft_status())?;
         identity::require_root(service, Caller::of_http1(request.headers())).await?;
         let max_bytes = service.settings.max_request_bytes as usize;
         let body = Limited::new(request.into_body(), max_bytes).collect();

@@ -73,7 +73,7 @@ impl Drop for SocketFile {
 #[derive(Debug, Default)]
 pub struct Listeners {
     sockets: Vec<(Port, Listening)>,
-    shares_ports: bool,
+    reuse_port: bool,
     acceptor: Option<Arc<Acceptor>>,
 }
 
@@ -97,10 +97,10 @@ impl Listeners {
         Listeners::default().and(urls, flag, Protocols::Everything)
     }
 
-    /// An empty set. With `shares_ports`, other servers may listen on the same ports, and the
+    /// An empty set. With `reuse_port`, other servers may listen on the same ports, and the
     /// kernel distributes connections among them.
-    pub fn none(shares_ports: bool) -> Listeners {
-        Listeners { shares_ports, ..Listeners::default() }
+    pub fn none(reuse_port: bool) -> Listeners {
+        Listeners { reuse_port, ..Listeners::default() }
     }
 
     /// Loads the TLS configuration if any URL needs it. `endpoint` names the kind of client in
@@ -142,7 +142,7 @@ impl Listeners {
                         Ok(None)
                     }
                     None => {
-                        bind(address, self.shares_ports).map(|socket| Some(Listening::Tcp(socket)))
+                        bind(address, self.reuse_port).map(|socket| Some(Listening::Tcp(socket)))
                     }
                 },
                 (None, None) => Err(invalid()),

@@ -58,7 +58,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        if this.held.len() + bytes.len() <= limits::HELD_WRITE_BYTES {
+        if this.held.len() + bytes.len() <= limits::COALESCED_WRITE_BYTES {
             this.held.extend_from_slice(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
@@ -117,13 +117,13 @@ mod tests {
         near.flush().await.expect("a flush");
         assert_eq!(arrived(&mut far), 4);
         near.write_all(b"head").await.expect("a write");
-        near.write_all(&[7; limits::HELD_WRITE_BYTES]).await.expect("a large write");
-        assert_eq!(arrived(&mut far), 4 + limits::HELD_WRITE_BYTES);
+        near.write_all(&[7; limits::COALESCED_WRITE_BYTES]).await.expect("a large write");
+        assert_eq!(arrived(&mut far), 4 + limits::COALESCED_WRITE_BYTES);
     }
 
     #[tokio::test]
     async fn partial_writes_preserve_order() {
-        let sizes = [9, 1_500, 3, 9, limits::HELD_WRITE_BYTES, 1, 5_000, 12];
+        let sizes = [9, 1_500, 3, 9, limits::COALESCED_WRITE_BYTES, 1, 5_000, 12];
         let all: Vec<u8> = (0..sizes.iter().sum()).map(|at: usize| at as u8).collect();
         for room in [1, 7, 1_000] {
             let (near, mut far) = duplex(room);

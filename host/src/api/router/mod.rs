@@ -313,11 +313,11 @@ async fn dispatch_unary<C: Backend>(
         }
         rare => Box::pin(dispatch_rare(service, rare, caller, message, permit)).await,
     }?;
-    if frame.bytes() > limits::ANSWER_MESSAGE_BYTES {
+    if frame.bytes() > limits::RESPONSE_MESSAGE_BYTES {
         let message = format!(
             "grpc: trying to send message larger than max ({} vs. {})",
             frame.bytes(),
-            limits::ANSWER_MESSAGE_BYTES
+            limits::RESPONSE_MESSAGE_BYTES
         );
         return Err(Status::new(Code::ResourceExhausted, message));
     }

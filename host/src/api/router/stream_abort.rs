@@ -43,7 +43,7 @@ async fn leader_lost<C: Backend>(service: &Service<C>, headers: &HeaderMap) {
     let mut leaderless = 0;
     while leaderless < MAX_LEADERLESS_CHECKS {
         sleep(service.settings.election_timeout).await;
-        let has_leader = service.backend.standing().leader != 0;
+        let has_leader = service.backend.raft_status().leader != 0;
         leaderless = if has_leader { 0 } else { leaderless + 1 };
     }
 }

@@ -31,7 +31,7 @@ pub(crate) async fn unary<C: Backend>(
         AuthMethod::AuthEnable => {
             check_metadata(service, caller, false)?;
             service.backend.read_index().await?;
-            service.backend.check_way_back()?;
+            service.backend.check_auth_survives_rollback()?;
             (EtcdRequest::AuthEnable, message.clone())
         }
         AuthMethod::UserAdd => {

@@ -36,9 +36,9 @@ fn check_call<C: Backend>(
     for_learners: bool,
     shape: Shape,
 ) -> Result<(), Status> {
-    let standing = service.backend.standing();
+    let raft_status = service.backend.raft_status();
     if !for_learners {
-        refuse_learner(standing)?;
+        refuse_learner(raft_status)?;
     }
     let headers = caller.headers;
     let version = headers.get("client-api-version").map(|version| version.as_bytes());
@@ -47,15 +47,15 @@ fn check_call<C: Backend>(
         return Err(Status::new(Code::InvalidArgument, message));
     };
     service.calls.checked(service.thread, shape, version);
-    if requires_leader(headers) && standing.leader == 0 {
+    if requires_leader(headers) && raft_status.leader == 0 {
         return Err(Status::new(Code::Unavailable, "etcdserver: no leader"));
     }
     Ok(())
 }
 
 /// Fails if this member is a learner.
-pub(crate) fn refuse_learner(standing: RaftStatus) -> Result<(), Status> {
-    if standing.is_learner {
+pub(crate) fn refuse_learner(raft_status: RaftStatus) -> Result<(), Status> {
+    if raft_status.is_learner {
         let message = "etcdserver: rpc not supported for learner";
         return Err(Status::new(Code::FailedPrecondition, message));
     }

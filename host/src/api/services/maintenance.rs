@@ -32,24 +32,26 @@ pub(crate) async fn status<C: Backend>(
     check_metadata(service, caller, true)?;
     identity::require_authenticated(service, caller).await?;
     let mut errors = Vec::new();
-    if status.standing.leader == 0 {
+    if status.raft_status.leader == 0 {
         errors.push("etcdserver: no leader".to_owned());
     }
     errors.extend(status.alarms.iter().map(alarm_text));
     errors.extend(status.errors);
-    let header =
-        ResponseHeader { raft_term: status.standing.raft_term, ..service.header(status.revision) };
+    let header = ResponseHeader {
+        raft_term: status.raft_status.raft_term,
+        ..service.header(status.revision)
+    };
     let response = pb::StatusResponse {
         header: None,
         version: ETCD_VERSION.to_owned(),
         db_size: status.db_size_bytes as i64,
-        leader: status.standing.leader,
+        leader: status.raft_status.leader,
         raft_index: status.raft_index,
-        raft_term: status.standing.raft_term,
+        raft_term: status.raft_status.raft_term,
         raft_applied_index: status.raft_applied_index,
         errors,
         db_size_in_use: status.db_size_in_use_bytes as i64,
-        is_learner: status.standing.is_learner,
+        is_learner: status.raft_status.is_learner,
         storage_version: ETCD_CLUSTER_VERSION.to_owned(),
         db_size_quota: quota_bytes(&service.settings),
         downgrade_info: Some(pb::DowngradeInfo::default()),

@@ -82,7 +82,7 @@ pub(crate) async fn put<C: Backend>(
 }
 
 fn statistics<C: Backend>(service: &Service<C>) -> pb::ModuleStatistics {
-    let works = service.backend.module_journal().map(|telemetry| telemetry.works());
+    let works = service.backend.module_telemetry().map(|telemetry| telemetry.usage());
     let work = |(name, export, work): (String, Export, Usage)| pb::ModuleWork {
         name,
         export: export.name().to_owned(),
@@ -104,7 +104,7 @@ pub(crate) async fn logs<C: Backend>(
         Ok(request) => request,
         Err(status) => return Ok(Err(status)),
     };
-    let Some(telemetry) = service.backend.module_journal() else { return Ok(Ok(())) };
+    let Some(telemetry) = service.backend.module_telemetry() else { return Ok(Ok(())) };
     if !telemetry.modules().contains(&request.name) && is_unknown(service, &request.name).await {
         let message = format!(
             "instar: there is no module {:?}: `instarctl module list` shows those there are",

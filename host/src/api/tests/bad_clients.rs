@@ -194,7 +194,7 @@ async fn client_that_does_not_read_gets_backpressure() {
     until("the first calls are answered", || made() > 0).await;
     assert_alive(running.address).await;
     // Calls that started together may all be admitted before the first one responds.
-    let most = limits::UNREAD_ANSWERS_BYTES as u64 / RESPONSE_BYTES as u64 + 2;
+    let most = limits::UNREAD_RESPONSES_BYTES as u64 / RESPONSE_BYTES as u64 + 2;
     assert!(made() <= most, "{} responses are buffered for a client that does not read", made());
     // Once the client reads, it gets every response.
     let readers: Vec<_> = responses

@@ -65,13 +65,13 @@ impl Backend for NoopBackend {
         Err(RequestError::Stopped)
     }
 
-    fn standing(&self) -> RaftStatus {
+    fn raft_status(&self) -> RaftStatus {
         RaftStatus { raft_term: 2, leader: 1, is_learner: false }
     }
 
     fn status(&self) -> NodeStatus {
         NodeStatus {
-            standing: self.standing(),
+            raft_status: self.raft_status(),
             revision: 1,
             raft_index: 1,
             raft_applied_index: 1,

@@ -53,7 +53,7 @@ async fn direct_sends_exceed_the_window_by_a_bounded_amount() {
         assert!(responses.direct_sender().is_none(), "a new sender requires a window check");
         while sender.send(numbered(sent)) {
             sent += 1;
-            assert!(sent * numbered(0).bytes() <= WINDOW_BYTES + limits::LOAN_BYTES);
+            assert!(sent * numbered(0).bytes() <= WINDOW_BYTES + limits::DIRECT_SEND_BYTES);
         }
         tokio::task::yield_now().await;
     }

@@ -290,7 +290,7 @@ impl Backend for Fake {
         Ok(SnapshotFile { file, size_bytes: size_bytes as u64 })
     }
 
-    fn standing(&self) -> RaftStatus {
+    fn raft_status(&self) -> RaftStatus {
         let has_leader = !self.has_no_leader.load(Ordering::SeqCst);
         if !has_leader {
             self.leaderless_checks.fetch_add(1, Ordering::SeqCst);
@@ -315,7 +315,7 @@ impl Backend for Fake {
 
     fn status(&self) -> NodeStatus {
         NodeStatus {
-            standing: self.standing(),
+            raft_status: self.raft_status(),
             revision: self.revision.load(Ordering::SeqCst),
             raft_index: 11,
             raft_applied_index: 10,

@@ -48,7 +48,7 @@ pub struct EventBatch {
 #[derive(Debug, Default)]
 struct Subscriber {
     is_active: AtomicBool,
-    attention: Arc<PrefixFilter>,
+    filter: Arc<PrefixFilter>,
     queue: Mutex<Queue>,
     /// Notified when the subscriber should drain its queue.
     woken: Notify,
@@ -105,7 +105,7 @@ impl Subscriber {
             return;
         }
         let mut events = batch.events.iter().flatten();
-        let is_match = events.any(|event| self.attention.may_match(event.key()));
+        let is_match = events.any(|event| self.filter.may_match(event.key()));
         let mut queue = self.lock();
         let should_wake = queue.push(batch) && (queue.is_due() || is_match);
         drop(queue);
@@ -137,8 +137,8 @@ impl EventFeed {
     /// The filter that decides which events wake a subscriber. Batches that were published before a
     /// prefix was added were not matched against it: if the revision changed meanwhile, the caller
     /// must use [`EventFeed::hurry`].
-    pub fn attention(&self, number: usize) -> Arc<PrefixFilter> {
-        self.subscribers.get(number).map(|it| it.attention.clone()).unwrap_or_default()
+    pub fn filter(&self, number: usize) -> Arc<PrefixFilter> {
+        self.subscribers.get(number).map(|it| it.filter.clone()).unwrap_or_default()
     }
 
     /// Subscribes or unsubscribes. After subscribing, the subscriber receives every batch after the
@@ -283,7 +283,7 @@ mod tests {
     fn subscriber_is_woken_only_for_watched_keys() {
         let feed = EventFeed::new(1, 1);
         feed.set_active(0, true);
-        feed.attention(0).add(b"mine/");
+        feed.filter(0).add(b"mine/");
         let mut revision = 1;
         let mut put = |key: &str| {
             revision += 1;

@@ -6,9 +6,10 @@ use proto::instar::log as pb;
 
 use super::schema;
 use crate::apply::auth_state;
-pub(crate) use crate::apply::command::CommandContext;
-use crate::apply::command::{FAILED_PRECONDITION, Failed, digest_of, expect_active, refuse, whole};
-pub(crate) use crate::apply::host_table::{MachineDigest, readiness, slots, write_slots};
+use crate::apply::command::{
+    CommandContext, FAILED_PRECONDITION, Failed, digest_of, expect_active, refuse, whole,
+};
+use crate::apply::host_table::{MachineDigest, readiness, slots, write_slots};
 
 /// Activates a machine on probation, if all voters have reported that they can run it.
 pub(crate) fn activate(
@@ -104,6 +105,3 @@ pub fn rolled_back(slots: &pb::Slots) -> pb::Slots {
     let active = slots.previous.clone();
     pb::Slots { active, previous: Bytes::new(), on_probation: false, ..slots.clone() }
 }
-
-#[cfg(test)]
-pub(crate) use crate::apply::host_commands::execute as carry_out;

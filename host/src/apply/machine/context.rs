@@ -53,7 +53,7 @@ impl MachineContext<'_> {
         apply: impl FnOnce(Overlay, u64, &[runtime::Entry]) -> Result<Applied, ApplyError>,
     ) -> Result<Execution, ApplyFailure> {
         let view = self.view();
-        let (time_ms, revision) = (view.mark().time_ms, view.mark().revision);
+        let (time_ms, revision) = (view.applied_state().time_ms, view.applied_state().revision);
         let mut commands = commands_of(entries, time_ms);
         let applied = apply(Overlay::new(view), revision, &commands)?;
         metrics().guest.fuel.inc_by(applied.cost.fuel);

@@ -26,14 +26,14 @@ pub(crate) fn execute_step(
     step: &pb::MigrateStep,
 ) -> Result<Execution, ApplyFailure> {
     let view = context.view();
-    let revision = view.mark().revision;
+    let revision = view.applied_state().revision;
     let due = context.slots.migration.as_ref();
     let due = due.filter(|_| schema::next_step(context.slots).as_ref() == Some(step));
     let Some(migration) = due else {
         let message = "this step of the migration was taken already";
         let mut overlay = Overlay::new(view);
         let refused = Err(refuse(FAILED_PRECONDITION, message));
-        let outcome = Outcome::of_host(refused, &mut overlay, revision, context.environment());
+        let outcome = Outcome::from_host(refused, &mut overlay, revision, context.environment());
         return Ok(Execution::of_host(entry, overlay, outcome));
     };
     let (mut overlay, migrated) =
@@ -42,7 +42,7 @@ pub(crate) fn execute_step(
     log_progress(&slots, migration);
     write_slots(&mut overlay, &slots)?;
     let mut outcome =
-        Outcome::of_host(Ok(Bytes::new()), &mut overlay, revision, context.environment());
+        Outcome::from_host(Ok(Bytes::new()), &mut overlay, revision, context.environment());
     outcome.task_pending = schema::next_step(&slots).is_some();
     let switch = Some((context.machine.clone(), slots));
     Ok(Execution { switch, ..Execution::of_host(entry, overlay, outcome) })

@@ -219,12 +219,12 @@ fn follow(machine: &Machine, queue: &Receiver<ShadowBatch>, shared: &Arc<Shared>
         if let Some((next, spent)) = reusable.take()
             && batch.commands.first().is_some_and(|command| command.index == next)
         {
-            machine.stand_by(spent, &batch.view);
+            machine.keep_warm(spent, &batch.view);
         }
         shared.queued_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
         let is_cancelled = shared.clone();
         let keep_going = move || !is_cancelled.is_cancelled.load(Ordering::Relaxed);
-        let (overlay, revision) = (batch.overlay(machine), batch.view.mark().revision);
+        let (overlay, revision) = (batch.overlay(machine), batch.view.applied_state().revision);
         let applied = machine.apply_while(overlay, revision, &batch.commands, keep_going.clone());
         let mut applied = match applied {
             Ok(applied) => applied,
@@ -273,7 +273,7 @@ fn first_stateful_entry(
     together: &[u128],
     keep_going: impl Fn() -> bool + Clone + Send + Sync + 'static,
 ) -> Result<Option<u64>, ApplyError> {
-    let (mut overlay, mut revision) = (batch.overlay(machine), batch.view.mark().revision);
+    let (mut overlay, mut revision) = (batch.overlay(machine), batch.view.applied_state().revision);
     for (entry, digest) in batch.commands.iter().zip(together) {
         let entries = slice::from_ref(entry);
         let applied = machine.apply_while(overlay, revision, entries, keep_going.clone())?;

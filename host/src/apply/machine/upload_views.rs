@@ -59,7 +59,9 @@ impl UploadViews {
 
     /// Drops the views that are not newer than `seen` and are no longer needed.
     pub fn prune(&self, seen: &View, is_awaited: impl Fn(&MachineDigest) -> bool) {
-        let is_new = |state: &View| state.mark().applied_index() > seen.mark().applied_index();
+        let is_new = |state: &View| {
+            state.applied_state().applied_index() > seen.applied_state().applied_index()
+        };
         self.lock().views.retain(|digest, state| is_new(state) || is_awaited(digest));
     }
 

@@ -258,7 +258,7 @@ pub(crate) fn execute_call(
 impl<'a> EntryContext<'a> {
     fn new(base: MachineContext<'a>, modules: &'a ActiveModules, entry: &'a Entry) -> Self {
         let view = base.view();
-        let mark = view.mark();
+        let mark = view.applied_state();
         let time_ms = command_of(entry).map_or(0, |command| command.time_ms).max(mark.time_ms);
         let moment = Moment { index: entry.log_id.index, time_ms, revision: mark.revision };
         let (fuel, ends_leases) = (limits::MODULE_FUEL, false);
@@ -528,8 +528,12 @@ impl<'a> EntryContext<'a> {
     /// The execution of an entry that did not run the machine.
     fn without_machine(&self, response: Result<Bytes, Rejection>) -> Execution {
         let mut overlay = Overlay::new(self.base.view());
-        let outcome =
-            Outcome::of_host(response, &mut overlay, self.moment.revision, self.base.environment());
+        let outcome = Outcome::from_host(
+            response,
+            &mut overlay,
+            self.moment.revision,
+            self.base.environment(),
+        );
         Execution::of_host(self.entry, overlay, outcome)
     }
 

@@ -33,17 +33,17 @@ async fn member_stops_when_its_state_cannot_be_written() {
         let mut applier =
             Replica::new(id, shared.clone()).running.take().expect("the replica is running");
         let (disk, tables) = (Disk::default(), &applier.machine().description().tables);
-        let state = State::open(Path::new(""), &disk.backends(), &with_host_tables(tables));
+        let state = State::open(Path::new(""), &disk.opener(), &with_host_tables(tables));
         *applier.state_mut() = state.expect("a new state");
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
-        let progress = applier.progress().clone();
+        let status = applier.status().clone();
         let (apply, thread) = ApplyThread::start(applier).expect("a thread");
         let applied = apply.apply(log.entries(1, last)).expect("it is handed over").await;
         applied.expect("an answer").expect("it is applied, and not on disk yet");
-        members.push((progress, apply, thread));
+        members.push((status, apply, thread));
     }
-    for (progress, apply, thread) in members {
-        let failure = tokio::time::timeout(TIMEOUT, progress.wait_failure()).await;
+    for (status, apply, thread) in members {
+        let failure = tokio::time::timeout(TIMEOUT, status.wait_failure()).await;
         assert!(failure.is_ok(), "the member kept running");
         drop(apply);
         thread.join().expect("no panic");
@@ -57,13 +57,13 @@ async fn member_stops_when_its_state_file_cannot_be_replaced() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
     let applier = replica.running.take().expect("the replica is running");
-    let progress = applier.progress().clone();
+    let status = applier.status().clone();
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");
     let work = apply.begin_defragment().await.expect("it begins");
     work.copy().expect("it is copied");
     fs::remove_file(replica.state().join("state.defragmented")).expect("it is there");
     apply.finish_defragment(work).await.expect_err("there is nothing to put in place");
-    let failure = tokio::time::timeout(TIMEOUT, progress.wait_failure()).await;
+    let failure = tokio::time::timeout(TIMEOUT, status.wait_failure()).await;
     assert!(failure.is_ok(), "the member kept running");
     drop(apply);
     thread.join().expect("no panic");

@@ -43,7 +43,7 @@ fn version_3_matches_the_released_digests() {
     append_history(&mut log);
     replica.apply_to(&log, log.last_index());
     assert_eq!(
-        format!("{:032x}", replica.view().mark().digest),
+        format!("{:032x}", replica.view().applied_state().digest),
         "d42e0cf22e4db2cf4262583630016d3d"
     );
     let slot = module_slots(&*replica.view()).expect("slots").remove(0);
@@ -66,7 +66,7 @@ fn version_4_digests_ignore_rejection_texts() {
         let refused = [by_machine, log.disable_module(module), log.call("hostile", fault, "")];
         replica.apply_to(&log, log.last_index());
         let texts = refused.map(|index| replica.refusal(index).expect("it is refused"));
-        (replica.view().mark().digest, texts)
+        (replica.view().applied_state().digest, texts)
     };
     // Both are OUT_OF_RANGE.
     let compaction = Some(CompactionRequest { revision: 99, physical: false });
@@ -124,6 +124,6 @@ fn member_with_another_architecture_stalls() {
     log.put("/key", "value");
     replica.apply_to(&log, log.last_index());
     assert_eq!(replica.applied_index(), switch - 1);
-    let why = replica.applier().progress().out_of_service();
+    let why = replica.applier().status().out_of_service();
     assert!(matches!(&why, Some(OutOfService::Stalled(why)) if why.contains("on vax")), "{why:?}");
 }

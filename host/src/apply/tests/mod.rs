@@ -71,7 +71,7 @@ struct Responses(Mutex<BTreeMap<u64, Applied>>);
 
 impl Observer for Responses {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
-        let last = view.mark().applied_index();
+        let last = view.applied_state().applied_index();
         let first = last + 1 - outcomes.len() as u64;
         let mut responses = self.0.lock().expect("not poisoned");
         for (index, outcome) in (first..).zip(outcomes) {
@@ -119,18 +119,18 @@ impl Replica {
         let state = State::open(&self.state(), &files(), &tables).expect("the state opens");
         let recovered = RecoveredState::new(state, self.machines.clone()).expect("it starts");
         let (view, slots) = (recovered.state.view(), &recovered.running.slots);
-        let mark = view.mark();
+        let mark = view.applied_state();
         if !slots.active.is_empty() {
             assert_eq!(mark.machine.as_slice(), slots.active, "the mark and the slots disagree");
         }
-        let progress = Arc::new(MemberStatus::new(mark.applied_index()));
+        let status = Arc::new(MemberStatus::new(mark.applied_index()));
         let membership = AppliedMembership::decode(&mark.membership).expect("a membership");
-        progress.set_applied_membership(membership);
+        status.set_applied_membership(membership);
         let kept = self.kept.clone();
         let raft = RaftLinks {
             member_id: self.id,
-            handles: Arc::new(Handles::new(1, &self.links(progress.clone()))),
-            progress,
+            handles: Arc::new(Handles::new(1, &self.links(status.clone()))),
+            status,
             clock: Arc::new(ReplicatedClock::starting_at(mark.time_ms)),
             durable_applied_index: Arc::default(),
             sync_scheduler: Arc::default(),
@@ -144,14 +144,14 @@ impl Replica {
     }
 
     /// Channels that are never used, since these tests propose nothing.
-    pub(crate) fn links(&self, progress: Arc<MemberStatus>) -> RaftChannels {
+    pub(crate) fn links(&self, status: Arc<MemberStatus>) -> RaftChannels {
         let (proposals, _) = mpsc::channel(1);
         let (read_rounds, _) = mpsc::channel(1);
         RaftChannels {
             member_id: self.id,
             incarnation: 1,
             request_timeout: Duration::from_secs(5),
-            progress,
+            status: status,
             proposals,
             read_rounds,
         }
@@ -166,7 +166,7 @@ impl Replica {
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
-        self.view().mark().applied_index()
+        self.view().applied_state().applied_index()
     }
 
     pub(crate) fn active(&self) -> MachineDigest {
@@ -232,7 +232,7 @@ impl Replica {
         for _ in 0..100 {
             self.applier().resume();
         }
-        assert_eq!(self.applier().progress().out_of_service(), None);
+        assert_eq!(self.applier().status().out_of_service(), None);
         was_stalled
     }
 
@@ -275,7 +275,7 @@ fn expect_equal(replicas: &[Replica]) {
     let first = &replicas[0];
     let slots = |replica: &Replica| host_table::slots(&*replica.view()).expect("slots");
     for other in &replicas[1..] {
-        assert_eq!(first.view().mark(), other.view().mark(), "marks differ");
+        assert_eq!(first.view().applied_state(), other.view().applied_state(), "marks differ");
         assert_eq!(slots(first), slots(other), "slots differ");
         assert_eq!(first.active(), other.active(), "another machine runs");
         assert_eq!(first.keys(), other.keys(), "keys differ");

@@ -74,7 +74,7 @@ fn longest_apply_stalls() {
     let shown = time_max_events(&mut replica, &mut log);
     println!("{MODULE_EVENTS} keys deleted at once, and shown: {shown:?}");
     assert!(shown < STALL, "what a module is shown stalls apply for {shown:?}");
-    let works = replica.machines.journal().works();
+    let works = replica.machines.telemetry().usage();
     let calls = works.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
     println!("{:?}", calls.2);
     assert!(longest < STALL, "a module stalls apply for {longest:?}");

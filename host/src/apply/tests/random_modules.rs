@@ -454,7 +454,7 @@ fn modules_share_the_fuel_of_one_entry() {
     }
     replica.apply_to(&log, log.last_index());
     let all_used = |replica: &Replica| -> u64 {
-        replica.machines.journal().works().iter().map(|(_, _, work)| work.fuel).sum()
+        replica.machines.telemetry().usage().iter().map(|(_, _, work)| work.fuel).sum()
     };
     for (value, reason) in [
         ("react:prepare-rows", "several modules, which compute longer"),

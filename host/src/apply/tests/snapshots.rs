@@ -19,9 +19,9 @@ async fn snapshot_of_an_empty_state_succeeds() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
     let applier = replica.running.take().expect("the replica is running");
-    let (views, progress) = (applier.state().views(), applier.progress().clone());
+    let (views, status) = (applier.state().views(), applier.status().clone());
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");
-    let mut state_machine = StateMachine::new(std::sync::Arc::new(apply), views, progress);
+    let mut state_machine = StateMachine::new(std::sync::Arc::new(apply), views, status);
     let mut builder = state_machine.get_snapshot_builder().await;
     let snapshot = builder.build_snapshot().await.expect("it is no failure");
     assert_eq!(snapshot.meta.last_log_id, None, "openraft skips such a snapshot");
@@ -41,7 +41,7 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
     let common = log.put("a", "1");
     leader.apply_to(&log, common);
     diverged.apply_to(&log, common);
-    diverged.applier().progress().set_corrupt(true);
+    diverged.applier().status().set_corrupt(true);
 
     let sent = log.put("a", "2");
     leader.apply_to(&log, sent);
@@ -52,9 +52,9 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
     diverged.apply_to(&log, last);
 
     diverged.applier().reinstall(&path).expect("it is installed");
-    let why = diverged.applier().progress().out_of_service();
+    let why = diverged.applier().status().out_of_service();
     assert!(matches!(why, Some(OutOfService::Stalled(_))), "it lacks an entry: {why:?}");
     diverged.applier().resume();
-    assert_eq!(diverged.applier().progress().out_of_service(), None);
+    assert_eq!(diverged.applier().status().out_of_service(), None);
     expect_equal(&[leader, diverged]);
 }

@@ -16,7 +16,6 @@ use proto::{Alarm, AlarmKind};
 
 use crate::node::peer_queries::query_each_peer;
 use crate::node::{LocalQueries, Node, kv_requests};
-use crate::server::ServerError;
 
 /// The member id in an alarm if the corrupt member is unknown.
 const UNKNOWN_MEMBER: u64 = 0;
@@ -30,12 +29,6 @@ pub struct InconsistentHash {
     pub member: u64,
     pub peer: u64,
     pub revision: i64,
-}
-
-impl From<InconsistentHash> for ServerError {
-    fn from(InconsistentHash { member, peer, revision }: InconsistentHash) -> Self {
-        Self::Inconsistent { member, peer, revision }
-    }
 }
 
 /// The checks of one member.
@@ -70,14 +63,14 @@ impl HashChecks {
     ///
     /// # Errors
     /// A peer has a different hash, so this member must not serve.
-    pub async fn start(self, config: HashChecksConfig) -> Result<(), ServerError> {
+    pub async fn start(self, config: HashChecksConfig) -> Result<(), InconsistentHash> {
         if config.at_start
             && let Some(comparison) = self.compare().await
         {
             let (own_id, own) = comparison.hashes[0];
             if let Some((peer, _)) = comparison.hashes.iter().find(|(_, hash)| *hash != own) {
                 let revision = comparison.revision;
-                return Err(InconsistentHash { member: own_id, peer: *peer, revision }.into());
+                return Err(InconsistentHash { member: own_id, peer: *peer, revision });
             }
             let peers = comparison.hashes.len() - 1;
             tracing::info!(peers, "initial corruption checking passed; no corruption");
@@ -95,7 +88,7 @@ impl HashChecks {
     async fn periodically(self: Arc<Self>, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            if self.node.progress.leads() {
+            if self.node.status.leads() {
                 self.check("finished peer corruption check").await;
             }
         }
@@ -108,7 +101,7 @@ impl HashChecks {
             let progress = self.own.answer(kv_requests::compaction_progress(), 0).await;
             let finished = progress.and_then(|body| kv_requests::finished_compaction(&body));
             if let Some(finished) = finished.filter(|finished| *finished > checked)
-                && self.node.progress.leads()
+                && self.node.status.leads()
                 && self.check("finished compaction hash check").await
             {
                 checked = finished;
@@ -142,7 +135,7 @@ impl HashChecks {
         let own = HashKvResponse::decode(own).ok()?;
         let query = kv_requests::hash_kv(own.hash_revision);
         // Peers take about as long as this member did.
-        let (raft, progress) = (&self.node.raft, &self.node.progress);
+        let (raft, progress) = (&self.node.raft, &self.node.status);
         let responses = query_each_peer(raft, progress, &query, started.elapsed() * 2).await;
         let members = responses.len() + 1;
         let comparable = responses.into_iter().filter_map(|(id, answer)| {

@@ -82,26 +82,26 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let why = node.progress.out_of_service();
+        let why = node.status.out_of_service();
         if why == Some(OutOfService::Corrupt) {
-            node.raft.hand_over().await;
+            node.raft.start_leadership_transfer().await;
             stage = handle_quarantine(&node, stage).await;
             continue;
         }
         stage = Stage::ToBeRaised;
-        let (applied, committed) = (node.progress.applied_index(), node.progress.committed_index());
-        if watchdog.is_stuck(applied, committed) && node.progress.leads() {
+        let (applied, committed) = (node.status.applied_index(), node.status.committed_index());
+        if watchdog.is_stuck(applied, committed) && node.status.leads() {
             tracing::warn!(
                 applied,
                 committed,
                 "the leader has stopped applying entries; transferring leadership"
             );
-            node.raft.hand_over().await;
+            node.raft.start_leadership_transfer().await;
         }
         match why {
             None => stall_alarm::clear(&node, &views, &mut reader),
             // Raise no alarm, which would make every member look unhealthy.
-            Some(why) if why.is_repairing() => node.raft.hand_over().await,
+            Some(why) if why.is_repairing() => node.raft.start_leadership_transfer().await,
             Some(_) => stall_alarm::raise(&node).await,
         }
         check_digests(&node).await;
@@ -133,13 +133,13 @@ fn corrupt(member_id: u64) -> Alarm {
 
 /// Whether the leader has the CORRUPT alarm for a member. Also true if the leader does not respond.
 async fn is_alarm_active(node: &Node, member_id: u64) -> bool {
-    let alarms = query_leader(&node.raft, &node.progress, kv_requests::list_alarms()).await;
+    let alarms = query_leader(&node.raft, &node.status, kv_requests::list_alarms()).await;
     alarms.is_none_or(|body| kv_requests::alarms(&body).contains(&corrupt(member_id)))
 }
 
 /// The stage according to the leader's alarms. Unchanged if the leader does not respond.
 async fn poll_stage(node: &Node, stage: Stage) -> Stage {
-    let Some(body) = query_leader(&node.raft, &node.progress, kv_requests::list_alarms()).await
+    let Some(body) = query_leader(&node.raft, &node.status, kv_requests::list_alarms()).await
     else {
         return stage;
     };

@@ -11,7 +11,7 @@ use crate::metrics::metrics;
 use crate::raft::MemberStatus;
 
 /// Runs on the Raft runtime until it shuts down. The first pass starts with the member.
-pub async fn run(mut scrub: Scrub, progress: Arc<MemberStatus>) {
+pub async fn run(mut scrub: Scrub, status: Arc<MemberStatus>) {
     let mut started = Instant::now();
     loop {
         tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
@@ -23,25 +23,25 @@ pub async fn run(mut scrub: Scrub, progress: Arc<MemberStatus>) {
         (scrub, scrubbed) = match step.await {
             Ok(step) => step,
             Err(ended) if ended.is_cancelled() => return,
-            Err(ended) => return progress.fail(format!("the scrub has failed: {ended}")),
+            Err(ended) => return status.fail(format!("the scrub has failed: {ended}")),
         };
         match scrubbed {
             Ok(scrubbed) => {
                 metrics().maintenance.damage.scrub_bytes.inc_by(scrubbed.bytes);
                 if scrubbed.ends_pass {
                     metrics().maintenance.damage.scrub_passes.inc();
-                    let rest = started.elapsed() * limits::SCRUB_REST_FACTOR;
-                    tokio::time::sleep(rest.max(limits::SCRUB_MIN_REST)).await;
+                    let rest = started.elapsed() * limits::SCRUB_PAUSE_FACTOR;
+                    tokio::time::sleep(rest.max(limits::SCRUB_MIN_PAUSE)).await;
                     started = Instant::now();
                 }
             }
             Err(damage) if damage.is_damage() => {
-                progress.wait_repaired().await;
+                status.wait_repaired().await;
                 started = Instant::now();
             }
             Err(error) => {
                 tracing::warn!(%error, "the scrub cannot read the state; retrying");
-                tokio::time::sleep(limits::SCRUB_MIN_REST).await;
+                tokio::time::sleep(limits::SCRUB_MIN_PAUSE).await;
             }
         }
     }

@@ -38,14 +38,13 @@ async fn rejected_step_is_retried_only_after_a_backoff() {
     let begun = log.command(kv::Request { kind }.encode_to_vec());
     replica.apply_to(&log, begun);
 
-    let (views, progress) =
-        (replica.applier().state().views(), replica.applier().progress().clone());
-    progress.set_leader(1, Some(1), true);
+    let (views, status) = (replica.applier().state().views(), replica.applier().status().clone());
+    status.set_leader(1, Some(1), true);
     let (proposals, mut proposed) = mpsc::channel(1);
-    let links = RaftChannels { proposals, ..replica.links(progress.clone()) };
+    let links = RaftChannels { proposals, ..replica.links(status.clone()) };
     let shards = Handles::new(1, &links);
     let (reader, shard) = (replica.machines.reader(), shards.own());
-    let tasks = LeaderTasks::new(reader, views, progress, shard.clone());
+    let tasks = LeaderTasks::new(reader, views, status, shard.clone());
     let steps = Cell::new(0);
     let refusing = async {
         while let Some(batch) = proposed.recv().await {
@@ -53,7 +52,7 @@ async fn rejected_step_is_retried_only_after_a_backoff() {
             steps.set(steps.get() + batch.iter().filter(is_step).count());
             let refused = |_: &_| {
                 let refusal = refuse(FAILED_PRECONDITION, "a test refuses it");
-                Ok(Outcome::of_host(
+                Ok(Outcome::from_host(
                     Err(refusal),
                     &mut replica.applier().state().overlay(),
                     3,

@@ -29,7 +29,7 @@ pub fn slots_and_machine(
     registry: &ComponentRegistry,
     view: &View,
 ) -> Option<(pb::Slots, Machine)> {
-    Some((crate::apply::slots(view).ok()?, registry.compiled(&view.mark().machine)?))
+    Some((crate::apply::slots(view).ok()?, registry.compiled(&view.applied_state().machine)?))
 }
 
 /// Runs a machine on the current rows and on the migrated rows, and discards its writes. `slots`
@@ -41,7 +41,7 @@ pub fn dry_run(
     commands: &[runtime::Entry],
 ) -> Result<Option<pb::Rehearsal>, StepError> {
     let from_schema = schema::of_rows(slots, active);
-    let migrated = machine.rehearse(from_schema, view.clone(), PHASE_TIMEOUT)?;
+    let migrated = machine.dry_run(from_schema, view.clone(), PHASE_TIMEOUT)?;
     let activated = as_activated(slots, active, machine);
     let replayed = replay(&activated, view.clone(), commands, PHASE_TIMEOUT)?;
     if machine.description().schema_version == from_schema {
@@ -53,7 +53,7 @@ pub fn dry_run(
         took_us: us(migrated.took),
         longest_us: us(migrated.longest),
         is_whole: migrated.is_whole,
-        index: view.mark().applied_index(),
+        index: view.applied_state().applied_index(),
         written: migrated.written,
         entries: 0,
         from_schema,
@@ -83,7 +83,7 @@ pub(crate) async fn add_dry_run(
         Ok(Err(StepError::Failed(CallError::Local(failure)))) => {
             return Err(RuntimeError::from(CallError::from(failure)).into());
         }
-        Ok(Err(StepError::Unfit(reason))) => ready.refusal = reason,
+        Ok(Err(StepError::Nondeterministic(reason))) => ready.refusal = reason,
         Ok(Err(error)) if schema_version == from_schema => {
             ready.refusal = format!("it finds the rows in disorder: {error}");
         }
@@ -92,7 +92,7 @@ pub(crate) async fn add_dry_run(
         }
         Err(error) => {
             let reason = format!("its rehearsal ended: {error}; it tries again by itself");
-            return Err(Refusal { reason, is_of_this_member: true });
+            return Err(Refusal { reason, is_local: true });
         }
     }
     Ok(ready)

@@ -61,7 +61,7 @@ pub struct Preparer {
     own_id: u64,
     registry: Arc<ComponentRegistry>,
     views: Views,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     handle: Arc<Handle>,
     upload_views: Arc<UploadViews>,
     log: LogStore,
@@ -78,7 +78,7 @@ impl Preparer {
             own_id: raft.peers.own_id(),
             registry,
             views,
-            progress: raft.progress.clone(),
+            status: raft.status.clone(),
             handle: raft.shards.own(),
             upload_views,
             log: raft.log.clone(),
@@ -96,10 +96,10 @@ impl Preparer {
             let all_reported = match module::log_warnings(&self.views, &mut warnings).and(scanned) {
                 Ok(all_reported) => all_reported,
                 Err(error) if error.is_damage() => {
-                    self.progress.wait_repaired().await;
+                    self.status.wait_repaired().await;
                     false
                 }
-                Err(error) => return self.progress.fail(error.to_string()),
+                Err(error) => return self.status.fail(error.to_string()),
             };
             tokio::time::sleep(INTERVAL).await;
             if all_reported {
@@ -159,7 +159,7 @@ impl Preparer {
     /// The latest view, once it counts as applied. Its upload view is recorded between the two.
     async fn applied_view(&self) -> Arc<View> {
         let view = self.views.latest();
-        self.progress.wait_applied(view.mark().applied_index()).await;
+        self.status.wait_applied(view.applied_state().applied_index()).await;
         view
     }
 
@@ -192,9 +192,9 @@ impl Preparer {
                 let ready = pb::Ready { digest, member_id, ..ready };
                 Prepared { ready, rows_schema, retry: None }
             }
-            Err(Refusal { reason: refusal, is_of_this_member }) => {
+            Err(Refusal { reason: refusal, is_local }) => {
                 let ready = pb::Ready { digest, member_id, refusal, ..Default::default() };
-                let retry = is_of_this_member.then(|| Backoff::after(before));
+                let retry = is_local.then(|| Backoff::after(before));
                 Prepared { ready, rows_schema, retry }
             }
         }))
@@ -228,7 +228,7 @@ impl Preparer {
         let compiling = move || {
             let machine = match registry.compiled(&digest) {
                 Some(machine) => machine,
-                None => registry.try_out(component.into())?,
+                None => registry.compile_untrusted(component.into())?,
             };
             let knows_authentication = auth_state::is_known_to(&machine)?;
             Ok::<_, RuntimeError>((machine, knows_authentication))

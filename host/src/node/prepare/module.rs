@@ -19,7 +19,7 @@ pub(crate) fn forget_removed(
     registry: &ComponentRegistry,
     views: &Views,
 ) -> Result<(), StorageError> {
-    let journal = registry.journal();
+    let journal = registry.telemetry();
     // List the modules before reading the state, so that each one that still exists has a slot
     // in the view.
     let known = journal.modules();
@@ -52,7 +52,7 @@ pub(crate) async fn compile_module(
 ) -> Result<pb::Ready, Refusal> {
     let compiling = move || match registry.compiled_module(&digest) {
         Some(module) => Ok(module),
-        None => registry.try_out_module(component.into()),
+        None => registry.compile_untrusted_module(component.into()),
     };
     let compiled = tokio::task::spawn_blocking(compiling).await;
     let module = compiled.map_err(|_| Refusal::from(COMPILER_PANICKED))??;

@@ -12,23 +12,23 @@ pub(crate) const DIGEST_MISMATCH: &str =
 pub(crate) struct Refusal {
     pub reason: String,
     /// Whether the failure is local to this member, which then retries.
-    pub is_of_this_member: bool,
+    pub is_local: bool,
 }
 
 impl From<RuntimeError> for Refusal {
     fn from(error: RuntimeError) -> Self {
-        let is_of_this_member = error.is_of_this_member();
-        let reason = match is_of_this_member {
+        let is_local = error.is_local();
+        let reason = match is_local {
             true => format!("{error}; it tries again by itself"),
             false => error.to_string(),
         };
-        Self { reason, is_of_this_member }
+        Self { reason, is_local }
     }
 }
 
 impl From<&str> for Refusal {
     fn from(reason: &str) -> Self {
-        Self { reason: reason.to_owned(), is_of_this_member: false }
+        Self { reason: reason.to_owned(), is_local: false }
     }
 }
 
@@ -40,9 +40,8 @@ mod tests {
     /// member reports the timeout as its own failure, not the component's.
     #[test]
     fn compile_timeout_is_local_and_retried() {
-        let Refusal { reason, is_of_this_member } =
-            RuntimeError::CompileTime { seconds: 30 }.into();
-        assert!(is_of_this_member);
+        let Refusal { reason, is_local } = RuntimeError::CompileTime { seconds: 30 }.into();
+        assert!(is_local);
         assert!(reason.contains("more than the 30 s that are allowed"), "{reason}");
         assert!(reason.ends_with("it tries again by itself"), "{reason}");
     }

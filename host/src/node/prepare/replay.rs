@@ -34,8 +34,8 @@ use crate::runtime::{self, Machine, StepError};
 
 /// The commands to replay on an upload view. Empty if the log cannot be read.
 pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
-    let (log, mark) = (log.clone(), upload_view.mark().clone());
-    let read = move || last_commands(|first, last| log.portion(first, last), &mark);
+    let (log, mark) = (log.clone(), upload_view.applied_state().clone());
+    let read = move || last_commands(|first, last| log.read_chunk(first, last), &mark);
     match tokio::task::spawn_blocking(read).await {
         Ok(Ok(commands)) => commands,
         Ok(Err(error)) => {
@@ -88,7 +88,7 @@ pub fn replay(
     timeout: Duration,
 ) -> Result<Option<pb::Rehearsal>, StepError> {
     let started = Instant::now();
-    let mut revision = view.mark().revision;
+    let mut revision = view.applied_state().revision;
     let mut overlay = scratch_overlay(machine, &view);
     let (mut entries, mut hasher, mut digests) = (0, Xxh3::new(), Vec::new());
     let mut is_whole = true;
@@ -108,17 +108,17 @@ pub fn replay(
             break;
         }
         digests.push(outcome.digest);
-        if overlay.rows_written() >= limits::REHEARSAL_ROWS {
+        if overlay.rows_written() >= limits::DRY_RUN_ROWS {
             break;
         }
     }
     let took_us = started.elapsed().as_micros() as u64;
     check_stateless(machine, &view, &commands[..digests.len()], &digests, timeout)?;
-    machine.rehearse_rebuild(&overlay, timeout)?;
+    machine.dry_run_rebuild(&overlay, timeout)?;
     Ok((is_whole && entries > 0).then(|| pb::Rehearsal {
         took_us,
         is_whole,
-        index: view.mark().applied_index(),
+        index: view.applied_state().applied_index(),
         written: hasher.digest(),
         entries,
         ..pb::Rehearsal::default()
@@ -138,14 +138,14 @@ fn check_stateless(
     let keep_going = move || started.elapsed() < timeout;
     let applied = machine.apply_while(
         scratch_overlay(machine, view),
-        view.mark().revision,
+        view.applied_state().revision,
         commands,
         keep_going,
     );
     let together = applied.map_err(|error| error.failure)?.outcomes;
     match together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
         true => Ok(()),
-        false => Err(StepError::Unfit(
+        false => Err(StepError::Nondeterministic(
             "it remembers entries, and members would disagree: it makes something else of an entry that comes behind others"
                 .to_owned(),
         )),

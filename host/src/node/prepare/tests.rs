@@ -28,7 +28,7 @@ fn rehearsed(
 ) -> Option<pb::Rehearsal> {
     let view = replica.view();
     let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + portion - 1)));
-    let commands = last_commands(read, view.mark()).expect("a log");
+    let commands = last_commands(read, view.applied_state()).expect("a log");
     replay(machine, view, &commands, TIMEOUT).expect("a rehearsal")
 }
 
@@ -135,7 +135,7 @@ fn nondeterministic_machine_is_refused() {
     replica.apply_to(&log, log.last_index());
     let view = replica.view();
     let read = |first, last| Ok(log.entries(first, last));
-    let commands = last_commands(read, view.mark()).expect("a log");
+    let commands = last_commands(read, view.applied_state()).expect("a log");
     let (slots, active) = slots_and_machine(&shared, &view).expect("it is here");
     let rehearsed = |component: &[u8]| {
         let machine = shared.compile(component).expect("a machine");

@@ -112,7 +112,7 @@ fn is_ahead_of_its_log(cluster: &TestCluster, number: usize) -> bool {
     let (_, log) = Log::open(&directory, &files()).expect("the log opens");
     let tables = &cluster.machine.description().tables;
     let state = State::open(&directory, &files(), tables).expect("the state opens");
-    let applied = state.view().mark().applied.map(|applied| applied.index);
+    let applied = state.view().applied_state().applied.map(|applied| applied.index);
     applied > log.last_index
 }
 
@@ -183,7 +183,7 @@ fn disk_failure_stops_only_that_member() {
         assert!(Instant::now() < deadline, "the other members made no progress");
     }
     let running = cluster.running(0);
-    let ended = running.node.raft.ended();
+    let ended = running.node.raft.wait_exit();
     let ended = running.runtime.block_on(async { tokio::time::timeout(TIMEOUT, ended).await });
     let Ok(ExitReason::Failed(reason)) = ended else {
         panic!("the member did not fail: {ended:?}")

@@ -22,7 +22,7 @@ fn corrupt(cluster: &TestCluster, number: usize) {
         kv.version += 1;
         overlay.put(keys, &key, &kv.encode_to_vec()).expect("a table");
     }
-    state.commit(overlay.into_writes(), view.mark().clone()).expect("a commit");
+    state.commit(overlay.into_writes(), view.applied_state().clone()).expect("a commit");
     state.persist().expect("a disk");
 }
 
@@ -56,11 +56,11 @@ fn diverged_member_detects_it_and_resyncs_from_the_leader() {
     let running = cluster.running(diverged);
     running.runtime.block_on(running.node.quarantine());
     // The member keeps replicating the log, but applies nothing.
-    let before = running.views.latest().mark().applied;
+    let before = running.views.latest().applied_state().applied;
     for number in 0..300 {
         cluster.propose(leader, put("b", &number.to_string()));
     }
-    assert_eq!(running.views.latest().mark().applied, before);
+    assert_eq!(running.views.latest().applied_state().applied, before);
     let handle = running.handle();
     let rejected = running.runtime.block_on(handle.propose(put("c", "1")));
     assert_eq!(rejected.map(|_| ()), Err(crate::raft::OutOfService::Corrupt.into()));
@@ -68,7 +68,7 @@ fn diverged_member_detects_it_and_resyncs_from_the_leader() {
     wait_until("the member has the leader's state", || {
         running.runtime.block_on(running.node.reinstall()).is_ok()
     });
-    wait_until("the member serves again", || running.node.progress.out_of_service().is_none());
+    wait_until("the member serves again", || running.node.status.out_of_service().is_none());
     cluster.propose(diverged, put("a", "3"));
     cluster.expect_equal_states();
     assert_eq!(cluster.get(diverged, "b").unwrap(), "299");

@@ -9,7 +9,7 @@ const PUTS: usize = 300;
 const LOG_BYTES: usize = 512 << 10;
 
 fn with_log_on(disk: &Disk) -> FileOpener {
-    let (log, others) = (disk.backends(), files());
+    let (log, others) = (disk.opener(), files());
     Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { others(path) })
 }
 

@@ -24,10 +24,10 @@ fn removed_voter_exits_promptly() {
         let change = MembershipChange::Remove { id: removed as u64 + 1 };
         change_when_healthy(running(leader), change);
         let Running { node, runtime, .. } = running(removed);
-        let ended = async { tokio::time::timeout(ELECTION_TIMEOUT, node.raft.ended()).await };
+        let ended = async { tokio::time::timeout(ELECTION_TIMEOUT, node.raft.wait_exit()).await };
         assert_eq!(runtime.block_on(ended), Ok(ExitReason::Removed));
     }
     let last = (leader + 2) % 3;
-    wait_until("the remaining member leads", || cluster.node(last).progress.is_leader());
+    wait_until("the remaining member leads", || cluster.node(last).status.is_leader());
     cluster.propose(last, put("a", "1"));
 }

@@ -51,11 +51,11 @@ fn next_leader_finishes_an_incomplete_change() {
     cluster.crash(leader);
 
     let other = (leader + 1) % 3;
-    while !cluster.node(other).progress.applied_membership().removed.contains(&own_id) {
+    while !cluster.node(other).status.applied_membership().removed.contains(&own_id) {
         assert!(Instant::now() < deadline, "the change was not finished");
         std::thread::sleep(Duration::from_millis(5));
     }
-    let membership = cluster.node(other).progress.applied_membership();
+    let membership = cluster.node(other).status.applied_membership();
     assert_eq!(membership.stored.membership().get_joint_config().len(), 1);
     assert!(membership.stored.get_node(&own_id).is_none());
     cluster.propose(other, put("a", "2"));
@@ -64,7 +64,7 @@ fn next_leader_finishes_an_incomplete_change() {
     let running = cluster.running(leader);
     let ended = running
         .runtime
-        .block_on(async { tokio::time::timeout(TIMEOUT, running.node.raft.ended()).await });
+        .block_on(async { tokio::time::timeout(TIMEOUT, running.node.raft.wait_exit()).await });
     assert_eq!(ended, Ok(ExitReason::Removed));
 }
 

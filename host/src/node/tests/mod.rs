@@ -35,10 +35,10 @@ use instar_storage::host_table::with_host_tables;
 use instar_storage::{DataDir, FileOpener, Identity, Log, State, Tables, Views, files};
 
 use super::{Node, NodeOptions};
+use crate::apply::MachineDigest;
 use crate::apply::active::RecoveredState;
 use crate::apply::digests::DigestComparison;
 use crate::apply::handles::Handle;
-use crate::apply::machine::commands::MachineDigest;
 use crate::raft::RaftOptions;
 use crate::raft::error::{ExitReason, ProposeError};
 use crate::raft::membership::{ChangePolicy, ChangeRefused, MemberRecord, MembershipChange};
@@ -138,7 +138,7 @@ impl TestCluster {
                 snapshot_entries: 100,
                 kept_entries: 100,
                 snapshot_directory: snapshots.clone(),
-                shards: 1,
+                client_runtimes: 1,
                 request_timeout: Duration::from_secs(7),
                 process_incarnation: rand::random(),
                 change_policy: ChangePolicy { strict: true, max_learners: 1 },
@@ -201,7 +201,7 @@ impl TestCluster {
         while Instant::now() < deadline {
             for (number, member) in self.members.iter().enumerate() {
                 if let Some(running) = &member.running
-                    && running.node.progress.is_leader()
+                    && running.node.status.is_leader()
                 {
                     return number;
                 }
@@ -259,7 +259,7 @@ impl TestCluster {
                 .members
                 .iter()
                 .filter_map(|member| member.running.as_ref())
-                .map(|running| running.views.latest().mark().clone())
+                .map(|running| running.views.latest().applied_state().clone())
                 .collect();
             let converged = marks.windows(2).all(|pair| pair[0].applied == pair[1].applied);
             if converged {

@@ -10,8 +10,9 @@ use proto::instar::log::host_command::Kind;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
-use crate::apply::advance;
-use crate::apply::machine::commands::{CommandContext, carry_out};
+use crate::apply::command::CommandContext;
+use crate::apply::entries::advance;
+use crate::apply::host_commands::execute;
 use crate::apply::module::commands::write_rows;
 use crate::raft::types::{Entry, LeaderId, LogId};
 use crate::runtime::{self, Description, Outcome, Rejection};
@@ -54,7 +55,7 @@ fn host_table_rows_match_the_documented_format() {
     };
     let component = [0xc0; 32];
     for kind in module_commands(component) {
-        let done = carry_out(Some(kind), &mut overlay, &context).expect("a read");
+        let done = execute(Some(kind), &mut overlay, &context).expect("a read");
         done.expect("the command is accepted");
     }
     let own = (Bytes::from_static(b"key"), Some(Bytes::from_static(b"value")));
@@ -97,9 +98,10 @@ fn check_chain(environment: Environment, hashed: &[&[u8]]) {
     let mut overlay = state.overlay();
     overlay.put(HOST_TABLE, b"k", b"value").expect("a table");
     overlay.delete(HOST_TABLE, b"gone").expect("a table");
-    let accepted = Outcome::of_host(Ok(Bytes::from_static(b"body")), &mut overlay, 5, environment);
+    let accepted =
+        Outcome::from_host(Ok(Bytes::from_static(b"body")), &mut overlay, 5, environment);
     let rejection = Rejection { code: 9, message: "no".to_owned() };
-    let rejected = Outcome::of_host(Err(rejection), &mut overlay, 5, environment);
+    let rejected = Outcome::from_host(Err(rejection), &mut overlay, 5, environment);
     // The second entry is not a command.
     let entries = [6, 7, 8].map(|index| Entry {
         log_id: LogId { leader_id: LeaderId { term: 1, node_id: 2 }, index },

@@ -11,7 +11,7 @@ fn crashed_member_fails_the_probe() {
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let responds = |cluster: &TestCluster, number: usize| {
         let running = cluster.running(follower);
-        running.runtime.block_on(running.node.raft.is_answering(number as u64 + 1))
+        running.runtime.block_on(running.node.raft.is_responding(number as u64 + 1))
     };
     wait_until("all members respond to a follower", || {
         (0..3).all(|number| responds(&cluster, number))

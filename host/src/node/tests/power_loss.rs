@@ -35,8 +35,8 @@ struct Disks {
 }
 
 impl Disks {
-    fn backends(&self) -> FileOpener {
-        let (log, state) = (self.log.backends(), self.state.backends());
+    fn opener(&self) -> FileOpener {
+        let (log, state) = (self.log.opener(), self.state.opener());
         Arc::new(move |path| if path.ends_with("log.wal") { log(path) } else { state(path) })
     }
 
@@ -72,7 +72,7 @@ fn key(writer: usize) -> String {
 
 fn is_purged(cut: &Cut) -> bool {
     let disk = Disk::holding(cut.log.clone());
-    let (_, found) = Log::open(Path::new(""), &disk.backends()).expect("the log opens");
+    let (_, found) = Log::open(Path::new(""), &disk.opener()).expect("the log opens");
     found.purged.is_some()
 }
 
@@ -103,7 +103,7 @@ fn acknowledged_writes_survive_power_loss() {
     println!("INSTAR_SEED={seed}");
     let acknowledged = Arc::new((0..WRITERS).map(|_| AtomicU64::new(0)).collect());
     let disks = Disks { acknowledged, ..Disks::default() };
-    let mut cluster = TestCluster::with_backends(&[disks.backends()]);
+    let mut cluster = TestCluster::with_backends(&[disks.opener()]);
     cluster.leader();
     disks.cut_at_syncs(seed, true);
     disks.cut_at_syncs(seed.wrapping_add(1), false);
@@ -122,7 +122,7 @@ fn acknowledged_writes_survive_power_loss() {
             state: Disk::holding(state.clone()),
             ..Disks::default()
         };
-        cluster.start(0, &left.backends());
+        cluster.start(0, &left.opener());
         let running = cluster.running(0);
         running
             .runtime

@@ -7,7 +7,7 @@ use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
 use super::*;
-use crate::apply::machine::commands as machine_commands;
+use crate::apply::host_table;
 use crate::apply::tests::twin;
 
 impl TestCluster {
@@ -27,7 +27,7 @@ impl TestCluster {
     /// The readiness report that one member has published for a state machine.
     fn report(&self, number: usize, machine: &MachineDigest) -> Option<log_pb::Ready> {
         let running = self.running(self.leader());
-        let report = machine_commands::readiness(&*running.views.latest(), machine);
+        let report = host_table::readiness(&*running.views.latest(), machine);
         report.expect("a read").remove(&(number as u64 + 1))
     }
 }

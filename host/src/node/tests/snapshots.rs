@@ -51,7 +51,7 @@ impl TestCluster {
         let snapshot = snapshot_of(sender.views.latest()).expect("a mark").expect("a state");
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
-            let member = node.progress.membership().get_node(&id).expect("a member").clone();
+            let member = node.status.membership().get_node(&id).expect("a member").clone();
             let mut network = Network::new(node.raft.peers().clone(), Arc::default());
             let mut connection = network.new_snapshot_client(id, &member).await;
             let sent = connection.full_snapshot(vote, snapshot, pending(), RPCOption::new(TIMEOUT));
@@ -78,7 +78,7 @@ fn snapshot_arrives_during_another_install_18055() {
     // As if the leader had lost the connection and retried.
     let leader = cluster.leader();
     cluster.propose(leader, put("a", "since the first"));
-    let last_index = cluster.node(leader).progress.applied_index();
+    let last_index = cluster.node(leader).status.applied_index();
     let second = cluster.send_snapshot(leader, lagging);
     wait_until("raft has the second snapshot", || {
         cluster.node(lagging).raft.openraft().metrics().borrow_watched().last_log_index

@@ -5,7 +5,7 @@ use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
 use super::*;
-use crate::apply::machine::commands as machine_commands;
+use crate::apply::host_table;
 use crate::apply::tests::twin;
 use crate::raft::OutOfService;
 
@@ -32,14 +32,14 @@ impl TestCluster {
         );
         let running = self.running(number);
         wait_until("all members have compiled the machine", || {
-            let reports = machine_commands::readiness(&*running.views.latest(), &digest);
+            let reports = host_table::readiness(&*running.views.latest(), &digest);
             reports.expect("a read").len() == self.members.len()
         });
         digest
     }
 
     fn out_of_service(&self, number: usize) -> Option<OutOfService> {
-        self.node(number).progress.out_of_service()
+        self.node(number).status.out_of_service()
     }
 }
 
@@ -73,8 +73,8 @@ fn stalled_member_keeps_replicating_and_recovers() {
     }
     assert!(matches!(cluster.out_of_service(stalled), Some(OutOfService::Stalled(_))));
     wait_until("the member reports its lag", || {
-        let progress = &cluster.node(stalled).progress;
-        progress.committed_index() >= progress.applied_index() + 300
+        let status = &cluster.node(stalled).status;
+        status.committed_index() >= status.applied_index() + 300
     });
 
     // The member restarts, and is still stalled.

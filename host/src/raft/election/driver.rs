@@ -75,7 +75,7 @@ pub struct Elections {
     raft: Raft,
     log: LogStore,
     peers: Arc<Peers>,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     timing: Timing,
     timer: Mutex<ElectionTimer>,
     /// The vote of the newest leader heard from. It may not be on disk yet.
@@ -91,7 +91,7 @@ impl Elections {
         Self {
             raft,
             log,
-            progress: peers.status().clone(),
+            status: peers.status().clone(),
             timing,
             timer: Mutex::new(ElectionTimer::new(timing, Instant::now())),
             peers,
@@ -114,10 +114,10 @@ impl Elections {
         }
         if lock(&self.leader_vote).replace(vote) != Some(vote) {
             // openraft reports a new leader only after an fsync, which may be slow or hang.
-            self.progress.set_leader(vote.leader_id.term, Some(vote.leader_id.node_id), false);
+            self.status.set_leader(vote.leader_id.term, Some(vote.leader_id.node_id), false);
         }
         self.timer().heard_leader(Instant::now());
-        self.progress.leader_seen(Duration::ZERO);
+        self.status.leader_seen(Duration::ZERO);
         Ok(())
     }
 
@@ -179,7 +179,7 @@ impl Elections {
 
     fn disk_load(&self) -> DiskLoad {
         DiskLoad {
-            is_stalled: self.progress.disk.stall().is_some(),
+            is_stalled: self.status.disk.stall().is_some(),
             queued_writes: self.log.queued_writes(),
         }
     }
@@ -263,8 +263,8 @@ impl Elections {
                 // as round-trip time, not as silence.
                 let age = latest.filter(|_| !is_only_voter).map(|sent| sent.elapsed());
                 let silence = age.unwrap_or_default().saturating_sub(election_timeout);
-                self.progress.leader_seen(silence);
-                self.progress.quorum_clock.contact(now, election_timeout);
+                self.status.leader_seen(silence);
+                self.status.quorum_clock.contact(now, election_timeout);
                 step_down_at = now + (election_timeout * 2).saturating_sub(silence);
             }
             match leader_action(now, step_down_at, self.disk_load()) {
@@ -338,13 +338,13 @@ impl Elections {
         loop {
             self.stream_closed.notified().await;
             let own_id = self.peers.own_id();
-            let Some(leader_id) = self.progress.leader_id().filter(|id| *id != own_id) else {
+            let Some(leader_id) = self.status.leader_id().filter(|id| *id != own_id) else {
                 continue;
             };
             if self.refuses_connections(leader_id).await
-                && self.progress.leader_id() == Some(leader_id)
+                && self.status.leader_id() == Some(leader_id)
             {
-                let membership = self.progress.membership();
+                let membership = self.status.membership();
                 let before = membership.voter_ids().filter(|id| *id != leader_id && *id < own_id);
                 let rank = u32::try_from(before.count()).unwrap_or(u32::MAX);
                 self.timer().leader_crashed(rank, Instant::now());

@@ -63,7 +63,7 @@ struct Shared {
     tail: Mutex<Tail>,
     /// The state on disk covers the log up to this index. Written by the apply thread.
     durable_applied_index: Arc<AtomicU64>,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
 }
 
 #[derive(Default)]
@@ -100,7 +100,7 @@ impl LogStore {
         disk: LogReader,
         recovered: Recovered,
         durable_applied_index: Arc<AtomicU64>,
-        progress: Arc<MemberStatus>,
+        status: Arc<MemberStatus>,
     ) -> Self {
         let tail = Tail {
             vote: recovered.vote,
@@ -117,7 +117,7 @@ impl LogStore {
                 disk,
                 tail: Mutex::new(tail),
                 durable_applied_index,
-                progress,
+                status,
             }),
         }
     }
@@ -172,7 +172,7 @@ impl LogStore {
     }
 
     /// Reads a bounded chunk of `first..=last`, with at least one entry if the range has any.
-    pub fn portion(&self, first: u64, last: u64) -> io::Result<Vec<Entry>> {
+    pub fn read_chunk(&self, first: u64, last: u64) -> io::Result<Vec<Entry>> {
         self.read(first, last + 1, limits::APPEND_REQUEST_BYTES)
     }
 
@@ -464,12 +464,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             tail.shrink();
             tail.take_deferred_vote().as_ref().map(types::vote_to_row)
         };
-        let is_small = entries.len() <= limits::LOG_QUICK_ENTRIES;
+        let is_small = entries.len() <= limits::LOG_INLINE_ENTRIES;
         let task = LogTask::Append { entries, vote, flushed: callback };
-        let progress = &self.shared.progress;
+        let status = &self.shared.status;
         // A leader with followers must not block here: it has to replicate and send heartbeats
         // meanwhile.
-        if !is_small || progress.is_leader() && !progress.is_alone() {
+        if !is_small || status.is_leader() && !status.is_alone() {
             return self.shared.writer.send(task);
         }
         self.shared.writer.write_inline(task).or_else(|task| self.shared.writer.send(task))
@@ -521,13 +521,13 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("the log opens");
         let disk = log.reader();
-        let progress = Arc::new(MemberStatus::new(0));
-        let (writer, _) = LogWriter::start(log, Arc::default(), Arc::default(), progress.clone())
+        let status = Arc::new(MemberStatus::new(0));
+        let (writer, _) = LogWriter::start(log, Arc::default(), Arc::default(), status.clone())
             .expect("a thread");
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let last = Some(LogId { leader_id, index: 7 });
         let recovered = Recovered { last, ..Recovered::default() };
-        let mut store = LogStore::new(writer, disk, recovered, Arc::default(), progress);
+        let mut store = LogStore::new(writer, disk, recovered, Arc::default(), status);
         let missing: Vec<_> = store.entries_stream(5..8).await.collect().await;
         assert!(matches!(&missing[..], [Err(_)]), "{missing:?}");
         let past_end: Vec<_> = store.entries_stream(8..9).await.collect().await;

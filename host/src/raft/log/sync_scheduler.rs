@@ -5,7 +5,7 @@
 //! acknowledged only once on disk, so Raft's guarantees do not depend on this module.
 //!
 //! Invariant: a task is deferred for no longer than the writer's timeout, only while fewer than
-//! `limits::LOG_UNHURRIED_TASKS` are queued, and only until a later task is due.
+//! `limits::LOG_DEFERRED_APPENDS` are queued, and only until a later task is due.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl SyncScheduler {
     }
 
     /// Makes all queued and expected tasks due.
-    pub fn hurry(&self) {
+    pub fn flush_now(&self) {
         let mut tasks = self.tasks();
         tasks.deferrable_index = None;
         tasks.due = tasks.sent;
@@ -55,7 +55,7 @@ impl SyncScheduler {
         tasks.sent += 1;
         let is_expected = last_index.is_some() && last_index <= tasks.deferrable_index;
         tasks.deferrable_index.take_if(|index| Some(*index) <= last_index);
-        let may_wait = is_expected && tasks.sent - tasks.written < limits::LOG_UNHURRIED_TASKS;
+        let may_wait = is_expected && tasks.sent - tasks.written < limits::LOG_DEFERRED_APPENDS;
         if !may_wait {
             tasks.due = tasks.sent;
         }
@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn only_a_bounded_number_of_expected_appends_is_deferred() {
-        assert!(!is_due(&with_deferred(limits::LOG_UNHURRIED_TASKS - 1)));
-        assert!(is_due(&with_deferred(limits::LOG_UNHURRIED_TASKS)));
+        assert!(!is_due(&with_deferred(limits::LOG_DEFERRED_APPENDS - 1)));
+        assert!(is_due(&with_deferred(limits::LOG_DEFERRED_APPENDS)));
         // A vote, later entries, and the same index again, as from a new leader.
         for last_index in [None, Some(2), Some(1)] {
             let scheduler = with_deferred(1);
@@ -143,7 +143,7 @@ mod tests {
     fn flush_request_also_covers_expected_appends() {
         let scheduler = SyncScheduler::default();
         scheduler.expect_deferrable(1);
-        scheduler.hurry();
+        scheduler.flush_now();
         scheduler.send(Some(1), || ());
         assert!(is_due(&scheduler));
     }
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn writer_lingers_until_a_task_is_due_or_the_timeout() {
         let triggers: [fn(&SyncScheduler); 2] =
-            [SyncScheduler::hurry, |scheduler| scheduler.send(None, || ())];
+            [SyncScheduler::flush_now, |scheduler| scheduler.send(None, || ())];
         for make_due in triggers {
             let scheduler = with_deferred(1);
             std::thread::scope(|scope| {

@@ -95,7 +95,7 @@ impl LogWriter {
         log: Log,
         scheduler: Arc<SyncScheduler>,
         flushes: Arc<FlushCallbacks>,
-        progress: Arc<MemberStatus>,
+        status: Arc<MemberStatus>,
     ) -> io::Result<(Self, JoinHandle<()>)> {
         let (sender, receiver) = mpsc::sync_channel(limits::LOG_TASKS);
         let flushed_index = Arc::new(AtomicU64::new(0));
@@ -103,7 +103,7 @@ impl LogWriter {
         let writer = Arc::new(Mutex::new(Writer {
             log,
             flushes,
-            progress,
+            status,
             committed: committed.clone(),
             flushed_index: flushed_index.clone(),
             failure: None,
@@ -135,7 +135,7 @@ impl LogWriter {
             return Err(task);
         }
         let Ok(mut writer) = self.writer.try_lock() else { return Err(task) };
-        if writer.last_write_duration > limits::LOG_QUICK_WRITE {
+        if writer.last_write_duration > limits::LOG_INLINE_WRITE_TIME {
             return Err(task);
         }
         let mut frame = Frame::default();
@@ -168,7 +168,7 @@ struct Writer {
     log: Log,
     flushes: Arc<FlushCallbacks>,
     /// Receives the failure if a write fails.
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     committed: Arc<Committed>,
     flushed_index: Arc<AtomicU64>,
     failure: Option<String>,
@@ -192,7 +192,7 @@ fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, scheduler: &SyncSchedu
     loop {
         let mut frame = Frame::default();
         let Some(task) = held_back.take().or_else(|| tasks.recv().ok()) else { break };
-        scheduler.linger(limits::LOG_UNHURRIED_TIME);
+        scheduler.linger(limits::LOG_DEFERRED_SYNC_DELAY);
         let mut count = 1;
         held_back = frame.add(task);
         while held_back.is_none() && frame.bytes < limits::LOG_FRAME_BYTES {
@@ -228,15 +228,15 @@ impl Writer {
         let began = Instant::now();
         metrics().wal_write_bytes.add(i64::try_from(frame.bytes).unwrap_or(i64::MAX));
         let timer = metrics().wal_fsync_seconds.start_timer();
-        self.progress.disk.log_writes().begin();
+        self.status.disk.log_writes().begin();
         if self.failure.is_none()
             && let Err(error) = self.log.write(&frame.batch)
         {
             tracing::error!(error = %error, "cannot write the raft log; this member stops acknowledging");
             self.failure = Some(error.to_string());
-            self.progress.fail(error.to_string());
+            self.status.fail(error.to_string());
         }
-        self.progress.disk.log_writes().end();
+        self.status.disk.log_writes().end();
         timer.observe_duration();
         if self.failure.is_none() {
             metrics()
@@ -251,7 +251,7 @@ impl Writer {
             self.flushed_index.store(index, Ordering::Release);
         }
         match frame.first_index_if_append_only() {
-            Some(index) if self.failure.is_none() && self.progress.needs_followers() => {
+            Some(index) if self.failure.is_none() && self.status.needs_followers() => {
                 self.flushes.complete_after_ack(frame.flushed, index);
             }
             _ => self.flushes.complete(frame.flushed, self.failure.as_deref()),
@@ -315,7 +315,7 @@ mod tests {
     use instar_storage::files;
     use instar_storage::testing::disk::{Disk, Faults};
 
-    fn progress() -> Arc<MemberStatus> {
+    fn status() -> Arc<MemberStatus> {
         Arc::new(MemberStatus::new(0))
     }
 
@@ -345,7 +345,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(directory.path(), &files()).expect("a log");
         let (thread, handle) =
-            LogWriter::start(log, Arc::default(), Arc::default(), progress()).expect("a thread");
+            LogWriter::start(log, Arc::default(), Arc::default(), status()).expect("a thread");
         assert!(thread.write_inline(append(1)).is_err(), "the disk's speed is not known yet");
         let (flushed, on_disk) = TypeConfig::oneshot();
         let vote = LogTask::Vote { row: Bytes::new(), flushed: IOFlushed::signal(flushed) };
@@ -367,15 +367,15 @@ mod tests {
     #[tokio::test]
     async fn failed_purge_stops_the_member() {
         let disk = Disk::default();
-        let (log, _) = Log::open(Path::new(""), &disk.backends()).expect("a log");
+        let (log, _) = Log::open(Path::new(""), &disk.opener()).expect("a log");
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
-        let progress = progress();
+        let status = status();
         let (thread, handle) =
-            LogWriter::start(log, Arc::default(), Arc::default(), progress.clone())
+            LogWriter::start(log, Arc::default(), Arc::default(), status.clone())
                 .expect("a thread");
         let purge = LogTask::Purge { through: 1, row: Bytes::new() };
         thread.send(purge).expect("a thread");
-        let failure = tokio::time::timeout(Duration::from_secs(20), progress.wait_failure()).await;
+        let failure = tokio::time::timeout(Duration::from_secs(20), status.wait_failure()).await;
         assert!(failure.is_ok_and(|reason| reason.contains("log.wal")));
         drop(thread);
         handle.join().expect("no panic");

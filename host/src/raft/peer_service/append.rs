@@ -41,8 +41,8 @@ pub struct AppendService {
     identity_check: IdentityCheck,
     elections: Arc<Elections>,
     heartbeats: Heartbeats,
-    progress: Arc<MemberStatus>,
-    log_pace: Arc<SyncScheduler>,
+    status: Arc<MemberStatus>,
+    sync_scheduler: Arc<SyncScheduler>,
 }
 
 impl AppendService {
@@ -51,11 +51,11 @@ impl AppendService {
         raft: Raft,
         identity_check: IdentityCheck,
         elections: Arc<Elections>,
-        progress: Arc<MemberStatus>,
-        log_pace: Arc<SyncScheduler>,
+        status: Arc<MemberStatus>,
+        sync_scheduler: Arc<SyncScheduler>,
     ) -> Self {
-        let heartbeats = Heartbeats::start(raft.clone(), progress.clone());
-        Self { raft, identity_check, elections, heartbeats, progress, log_pace }
+        let heartbeats = Heartbeats::start(raft.clone(), status.clone());
+        Self { raft, identity_check, elections, heartbeats, status, sync_scheduler }
     }
 
     pub async fn serve(
@@ -78,7 +78,7 @@ impl AppendService {
         open: OpenStream,
     ) -> ResponseStream<pb::AppendResponse> {
         let (identity_check, heartbeats) = (self.identity_check.clone(), self.heartbeats.clone());
-        let (progress, log_pace) = (self.progress.clone(), self.log_pace.clone());
+        let (status, sync_scheduler) = (self.status.clone(), self.sync_scheduler.clone());
         Box::pin(messages.map(move |message| {
             let message = message?;
             let traffic = metrics().peers.traffic(identity_check.admit(message.identity.as_ref())?);
@@ -90,11 +90,13 @@ impl AppendService {
             };
             // If this member responded, the leader would count on it and might transfer leadership
             // to it.
-            if let Some(stall) = progress.disk.stall() {
+            if let Some(stall) = status.disk.stall() {
                 return Err(Status::unavailable(stall.as_str()));
             }
-            let response =
-                pb::AppendResponse { log_busy: log_pace.queued() > 0, ..append_response(result) };
+            let response = pb::AppendResponse {
+                log_busy: sync_scheduler.queued() > 0,
+                ..append_response(result)
+            };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);
             Ok(response)
         }))
@@ -108,7 +110,7 @@ impl AppendService {
         open: OpenStream,
     ) -> ResponseStream<pb::AppendResponse> {
         let identity_check = self.identity_check.clone();
-        let log_pace = self.log_pace.clone();
+        let sync_scheduler = self.sync_scheduler.clone();
         let (rejections, mut rejected) = mpsc::channel(1);
         // Set by the first message: all messages come from the same member.
         let traffic = Arc::new(OnceLock::new());
@@ -126,11 +128,11 @@ impl AppendService {
             // A stale leader receives the higher vote from openraft, in response order.
             open.elections().heard_leader(request.vote).ok();
             match request.entries.last() {
-                Some(last) if is_deferrable => log_pace.expect_deferrable(last.log_id.index),
+                Some(last) if is_deferrable => sync_scheduler.expect_deferrable(last.log_id.index),
                 Some(_) => {}
                 // An empty request is answered only when all earlier entries are on disk. Older
                 // leaders send their heartbeats this way.
-                None => log_pace.hurry(),
+                None => sync_scheduler.flush_now(),
             }
             Ok(request)
         });

@@ -31,9 +31,9 @@ pub struct Heartbeats {
 
 impl Heartbeats {
     /// Must be called on the Raft runtime.
-    pub fn start(raft: Raft, progress: Arc<MemberStatus>) -> Self {
+    pub fn start(raft: Raft, status: Arc<MemberStatus>) -> Self {
         let (latest, updates) = watch::channel(None);
-        tokio::spawn(forward(updates, raft, progress));
+        tokio::spawn(forward(updates, raft, status));
         Self { latest }
     }
 
@@ -52,7 +52,7 @@ impl Heartbeats {
 async fn forward(
     mut updates: watch::Receiver<Option<Heartbeat>>,
     raft: Raft,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
 ) {
     while updates.changed().await.is_ok() {
         let Some(heartbeat) = *updates.borrow_and_update() else { continue };
@@ -64,7 +64,7 @@ async fn forward(
         };
         match raft.append_entries(request).await {
             // The member may also have lost votes, so resending the entries would not be safe.
-            Ok(AppendEntriesResponse::Conflict) => progress.fail(format!(
+            Ok(AppendEntriesResponse::Conflict) => status.fail(format!(
                 "its raft log lacks entry {}, which it has acknowledged to the leader: the data directory is an older \
                  copy, or the disk has lost writes; {REPLACE_MEMBER}",
                 heartbeat.acknowledged.map_or(0, |log_id| log_id.index)

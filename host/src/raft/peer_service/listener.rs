@@ -39,7 +39,7 @@ pub fn accept(
                 }
                 (Err(error), _) => {
                     tracing::warn!(%error, "cannot accept a peer connection; retrying");
-                    tokio::time::sleep(limits::ACCEPT_PAUSE).await;
+                    tokio::time::sleep(limits::ACCEPT_BACKOFF).await;
                     None
                 }
             }
@@ -63,7 +63,7 @@ async fn handshake(
         None => ServerStream::Plain(stream),
         Some(acceptor) => acceptor.accept(stream, remote).await?,
     };
-    let first_read_timeout = Some(Box::pin(sleep(limits::PEER_SILENCE)));
+    let first_read_timeout = Some(Box::pin(sleep(limits::PEER_FIRST_BYTES_TIMEOUT)));
     Some(Ok(PeerStream { stream, first_read_timeout, _slot: slot }))
 }
 

@@ -55,7 +55,7 @@ pub use handler::{HandlerError, PeerHandler};
 /// The parts of a member that its peer service calls into.
 pub struct ServiceInputs {
     pub elections: Arc<Elections>,
-    pub log_pace: Arc<SyncScheduler>,
+    pub sync_scheduler: Arc<SyncScheduler>,
     pub membership: Arc<MembershipChanger>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
     pub request_timeout: Duration,
@@ -70,8 +70,8 @@ pub struct PeerService {
     identity_check: IdentityCheck,
     appends: AppendService,
     elections: Arc<Elections>,
-    progress: Arc<MemberStatus>,
-    log_pace: Arc<SyncScheduler>,
+    status: Arc<MemberStatus>,
+    sync_scheduler: Arc<SyncScheduler>,
     membership: Arc<MembershipChanger>,
     proposals: mpsc::Sender<Vec<Proposal>>,
     request_timeout: Duration,
@@ -93,11 +93,11 @@ pub struct PeerListener {
 /// # Errors
 /// A listener cannot be made non-blocking.
 pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<()> {
-    let progress = service.progress.clone();
+    let status = service.status.clone();
     let server = PeerServer::new(service)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
-    let routes = routes(server, progress.clone());
+    let routes = routes(server, status.clone());
     let slots = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS));
     for PeerListener { socket, acceptor } in listeners {
         socket.set_nonblocking(true)?;
@@ -111,20 +111,20 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
             .http2_keepalive_timeout(Some(limits::PEER_PING_TIMEOUT))
             .accept_http1(true)
             .add_routes(routes.clone());
-        let progress = progress.clone();
+        let status = status.clone();
         tokio::spawn(async move {
             let ended = router.serve_with_incoming(incoming).await;
             let reason = ended.err().map(|error| format!(": {error}")).unwrap_or_default();
-            progress.fail(format!("the peer listener stopped{reason}"));
+            status.fail(format!("the peer listener stopped{reason}"));
         });
     }
     Ok(())
 }
 
 /// Routes the peer service and `/version`, which etcd also serves on its peer port.
-fn routes(server: PeerServer<PeerService>, progress: Arc<MemberStatus>) -> Routes {
+fn routes(server: PeerServer<PeerService>, status: Arc<MemberStatus>) -> Routes {
     let version = move || {
-        let body = versions(progress.applied_index());
+        let body = versions(status.applied_index());
         async move { ([(CONTENT_TYPE, "application/json")], body) }
     };
     let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
@@ -173,14 +173,14 @@ fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Vec<Pr
 impl PeerService {
     /// Must be called on the Raft runtime.
     pub fn new(leader: &LeaderClient, inputs: ServiceInputs) -> Self {
-        let (raft, peers) = (leader.raft().clone(), leader.peers.clone());
+        let (raft, peers) = (leader.raft().clone(), leader.peers().clone());
         let identity_check = IdentityCheck::new(peers.clone(), inputs.request_timeout);
         let appends = AppendService::new(
             raft.clone(),
             identity_check.clone(),
             inputs.elections.clone(),
             peers.status().clone(),
-            inputs.log_pace.clone(),
+            inputs.sync_scheduler.clone(),
         );
         Self {
             raft,
@@ -188,8 +188,8 @@ impl PeerService {
             identity_check,
             appends,
             elections: inputs.elections,
-            progress: peers.status().clone(),
-            log_pace: inputs.log_pace,
+            status: peers.status().clone(),
+            sync_scheduler: inputs.sync_scheduler,
             membership: inputs.membership,
             proposals: inputs.proposals,
             request_timeout: inputs.request_timeout,
@@ -201,7 +201,7 @@ impl PeerService {
 
     /// Whether this member leads and is in service, so that its state is authoritative.
     fn serves_as_leader(&self) -> bool {
-        self.raft.is_leader() && self.progress.out_of_service().is_none()
+        self.raft.is_leader() && self.status.out_of_service().is_none()
     }
 
     /// Like `serves_as_leader`, but confirmed by a quorum.
@@ -301,7 +301,7 @@ impl Peer for PeerService {
         let Some(ReadState { index, .. }) = self.confirm().await else {
             return Ok(Response::new(pb::QueryResponse::default()));
         };
-        self.progress.wait_applied(index).await;
+        self.status.wait_applied(index).await;
         let answer = self.handler.query(&message.query).map_err(stopped)?;
         Ok(Response::new(pb::QueryResponse { answered: true, answer }))
     }
@@ -324,7 +324,7 @@ impl Peer for PeerService {
         let from = self.admit(request.into_inner().identity.as_ref())?;
         // Followers serve this too: the leader may be the damaged member, or there may be no
         // leader.
-        if let Some(reason) = self.progress.out_of_service() {
+        if let Some(reason) = self.status.out_of_service() {
             return Err(Status::failed_precondition(reason.to_string()));
         }
         let snapshot = snapshot_of(self.views.latest()).map_err(stopped)?;
@@ -354,7 +354,7 @@ impl Peer for PeerService {
             types::optional_log_id_from_pb(message.last_log_id).map_err(invalid)?,
         );
         // The transferee waits until its log is on disk.
-        self.log_pace.hurry();
+        self.sync_scheduler.flush_now();
         let answer = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
         let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refusal }))
@@ -365,7 +365,7 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let identity_check = self.identity_check.clone();
-        let (progress, proposals) = (self.progress.clone(), self.proposals.clone());
+        let (status, proposals) = (self.status.clone(), self.proposals.clone());
         let election_timeout = self.peers.election_timeout();
         let responses = request.into_inner().and_then(move |message| {
             let time_left = identity_check
@@ -374,7 +374,7 @@ impl Peer for PeerService {
             // Rejected proposals wait at the follower, which knows whether their clients are still
             // there.
             let is_leader =
-                progress.is_leader() && progress.leader_id_within(election_timeout * 2).is_some();
+                status.is_leader() && status.leader_id_within(election_timeout * 2).is_some();
             let proposals = proposals.clone();
             async move {
                 let time_left = time_left?.filter(|_| is_leader);
@@ -468,7 +468,7 @@ impl Peer for PeerService {
         &self,
         _request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
-        let membership = self.progress.applied_membership();
+        let membership = self.status.applied_membership();
         let nodes = membership.stored.nodes();
         let requirements = self.handler.join_requirements();
         let requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -58,7 +58,7 @@ impl Batcher {
     pub fn take(&mut self, now: Instant) -> Option<Vec<Proposal>> {
         let since = self.since?;
         let in_flight = self.batches.proposals.load(Ordering::Acquire);
-        let is_due = self.proposals.len() >= in_flight.min(limits::GATHERED_PROPOSALS)
+        let is_due = self.proposals.len() >= in_flight.min(limits::PROPOSAL_BATCH_COMMANDS)
             || now.saturating_duration_since(since) >= max_delay(in_flight);
         is_due.then(|| {
             self.since = None;
@@ -99,8 +99,8 @@ impl Drop for InFlightBatch {
 
 /// How long pending proposals may wait while `in_flight` others are in flight.
 fn max_delay(in_flight: usize) -> Duration {
-    let longer = in_flight as f64 / limits::GATHER_UNHURRIED as f64;
-    limits::GATHER_TIME.mul_f64(1.0 + longer).min(limits::GATHER_TIME_MOST)
+    let longer = in_flight as f64 / limits::BATCH_DELAY_STEP_COMMANDS as f64;
+    limits::BATCH_DELAY.mul_f64(1.0 + longer).min(limits::MAX_BATCH_DELAY)
 }
 
 #[cfg(test)]
@@ -137,10 +137,10 @@ mod tests {
         let mut batcher = Batcher::default();
         let in_flight = batcher.sent(4);
         batcher.add(proposals(1, now), now);
-        batcher.add(proposals(2, now), now + limits::GATHER_TIME / 2);
-        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME / 2), None);
+        batcher.add(proposals(2, now), now + limits::BATCH_DELAY / 2);
+        assert_eq!(taken(&mut batcher, now + limits::BATCH_DELAY / 2), None);
         drop(in_flight);
-        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME / 2), Some(3));
+        assert_eq!(taken(&mut batcher, now + limits::BATCH_DELAY / 2), Some(3));
     }
 
     #[test]
@@ -151,22 +151,22 @@ mod tests {
         batcher.add(proposals(4, now), now);
         assert_eq!(taken(&mut batcher, now), Some(4));
         let _more = batcher.sent(1_000_000);
-        batcher.add(proposals(limits::GATHERED_PROPOSALS, now), now);
-        assert_eq!(taken(&mut batcher, now), Some(limits::GATHERED_PROPOSALS));
+        batcher.add(proposals(limits::PROPOSAL_BATCH_COMMANDS, now), now);
+        assert_eq!(taken(&mut batcher, now), Some(limits::PROPOSAL_BATCH_COMMANDS));
     }
 
     #[test]
     fn delay_grows_with_the_number_in_flight() {
         let now = Instant::now();
         let mut batcher = Batcher::default();
-        let _in_flight = batcher.sent(limits::GATHER_UNHURRIED);
+        let _in_flight = batcher.sent(limits::BATCH_DELAY_STEP_COMMANDS);
         batcher.add(proposals(1, now), now);
-        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME), None);
-        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME * 2), Some(1));
+        assert_eq!(taken(&mut batcher, now + limits::BATCH_DELAY), None);
+        assert_eq!(taken(&mut batcher, now + limits::BATCH_DELAY * 2), Some(1));
         let _more = batcher.sent(1_000_000);
         batcher.add(proposals(1, now), now);
-        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME * 2), None);
-        assert_eq!(taken(&mut batcher, now + limits::GATHER_TIME_MOST), Some(1));
+        assert_eq!(taken(&mut batcher, now + limits::BATCH_DELAY * 2), None);
+        assert_eq!(taken(&mut batcher, now + limits::MAX_BATCH_DELAY), Some(1));
     }
 
     #[tokio::test]
@@ -181,6 +181,6 @@ mod tests {
         let _in_flight = batcher.sent(2);
         batcher.add(proposals(1, now), now);
         batcher.changed().await;
-        assert!(now.elapsed() >= limits::GATHER_TIME);
+        assert!(now.elapsed() >= limits::BATCH_DELAY);
     }
 }

@@ -55,9 +55,9 @@ impl Failure {
 pub struct Proposer<R> {
     raft: Raft,
     peers: Arc<Peers>,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     clock: Arc<ReplicatedClock>,
-    shards: Arc<RaftHandles<R>>,
+    handles: Arc<RaftHandles<R>>,
     /// Proposing pauses after this long without contact with the leader (on the leader, with a
     /// quorum).
     leader_timeout: Duration,
@@ -68,10 +68,10 @@ impl<R: Send + 'static> Proposer<R> {
         raft: Raft,
         peers: Arc<Peers>,
         clock: Arc<ReplicatedClock>,
-        shards: Arc<RaftHandles<R>>,
+        handles: Arc<RaftHandles<R>>,
     ) -> Self {
-        let (progress, leader_timeout) = (peers.status().clone(), peers.election_timeout() * 2);
-        Self { raft, peers, progress, clock, shards, leader_timeout }
+        let (status, leader_timeout) = (peers.status().clone(), peers.election_timeout() * 2);
+        Self { raft, peers, status, clock, handles, leader_timeout }
     }
 
     /// Runs until every sender of proposals is gone. A request on `drains` is answered once no proposal is held here.
@@ -107,7 +107,7 @@ impl<R: Send + 'static> Proposer<R> {
                 Some(failure) = failed.recv() => failures_now.push(failure),
                 () = retries.retry_due() => {
                     received = retries.take();
-                    received.retain(|proposal| !self.shards.forget_if_abandoned(proposal.command.origin));
+                    received.retain(|proposal| !self.handles.forget_if_abandoned(proposal.command.origin));
                 }
                 () = batcher.changed() => {}
                 Some(request) = drains.recv() => drain = Some(request),
@@ -140,7 +140,7 @@ impl<R: Send + 'static> Proposer<R> {
         failures: &mpsc::UnboundedSender<Failure>,
         forwards: &Arc<Semaphore>,
     ) -> Vec<Proposal> {
-        let leader_id = self.progress.leader_id_within(self.leader_timeout);
+        let leader_id = self.status.leader_id_within(self.leader_timeout);
         let Some(leader_id) = leader_id.filter(|_| !batch.is_empty()) else { return batch };
         if leader_id == self.peers.own_id() && self.raft.is_leader() {
             self.propose(batch, in_flight, failures).await;
@@ -150,14 +150,14 @@ impl<R: Send + 'static> Proposer<R> {
             return batch;
         }
         let Ok(permit) = forwards.clone().try_acquire_owned() else { return batch };
-        let (peers, shards) = (self.peers.clone(), self.shards.clone());
+        let (peers, handles) = (self.peers.clone(), self.handles.clone());
         let failures = failures.clone();
         let latest = batch.iter().map(|proposal| proposal.deadline).max();
         let latest = latest.unwrap_or_else(Instant::now);
         tokio::spawn(async move {
             // By then all waiters have timed out. A hung leader must not hold a permit that its
             // successor needs.
-            let forwarding = forward(&peers, &shards, leader_id, batch, &failures);
+            let forwarding = forward(&peers, &handles, leader_id, batch, &failures);
             drop(tokio::time::timeout_at(latest.into(), forwarding).await);
             drop((permit, in_flight));
         });
@@ -196,7 +196,7 @@ impl<R: Send + 'static> Proposer<R> {
                 Failure::Unknown(command) => unknown.push(command.origin),
             }
         }
-        self.shards.fail(unknown, ProposeError::LeaderLost);
+        self.handles.fail(unknown, ProposeError::LeaderLost);
         retryable
     }
 
@@ -209,10 +209,10 @@ impl<R: Send + 'static> Proposer<R> {
         let (term_bound, proposals): (Vec<_>, Vec<_>) =
             proposals.into_iter().partition(|proposal| proposal.command.only_in_term != 0);
         let origins = term_bound.iter().map(|proposal| proposal.command.origin);
-        self.shards.fail(origins, ProposeError::TermOver);
+        self.handles.fail(origins, ProposeError::TermOver);
         let rejected = retries.add(proposals, now);
-        self.shards.fail(rejected.late, ProposeError::NotProposed);
-        self.shards.fail(rejected.without_room, ProposeError::TooManyRequests);
+        self.handles.fail(rejected.late, ProposeError::NotProposed);
+        self.handles.fail(rejected.without_room, ProposeError::TooManyRequests);
     }
 }
 
@@ -236,7 +236,7 @@ async fn report_failures(
 /// retry.
 async fn forward<R: Send + 'static>(
     peers: &Peers,
-    shards: &RaftHandles<R>,
+    handles: &RaftHandles<R>,
     leader_id: u64,
     mut batch: Vec<Proposal>,
     failures: &mpsc::UnboundedSender<Failure>,
@@ -249,7 +249,7 @@ async fn forward<R: Send + 'static>(
             Err(error) if error.was_never_sent() => retry_later(batch, failures),
             Err(error) => {
                 tracing::warn!(error = %error, leader = format!("{leader_id:x}"), "cannot forward proposals");
-                shards.fail(
+                handles.fail(
                     batch.iter().map(|proposal| proposal.command.origin),
                     ProposeError::ConnectionLost,
                 );

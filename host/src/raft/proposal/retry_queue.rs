@@ -1,7 +1,7 @@
 //! Holds commands that no log has accepted, while there is no leader or the leader has no quorum.
 //!
 //! A command never stays past its deadline, because its client may write something newer after the
-//! timeout. The queue holds at most `limits::PARKED_PROPOSALS_BYTES`.
+//! timeout. The queue holds at most `limits::RETRY_QUEUE_BYTES`.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ impl RetryQueue {
                 continue;
             }
             let bytes = size_of::<Proposal>() + proposal.command.request.len();
-            if self.bytes + bytes > limits::PARKED_PROPOSALS_BYTES {
+            if self.bytes + bytes > limits::RETRY_QUEUE_BYTES {
                 rejected.without_room.push(proposal.command.origin);
                 continue;
             }
@@ -109,7 +109,7 @@ mod tests {
     fn proposals_over_the_size_limit_are_rejected() {
         let (now, mut queue) = (Instant::now(), RetryQueue::default());
         let deadline = now + Duration::from_secs(1);
-        let large = Bytes::from(vec![0; limits::PARKED_PROPOSALS_BYTES / 2]);
+        let large = Bytes::from(vec![0; limits::RETRY_QUEUE_BYTES / 2]);
         let proposals = || {
             let large = [1, 2].map(|id| proposal(id, large.clone(), deadline));
             large.into_iter().chain([proposal(3, Bytes::new(), deadline)])

@@ -19,14 +19,18 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 pub struct LeaderClient {
     raft: Raft,
     leadership_check: Arc<LeadershipCheck>,
-    pub peers: Arc<Peers>,
-    progress: Arc<MemberStatus>,
+    peers: Arc<Peers>,
+    status: Arc<MemberStatus>,
 }
 
 impl LeaderClient {
     pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
         let leadership_check = Arc::new(LeadershipCheck::new(raft.clone(), peers.clone()));
-        Self { raft, leadership_check, progress: peers.status().clone(), peers }
+        Self { raft, leadership_check, status: peers.status().clone(), peers }
+    }
+
+    pub fn peers(&self) -> &Arc<Peers> {
+        &self.peers
     }
 
     pub(in crate::raft) fn raft(&self) -> &Raft {
@@ -40,7 +44,7 @@ impl LeaderClient {
     /// Retries until there is a response; the caller sets the timeout. `local` produces the
     /// response if this member leads. `remote` queries another leader, and returns `None` if that
     /// one could not confirm its leadership.
-    pub async fn ask<Response, Pending>(
+    pub async fn request<Response, Pending>(
         &self,
         local: impl Fn(ReadState) -> Response,
         remote: impl Fn(u64) -> Pending,
@@ -49,7 +53,7 @@ impl LeaderClient {
         Pending: Future<Output = Result<Option<Response>, PeerError>>,
     {
         loop {
-            let response = match self.progress.leader_id() {
+            let response = match self.status.leader_id() {
                 Some(leader_id) if leader_id != self.peers.own_id() => {
                     // No timeout, since it would have to exceed any round trip. Pings detect a dead
                     // connection.
@@ -58,7 +62,7 @@ impl LeaderClient {
                             logging::debug!(error = %error, "request to the leader failed");
                             None
                         }),
-                        () = self.progress.wait_leader(|id| id != Some(leader_id)) => None,
+                        () = self.status.wait_leader(|id| id != Some(leader_id)) => None,
                     }
                 }
                 _ if self.raft.is_leader() => self.leadership_check.confirm().await.map(&local),

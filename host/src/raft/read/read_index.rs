@@ -26,9 +26,9 @@ pub async fn serve_reads(
             waiting.push(more);
         }
         let round = async {
-            let ask = |leader_id| leader.peers.read_index(leader_id);
-            let index = leader.ask(|confirmed| confirmed.index, ask).await;
-            leader.peers.status().wait_applied(index).await;
+            let request = |leader_id| leader.peers().read_index(leader_id);
+            let index = leader.request(|confirmed| confirmed.index, request).await;
+            leader.peers().status().wait_applied(index).await;
         };
         let result = tokio::time::timeout(request_timeout, round)
             .await

@@ -62,7 +62,7 @@ pub enum Attempt {
 pub struct MembershipChanger {
     own_id: u64,
     raft: Raft,
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     policy: ChangePolicy,
     /// A member that has not responded for this long counts as down.
     contact_timeout: Duration,
@@ -76,12 +76,12 @@ impl MembershipChanger {
     pub fn new(
         own_id: u64,
         raft: Raft,
-        progress: Arc<MemberStatus>,
+        status: Arc<MemberStatus>,
         policy: ChangePolicy,
         contact_timeout: Duration,
     ) -> Self {
         let change_lock = Mutex::default();
-        Self { own_id, raft, progress, policy, contact_timeout, change_lock }
+        Self { own_id, raft, status, policy, contact_timeout, change_lock }
     }
 
     /// Attempts a change. The caller must set a timeout, because this waits for a quorum.
@@ -193,7 +193,7 @@ impl MembershipChanger {
     fn settled(&self, metrics: &Metrics) -> Option<Arc<StoredMembership>> {
         let membership = metrics.membership_config.clone();
         let is_uniform = membership.membership().get_joint_config().len() == 1;
-        let applied = self.progress.applied_index();
+        let applied = self.status.applied_index();
         let is_applied = membership.log_id().is_some_and(|log_id| log_id.index <= applied);
         // A new leader rejects changes until a quorum has responded, and a rejected removal cannot
         // be told apart from an incomplete one.
@@ -210,7 +210,7 @@ impl MembershipChanger {
         membership: &StoredMembership,
         metrics: &Metrics,
     ) -> Result<(), ChangeRefused> {
-        let applied = self.progress.applied_membership();
+        let applied = self.status.applied_membership();
         let view = ClusterView {
             own_id: self.own_id,
             members: &records(membership.membership()),
@@ -262,7 +262,7 @@ impl MembershipChanger {
             return false;
         }
         // openraft's metrics would name the new leader only once its vote is on this member's disk.
-        let replaced = self.progress.wait_leader(|id| id.is_some_and(|id| id != self.own_id));
+        let replaced = self.status.wait_leader(|id| id.is_some_and(|id| id != self.own_id));
         tokio::time::timeout(timeout, replaced).await.is_ok()
     }
 

@@ -71,7 +71,7 @@ pub struct LocalIdentity {
 pub struct Peers {
     own: LocalIdentity,
     timestamps: PeerTimestamps,
-    pub progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     election_timeout: Duration,
     /// The directory for snapshots that are being sent or received.
     snapshot_directory: PathBuf,
@@ -87,7 +87,7 @@ pub struct Peers {
 impl Peers {
     pub fn new(
         own: LocalIdentity,
-        progress: Arc<MemberStatus>,
+        status: Arc<MemberStatus>,
         election_timeout: Duration,
         snapshot_directory: PathBuf,
         connector: Arc<PeerConnector>,
@@ -95,8 +95,8 @@ impl Peers {
         Self {
             own,
             timestamps: PeerTimestamps::new(),
-            lazy_permits: Arc::new(LazyPermits::new(progress.clone())),
-            progress,
+            lazy_permits: Arc::new(LazyPermits::new(status.clone())),
+            status,
             election_timeout,
             snapshot_directory,
             connector,
@@ -114,7 +114,7 @@ impl Peers {
     }
 
     pub fn status(&self) -> &Arc<MemberStatus> {
-        &self.progress
+        &self.status
     }
 
     pub fn election_timeout(&self) -> Duration {
@@ -312,7 +312,7 @@ impl Peers {
     }
 
     fn client(&self, member_id: u64, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
-        let membership = self.progress.membership();
+        let membership = self.status.membership();
         let member = membership.get_node(&member_id).ok_or(PeerError::Unknown(member_id))?;
         self.client_at(member_id, member, purpose)
     }

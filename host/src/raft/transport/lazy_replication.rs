@@ -12,7 +12,7 @@
 //!               a write does not commit quickly without it, or after many writes
 //! ```
 //!
-//! "Quickly" means within `limits::THRIFT_PATIENCE`, which is also the extra latency of the writes
+//! "Quickly" means within `limits::LAZY_REPLICATION_TIMEOUT`, which is also the extra latency of the writes
 //! in flight when an eager follower stalls or dies. If disks, network or CPUs are slower than that,
 //! no follower is lazy.
 //!
@@ -133,7 +133,7 @@ impl Follower {
         if request.entries.is_empty() {
             return self.held.is_empty().then_some(request);
         }
-        let (end, deadline) = (end_of(&request), Instant::now() + limits::THRIFT_PATIENCE);
+        let (end, deadline) = (end_of(&request), Instant::now() + limits::LAZY_REPLICATION_TIMEOUT);
         match &mut self.mode {
             Mode::Lazy { writes_left, .. } => {
                 self.held.push_back((request, deadline));
@@ -158,7 +158,10 @@ impl Follower {
             && end <= self.committed
         {
             let permit = self.permits.take(self.member_id).filter(|_| Instant::now() < deadline);
-            let lazy = |_permit| Mode::Lazy { writes_left: limits::THRIFT_WRITES, _permit };
+            let lazy = |_permit| Mode::Lazy {
+                writes_left: limits::LAZY_REPLICATION_PROBE_WRITES,
+                _permit,
+            };
             self.mode = permit.map_or(Mode::Eager, lazy);
         }
     }
@@ -180,7 +183,7 @@ impl Follower {
 /// Limits the lazy followers to as many as a quorum can spare. Otherwise two followers could both
 /// become lazy and wait for each other.
 pub struct LazyPermits {
-    progress: Arc<MemberStatus>,
+    status: Arc<MemberStatus>,
     /// Each lazy follower holds a clone.
     permit: Permit,
 }
@@ -188,14 +191,14 @@ pub struct LazyPermits {
 type Permit = Arc<()>;
 
 impl LazyPermits {
-    pub fn new(progress: Arc<MemberStatus>) -> Self {
-        Self { progress, permit: Permit::default() }
+    pub fn new(status: Arc<MemberStatus>) -> Self {
+        Self { status, permit: Permit::default() }
     }
 
     /// Grants no permit during a joint configuration, or to a learner, whose promotion depends on
     /// how much of the log it has acknowledged.
     fn take(&self, member_id: u64) -> Option<Permit> {
-        let membership = self.progress.membership();
+        let membership = self.status.membership();
         let [voters] = &membership.membership().get_joint_config()[..] else { return None };
         let taken = Arc::strong_count(&self.permit) - 1;
         (voters.contains(&member_id) && taken < (voters.len() - 1) / 2).then(|| self.permit.clone())

@@ -159,7 +159,7 @@ mod tests {
     }
 
     /// Pins all values that replicated results depend on. Results also depend on code: wasmtime's,
-    /// and that of the host's commands (`apply/machine/commands.rs` and similar). Changing any of
+    /// and that of the host's commands (`apply/host_commands.rs` and its callees). Changing any of
     /// these needs a new `Environment`, and released environments must keep the old behaviour.
     #[test]
     fn values_that_affect_results_are_pinned() {
@@ -204,7 +204,7 @@ mod tests {
             RESPONSE_BYTES => 64 << 20,
             REJECTION_MESSAGE_BYTES => 4 << 10,
             MACHINE_CALL_BYTES => 512 << 20,
-            ANSWER_BYTES => 512 << 20,
+            QUERY_RESPONSE_BYTES => 512 << 20,
             CONTINUATION_BYTES => 16 << 20,
             PAGE_BYTES => 1 << 20,
 

@@ -131,10 +131,10 @@ impl Machine {
     /// Keeps the instance of the last batch for the next one, provided that batch starts from
     /// `state`. If it is not reusable, creates one in advance, which saves a lone client that
     /// latency. Call this when idle.
-    pub fn stand_by(&self, spent: ReusableInstance, state: &View) {
+    pub fn keep_warm(&self, spent: ReusableInstance, state: &View) {
         let mut idle_instance = self.idle_instance();
         if let Some(mut instance) = spent.instance.filter(ApplyInstance::is_reusable) {
-            instance.state_digest = Some(state.mark().digest);
+            instance.state_digest = Some(state.applied_state().digest);
             *idle_instance = Some(instance);
         } else if idle_instance.is_none() {
             // Ignore errors: the next batch retries and reports them.
@@ -149,7 +149,7 @@ impl Machine {
         overlay: &Overlay,
     ) -> Result<ApplyInstance, CallError> {
         let is_changed = overlay.rows_written() > 0;
-        let digest = overlay.base().mark().digest;
+        let digest = overlay.base().applied_state().digest;
         let is_usable = |instance: &mut ApplyInstance| {
             instance.is_new() || !is_changed && instance.state_digest == Some(digest)
         };

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use instar_config::limits::{ANSWER_BYTES, MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
+use instar_config::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES, QUERY_RESPONSE_BYTES};
 use instar_config::logging;
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, StoreContextMut};
@@ -307,7 +307,7 @@ impl TableWriter<'_> {
 fn append(mut cx: Cx, (bytes,): (List,)) -> wasmtime::Result<()> {
     let appended = extend_answer(&mut cx, |cx, answer| {
         let bytes = bytes.as_le_slice(cx);
-        if answer.len() + bytes.len() > ANSWER_BYTES {
+        if answer.len() + bytes.len() > QUERY_RESPONSE_BYTES {
             return Err(too_long().into());
         }
         answer.extend_from_slice(bytes);
@@ -335,7 +335,7 @@ fn append_rows(
         let tables = host.tables()?;
         let mut fits = true;
         let found = tables.get_many(table, keys, key_length, &mut |value| {
-            fits &= answer.len() + value.len() <= ANSWER_BYTES;
+            fits &= answer.len() + value.len() <= QUERY_RESPONSE_BYTES;
             if fits {
                 put_varint(answer, u64::from(field) << 3 | 2);
                 put_varint(answer, value.len() as u64);
@@ -391,7 +391,7 @@ fn extend_answer<R>(
 }
 
 fn too_long() -> Fault {
-    Fault::new(format!("its answer is longer than {ANSWER_BYTES} bytes"))
+    Fault::new(format!("its answer is longer than {QUERY_RESPONSE_BYTES} bytes"))
 }
 
 /// Appends a protobuf varint.

@@ -91,7 +91,7 @@ pub(crate) fn failed(
 
 impl Outcome {
     /// The outcome of a host command whose writes are already in `overlay`.
-    pub fn of_host(
+    pub fn from_host(
         response: Result<Bytes, Rejection>,
         overlay: &mut Overlay,
         revision: u64,

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::limits::{
-    CONTINUATION_BYTES, MACHINE_FIGURE_HELP_BYTES, MACHINE_FIGURES, MACHINE_NAME_BYTES,
-    READER_CALLS,
+    CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
+    QUERIES_PER_INSTANCE,
 };
 use instar_storage::View;
 use wasmtime::component::TypedFunc;
 
 use super::host_state::{Instance, Source};
 use super::{Machine, abi};
-use crate::metrics::MachineFigure;
+use crate::metrics::MachineGauge;
 use crate::runtime::{
     Admission, Budget, CallError, Fault, QueryError, QueryResponse, Rejection, Route,
 };
@@ -108,15 +108,15 @@ impl Querier {
 
     /// Returns the metrics that the state machine exports. Empty for version 1 of the WIT
     /// interface.
-    pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineFigure>, QueryError> {
+    pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineGauge>, QueryError> {
         let budget = self.machine.budgets().query;
         let figures = self.call(Source::View(view.clone()), budget, |warm| {
             let Some(figures) = &warm.figures else { return Ok(Vec::new()) };
             let (figures,) = warm.instance.call(figures, ())?;
             Ok(figures)
         })?;
-        if figures.len() > MACHINE_FIGURES {
-            let message = format!("it told more than {MACHINE_FIGURES} figures");
+        if figures.len() > MACHINE_METRICS {
+            let message = format!("it told more than {MACHINE_METRICS} figures");
             return Err(CallError::Fault(Fault::new(message)).into());
         }
         Ok(figures.into_iter().map(checked).collect::<Result<_, _>>().map_err(CallError::Fault)?)
@@ -149,7 +149,7 @@ impl Querier {
         let result = call(&mut warm)?;
         warm.instance.state().source = Source::Nothing;
         warm.calls += 1;
-        if warm.calls < READER_CALLS {
+        if warm.calls < QUERIES_PER_INSTANCE {
             self.warm = Some(warm);
         }
         Ok(result)
@@ -180,17 +180,17 @@ fn accepted<T>(reply: Replied<T>) -> Result<T, QueryError> {
     })
 }
 
-fn checked(figure: abi::Figure) -> Result<MachineFigure, Fault> {
+fn checked(figure: abi::Figure) -> Result<MachineGauge, Fault> {
     let abi::Figure { name, help, value } = figure;
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let is_name = name.bytes().all(is_word) && name.starts_with(|it: char| !it.is_ascii_digit());
     if !is_name || name.len() > MACHINE_NAME_BYTES {
         return Err(Fault::new("it told a figure under a name that no metric can have"));
     }
-    if help.len() > MACHINE_FIGURE_HELP_BYTES || help.contains(char::is_control) {
+    if help.len() > MACHINE_METRIC_HELP_BYTES || help.contains(char::is_control) {
         return Err(Fault::new("it told a figure whose help is no short line"));
     }
-    Ok(MachineFigure { name, help, value })
+    Ok(MachineGauge { name, help, value })
 }
 
 /// Checks the size of bytes that will be passed back to the guest or proposed to the log.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use instar_config::limits::REHEARSAL_ROWS;
+use instar_config::limits::DRY_RUN_ROWS;
 use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables, View};
 use wasmtime::component::{ComponentExportIndex, ComponentNamedList, Lift, Lower};
 use xxhash_rust::xxh3::Xxh3;
@@ -85,7 +85,7 @@ impl Machine {
                 let stored = fault.stored(self.environment()).to_owned();
                 Ok((Overlay::new(view.clone()), Err(stored)))
             }
-            Err(StepError::Refused(reason) | StepError::Unfit(reason)) => {
+            Err(StepError::Refused(reason) | StepError::Nondeterministic(reason)) => {
                 Ok((Overlay::new(view.clone()), Err(reason)))
             }
         }
@@ -96,7 +96,7 @@ impl Machine {
     ///
     /// Stops early after `time_limit`, or when the writes reach the in-memory limit. The rebuild
     /// gets its own `time_limit`.
-    pub fn rehearse(
+    pub fn dry_run(
         &self,
         from_schema: u32,
         view: Arc<View>,
@@ -108,9 +108,7 @@ impl Machine {
         let (mut report, mut cursor) = (DryRun::default(), Bytes::new());
         report.is_whole = from_schema == self.description().schema_version;
         let mut written_rows = Xxh3::new();
-        while !report.is_whole
-            && report.took < time_limit
-            && overlay.rows_written() < REHEARSAL_ROWS
+        while !report.is_whole && report.took < time_limit && overlay.rows_written() < DRY_RUN_ROWS
         {
             let started = Instant::now();
             let state = self.state(writable(overlay), self.budgets().step);
@@ -133,7 +131,7 @@ impl Machine {
         if report.is_whole {
             let left = time_limit.saturating_sub(began.elapsed());
             if report.steps > 0 {
-                self.rehearse_rebuild(&overlay, time_limit)?;
+                self.dry_run_rebuild(&overlay, time_limit)?;
             }
             self.check_for(left, overlay)?;
         }
@@ -147,7 +145,7 @@ impl Machine {
     /// # Errors
     ///
     /// [`StepError::Nondeterministic`] if the rebuild fails or produces different rows.
-    pub fn rehearse_rebuild(
+    pub fn dry_run_rebuild(
         &self,
         overlay: &Overlay,
         time_limit: Duration,
@@ -164,7 +162,7 @@ impl Machine {
         for table in tables.filter(|table| table.kind == TableKind::Derived) {
             if digest_of(&rebuilt, table.id)? != digest_of(overlay, table.id)? {
                 let name = &table.name;
-                return Err(StepError::Unfit(format!(
+                return Err(StepError::Nondeterministic(format!(
                     "a member that restarts would have other rows than the others: `rebuild` makes other ones of table {name}"
                 )));
             }
@@ -179,7 +177,7 @@ impl Machine {
         time_limit: Duration,
         mut overlay: Overlay,
     ) -> Result<Option<Overlay>, StepError> {
-        let max_rows = overlay.rows_written() + REHEARSAL_ROWS;
+        let max_rows = overlay.rows_written() + DRY_RUN_ROWS;
         let (began, mut cursor) = (Instant::now(), Vec::new());
         while began.elapsed() < time_limit && overlay.rows_written() < max_rows {
             let source = Source::Writable(Writable::DryRun(Box::new(overlay)));
@@ -274,7 +272,7 @@ impl Machine {
 fn rebuild_error(error: CallError) -> StepError {
     match error {
         CallError::Local(failure) => failure.into(),
-        CallError::Fault(fault) => StepError::Unfit(format!(
+        CallError::Fault(fault) => StepError::Nondeterministic(format!(
             "a member that restarts could not go on with it: `rebuild` fails: {fault}"
         )),
     }

@@ -56,7 +56,7 @@ struct Inner {
     exports: Exports,
     description: ModuleDescription,
     digest: [u8; 32],
-    journal: Arc<Telemetry>,
+    telemetry: Arc<Telemetry>,
 }
 
 struct Exports {
@@ -78,7 +78,7 @@ impl Module {
         linker: &Linker<ModuleState>,
         digest: [u8; 32],
         compiled: &Component,
-        journal: &Arc<Telemetry>,
+        telemetry: &Arc<Telemetry>,
     ) -> Result<Self, RuntimeError> {
         check_imports(engine, compiled)?;
         let find = |name| {
@@ -97,8 +97,8 @@ impl Module {
             .instantiate_pre(compiled)
             .map_err(|error| RuntimeError::Invalid(format!("{error:#}")))?;
         let description = describe(&pre, &exports)?;
-        let journal = journal.clone();
-        Ok(Module { inner: Arc::new(Inner { pre, exports, description, digest, journal }) })
+        let telemetry = telemetry.clone();
+        Ok(Module { inner: Arc::new(Inner { pre, exports, description, digest, telemetry }) })
     }
 
     /// The SHA-256 of the component.
@@ -181,7 +181,7 @@ impl Module {
         R: ComponentNamedList + Lift + 'static,
     {
         let started = Instant::now();
-        let Inner { pre, exports, description, journal, .. } = &*self.inner;
+        let Inner { pre, exports, description, telemetry, .. } = &*self.inner;
         let (may_write, function) = match export {
             Export::Call => (true, &exports.call),
             Export::Admit => (false, &exports.admit),
@@ -197,7 +197,7 @@ impl Module {
         let mut state = instance.into_state();
         let (failed, lines) = (result.is_err(), std::mem::take(&mut state.lines));
         let time = started.elapsed();
-        journal.record(&description.name, Run { export, index, failed, fuel, time, lines });
+        telemetry.record(&description.name, Run { export, index, failed, fuel, time, lines });
         Ok((result?, state.into_written()))
     }
 }

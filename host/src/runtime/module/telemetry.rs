@@ -73,7 +73,7 @@ pub(crate) struct Run {
 
 #[derive(Default)]
 struct Record {
-    works: BTreeMap<Export, Usage>,
+    usage: BTreeMap<Export, Usage>,
     lines: VecDeque<Line>,
     /// The number of the oldest retained line.
     first: u64,
@@ -116,12 +116,12 @@ impl Telemetry {
     }
 
     /// The usage of each export of each module.
-    pub fn works(&self) -> Vec<(String, Export, Usage)> {
+    pub fn usage(&self) -> Vec<(String, Export, Usage)> {
         let records = self.lock();
         let of = |(name, record): (&String, &Record)| {
             let name = name.clone();
-            let works = record.works.clone();
-            works.into_iter().map(move |(export, usage)| (name.clone(), export, usage))
+            let usage = record.usage.clone();
+            usage.into_iter().map(move |(export, usage)| (name.clone(), export, usage))
         };
         records.iter().flat_map(of).collect()
     }
@@ -180,7 +180,7 @@ impl Telemetry {
 
 impl Record {
     fn add(&mut self, run: Run) {
-        let usage = self.works.entry(run.export).or_default();
+        let usage = self.usage.entry(run.export).or_default();
         usage.runs += 1;
         usage.failures += u64::from(run.failed);
         usage.fuel += run.fuel;
@@ -229,7 +229,7 @@ mod tests {
         (1..=4).for_each(|index| telemetry.record("m", run(index, 0)));
         let time = Duration::from_micros(28);
         let usage = Usage { runs: 4, failures: 2, fuel: 40, time };
-        assert_eq!(telemetry.works(), [("m".to_owned(), Export::Call, usage)]);
+        assert_eq!(telemetry.usage(), [("m".to_owned(), Export::Call, usage)]);
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
         telemetry.record("back", run(1, 3));
         assert_eq!(telemetry.modules(), ["back"]);
         telemetry.forget("back");
-        assert_eq!((telemetry.modules().len(), telemetry.works().len()), (0, 0));
+        assert_eq!((telemetry.modules().len(), telemetry.usage().len()), (0, 0));
         let next = telemetry.lines("back", 3, 9).next;
         telemetry.record("back", run(2, 1));
         assert_eq!(telemetry.lines("back", next, 9).lines.len(), 1);

@@ -191,7 +191,7 @@ fn compaction_steps() {
             let many_removed = replica.state.removed_rows() >= DURABLE_REMOVALS;
             if many_removed || persisted.elapsed() >= DURABLE_INTERVAL {
                 let start = Instant::now();
-                replica.state.persist_behind(|_| ()).expect("a disk");
+                replica.state.persist_in_background(|_| ()).expect("a disk");
                 disk = disk.max(start.elapsed());
                 persisted = Instant::now();
             }

@@ -80,7 +80,7 @@ impl<'a> Replica<'a> {
         // A random digest, so that no other state is mistaken for this one.
         let mark = AppliedState { digest: rand::random(), ..AppliedState::default() };
         self.state.commit(applied.overlay.into_writes(), mark).expect("a commit");
-        machine.stand_by(applied.spent, &self.view());
+        machine.keep_warm(applied.spent, &self.view());
         applied.outcomes
     }
 

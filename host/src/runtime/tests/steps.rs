@@ -50,7 +50,7 @@ fn rebuild_faults_on_durable_write_or_stuck_cursor() {
 #[test]
 fn rebuild_dry_run_starts_empty_and_compares_rows() {
     let dry_run_of = |replica: &Replica<'_>| {
-        hostile().rehearse_rebuild(&replica.state.overlay(), Duration::from_secs(10))
+        hostile().dry_run_rebuild(&replica.state.overlay(), Duration::from_secs(10))
     };
     let mut replica = Replica::new(hostile());
     replica.apply(&[b"pa", b"pb", b"pc", b"pd", b"da"]);
@@ -120,16 +120,16 @@ fn dry_run_leaves_the_state_unchanged() {
     replica.apply(&[b"pa"]);
     let before = replica.rows();
     let time_limit = Duration::from_secs(10);
-    let report = hostile().rehearse(1, replica.view(), time_limit).expect("a dry run");
+    let report = hostile().dry_run(1, replica.view(), time_limit).expect("a dry run");
     assert_eq!((report.steps, report.is_whole), (2, true));
-    let refused = hostile().rehearse(7, replica.view(), time_limit);
+    let refused = hostile().dry_run(7, replica.view(), time_limit);
     assert!(matches!(refused, Err(StepError::Refused(why)) if why == "schema 7 is unknown"));
     assert_eq!(replica.rows(), before);
 
     let replica = Replica::new(kv());
     let next = runtime().load(::machines::KV_1_1).expect("a machine");
-    let report = next.rehearse(1, replica.view(), time_limit).expect("a dry run");
+    let report = next.dry_run(1, replica.view(), time_limit).expect("a dry run");
     assert_eq!((report.steps, report.is_whole), (1, true));
-    let cut_short = next.rehearse(1, replica.view(), Duration::ZERO).expect("a dry run");
+    let cut_short = next.dry_run(1, replica.view(), Duration::ZERO).expect("a dry run");
     assert_eq!((cut_short.steps, cut_short.is_whole), (0, false));
 }

@@ -129,7 +129,7 @@ impl Seek for SpaceCheckedFile {
 fn check_free_space(file: &File, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(file)?;
     let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if free_bytes >= bytes.saturating_add(limits::CLIENT_SNAPSHOT_SPARED_BYTES) {
+    if free_bytes >= bytes.saturating_add(limits::CLIENT_SNAPSHOT_RESERVE_BYTES) {
         return Ok(());
     }
     let free_mib = free_bytes >> 20;
@@ -191,9 +191,9 @@ fn write_table<W: Write + Seek>(
 
 /// The rows that etcd's server keeps in addition to the tables.
 fn added_rows(view: &View) -> Result<BTreeMap<&'static str, Rows>, SnapshotError> {
-    let applied = view.mark().applied;
+    let applied = view.applied_state().applied;
     let (index, term) = applied.map_or((0, 0), |applied| (applied.index, applied.term));
-    let members = raft::recorded_members(view.mark())?;
+    let members = raft::recorded_members(view.applied_state())?;
     let row = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
     let meta = Rows::from([
         row("confState", conf_state(&members).to_string().as_bytes()),
@@ -205,7 +205,7 @@ fn added_rows(view: &View) -> Result<BTreeMap<&'static str, Rows>, SnapshotError
         .iter()
         .map(|member| row(&format!("{:x}", member.id), attributes(member).to_string().as_bytes()));
     let members = members.collect();
-    let removed = raft::removed_members(view.mark())?;
+    let removed = raft::removed_members(view.applied_state())?;
     let removed = removed.iter().map(|id| row(&format!("{id:x}"), b"removed")).collect();
     let cluster = Rows::from([row("clusterVersion", ETCD_CLUSTER_VERSION.as_bytes())]);
     // etcd has these rows even if authentication was never enabled.

@@ -61,7 +61,7 @@ async fn mark_unreachable(shared: &Shared, machines: &mut pb::Machines) {
     let active = machines.components.iter_mut().find(|it| it.digest == machines.active);
     let Some(active) = active else { return };
     let answering =
-        active.voters.iter().map(|voter| shared.node.raft.is_answering(voter.member_id));
+        active.voters.iter().map(|voter| shared.node.raft.is_responding(voter.member_id));
     let answering = join_all(answering).await;
     for (voter, _) in active.voters.iter_mut().zip(answering).filter(|(_, answers)| !answers) {
         voter.ready = false;
@@ -95,7 +95,7 @@ async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), Re
 }
 
 async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(), RequestError> {
-    let compiling = tokio::task::spawn_blocking(move || machines.try_out(component));
+    let compiling = tokio::task::spawn_blocking(move || machines.compile_untrusted(component));
     match compiling.await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(refuse(INVALID_ARGUMENT, error)),

@@ -32,7 +32,7 @@ use crate::api::{
 };
 use crate::apply::{self, Handle, MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::lease::LeaseClient;
-use crate::metrics::{MachineFigure, metrics};
+use crate::metrics::{MachineGauge, metrics};
 use crate::node::kv_requests;
 use crate::panics;
 use crate::raft::error::MoveLeaderError;
@@ -104,7 +104,7 @@ impl NodeBackend {
     }
 
     fn storage_error(&self, error: &StorageError) -> RequestError {
-        self.shared.node.progress.storage_failed(error);
+        self.shared.node.status.storage_failed(error);
         match error.is_damage() {
             true => RequestError::Unavailable(error.to_string()),
             false => RequestError::Stopped,
@@ -113,7 +113,7 @@ impl NodeBackend {
 
     /// Fails while this member is out of service.
     fn check_service(&self) -> Result<(), RequestError> {
-        self.shared.node.progress.out_of_service().map_or(Ok(()), |why| Err(why.into()))
+        self.shared.node.status.out_of_service().map_or(Ok(()), |why| Err(why.into()))
     }
 
     /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
@@ -129,7 +129,7 @@ impl NodeBackend {
                 Vec::new()
             }
         };
-        let own = self.shared.node.progress.out_of_service().map(|why| Alarm {
+        let own = self.shared.node.status.out_of_service().map(|why| Alarm {
             member_id: self.shared.node.member_id(),
             kind: match why {
                 OutOfService::Corrupt => AlarmKind::Corrupt,
@@ -252,12 +252,12 @@ impl Backend for NodeBackend {
     /// Compaction proceeds in steps through the log, so check again after each applied entry.
     async fn compacted(&self, revision: i64) -> Result<(), RequestError> {
         loop {
-            let applied_index = self.shared.node.progress.applied_index();
+            let applied_index = self.shared.node.status.applied_index();
             if self.finished_compaction()? >= revision {
                 return Ok(());
             }
             self.check_service()?;
-            let next = self.shared.node.progress.wait_applied(applied_index + 1);
+            let next = self.shared.node.status.wait_applied(applied_index + 1);
             tokio::time::timeout(self.shared.request_timeout, next)
                 .await
                 .map_err(|_| RequestError::Timeout)?;
@@ -273,7 +273,11 @@ impl Backend for NodeBackend {
     }
 
     async fn defragment(&self) -> Result<(), RequestError> {
-        self.shared.node.defragment().await.map_err(RequestError::Unavailable)
+        self.shared
+            .node
+            .defragment()
+            .await
+            .map_err(|error| RequestError::Unavailable(error.to_string()))
     }
 
     async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
@@ -292,7 +296,7 @@ impl Backend for NodeBackend {
         written.map_err(|error| RequestError::Unavailable(error.to_string()))
     }
 
-    fn standing(&self) -> RaftStatus {
+    fn raft_status(&self) -> RaftStatus {
         RaftStatus {
             raft_term: self.raft_term(),
             leader: self.shared.node.raft.leader_id().unwrap_or(0),
@@ -301,31 +305,31 @@ impl Backend for NodeBackend {
     }
 
     fn raft_term(&self) -> u64 {
-        self.shared.node.progress.term()
+        self.shared.node.status.term()
     }
 
     async fn out_of_service(&self) -> RequestError {
-        let why = self.shared.node.progress.wait_out_of_service().await;
+        let why = self.shared.node.status.wait_out_of_service().await;
         RequestError::Unavailable(why.to_string())
     }
 
     async fn in_service(&self) {
-        self.shared.node.progress.wait_in_service().await;
+        self.shared.node.status.wait_in_service().await;
     }
 
     fn status(&self) -> NodeStatus {
         let view = self.shared.views.latest();
         NodeStatus {
-            standing: self.standing(),
+            raft_status: self.raft_status(),
             revision: self.revision(),
-            raft_index: self.shared.node.progress.committed_index(),
-            raft_applied_index: self.shared.node.progress.applied_index(),
+            raft_index: self.shared.node.status.committed_index(),
+            raft_applied_index: self.shared.node.status.applied_index(),
             db_size_bytes: view.size_bytes(),
             db_size_in_use_bytes: view.size_in_use_bytes(),
             alarms: self.alarms(),
-            errors: match self.shared.node.progress.out_of_service() {
+            errors: match self.shared.node.status.out_of_service() {
                 None | Some(OutOfService::Corrupt) => {
-                    self.shared.node.progress.disk.stall().iter().map(ToString::to_string).collect()
+                    self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
                 }
                 Some(why) => vec![why.to_string()],
             },
@@ -333,10 +337,10 @@ impl Backend for NodeBackend {
     }
 
     fn revision(&self) -> u64 {
-        self.shared.views.latest().mark().revision.max(FIRST_REVISION)
+        self.shared.views.latest().applied_state().revision.max(FIRST_REVISION)
     }
 
-    fn machine_figures(&self) -> Vec<MachineFigure> {
+    fn machine_metrics(&self) -> Vec<MachineGauge> {
         let view = self.shared.views.latest();
         let figures = self.with_reader(|reader| reader.figures(&view));
         figures.map_err(|error| self.refused(error)).unwrap_or_else(|error| {
@@ -400,7 +404,7 @@ impl Backend for NodeBackend {
         self.shared.node.raft.time_ms()
     }
 
-    fn check_way_back(&self) -> Result<(), RequestError> {
+    fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
         let view = self.shared.views.latest();
         let slots = apply::slots(&*view).map_err(|error| self.storage_error(&error))?;
         let Ok(previous) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(()) };
@@ -478,8 +482,8 @@ impl Backend for NodeBackend {
         module::call(&self.shared, &self.shard, call).await
     }
 
-    fn module_journal(&self) -> Option<Arc<Telemetry>> {
-        Some(self.shared.machines.journal())
+    fn module_telemetry(&self) -> Option<Arc<Telemetry>> {
+        Some(self.shared.machines.telemetry())
     }
 
     async fn move_leader(&self, to: u64) -> Result<(), RequestError> {

@@ -156,7 +156,8 @@ fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Byt
 async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
     let machines = shared.machines.clone();
     let compiled = component.clone();
-    let compiling = tokio::task::spawn_blocking(move || machines.try_out_module(compiled));
+    let compiling =
+        tokio::task::spawn_blocking(move || machines.compile_untrusted_module(compiled));
     let module = match compiling.await {
         Ok(Ok(module)) => module,
         Ok(Err(error)) => return Err(refuse(INVALID_ARGUMENT, error)),

@@ -34,9 +34,9 @@ async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machi
     let component = apply::component(&*shared.views.latest(), &digest).map_err(unavailable)?;
     let Some(component) = component else { return Ok(None) };
     let machines = shared.machines.clone();
-    match tokio::task::spawn_blocking(move || machines.try_out(component.into())).await {
+    match tokio::task::spawn_blocking(move || machines.compile_untrusted(component.into())).await {
         Ok(Ok(machine)) => Ok(Some(machine)),
-        Ok(Err(error)) if error.is_of_this_member() => Err(unavailable(error)),
+        Ok(Err(error)) if error.is_local() => Err(unavailable(error)),
         Ok(Err(error)) => Err(refuse(FAILED_PRECONDITION, error)),
         Err(_) => Err(RequestError::Stopped),
     }

@@ -64,7 +64,7 @@ impl LogState {
     }
 
     /// Whether the log holds at most the bootstrap entry that each member of a new cluster writes.
-    pub fn is_at_its_beginning(&self) -> bool {
+    pub fn has_only_bootstrap_entry(&self) -> bool {
         self.purged.is_none() && self.last_index.unwrap_or(0) == 0
     }
 }

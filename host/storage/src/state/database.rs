@@ -264,7 +264,7 @@ fn fill_tables(
             if are_recorded || joined.len() > specs.len() {
                 catalog::record(&transaction, &joined)?;
             }
-            write_applied_state(&transaction, reader.mark(), rows_bytes)?;
+            write_applied_state(&transaction, reader.applied_state(), rows_bytes)?;
         }
         transaction.commit().map_err(failed)?;
         if last {

@@ -193,7 +193,7 @@ impl Defragmentation {
                 true => catalog::record(transaction, specs)?,
                 false => drop(catalog::create(transaction, specs)?),
             }
-            write_applied_state(transaction, view.mark(), rows_bytes)
+            write_applied_state(transaction, view.applied_state(), rows_bytes)
         })?;
         self.database = None;
         Ok(&self.path)

@@ -6,7 +6,7 @@
 //! the Raft log is replayed from there. The log must therefore not be purged past the entry that
 //! `persist` returned.
 //!
-//! `persist_behind` only queues the buffered writes. A background thread writes and syncs them
+//! `persist_in_background` only queues the buffered writes. A background thread writes and syncs them
 //! (`write_behind`), and only log purging waits for it.
 //!
 //! Invariants:
@@ -216,7 +216,7 @@ impl State {
     ) -> Result<Arc<View>, StorageError> {
         self.check_writable()?;
         // Outside `unless_failed`, which would report the panic as a corrupt file.
-        assert_advances(self.latest.mark(), &applied_state);
+        assert_advances(self.latest.applied_state(), &applied_state);
         self.unless_failed(|state| {
             state.write_durable(&writes, &applied_state)?;
             state.write_derived(&writes);
@@ -237,7 +237,7 @@ impl State {
     ) -> Result<(), E> {
         let empty = self.unless_failed(|state| {
             let derived = state.derived.iter().map(|(id, _)| (*id, RowSet::default()));
-            Ok(state.view_with(&derived.collect::<Vec<_>>(), state.latest.mark().clone()))
+            Ok(state.view_with(&derived.collect::<Vec<_>>(), state.latest.applied_state().clone()))
         })?;
         let view = fill(Rebuild::new(empty))?.into_view();
         self.derived = view.derived();
@@ -265,7 +265,7 @@ impl State {
             state.specs = specs.into();
             state.are_recorded = true;
             state.stored = read(&state.database, &state.specs, &state.usage.in_use)?;
-            state.refresh(state.latest.mark().clone());
+            state.refresh(state.latest.applied_state().clone());
             Ok(())
         })
     }
@@ -277,7 +277,7 @@ impl State {
     }
 
     /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
-    pub fn make_room(&mut self) -> Result<(), StorageError> {
+    pub fn flush_if_half_full(&mut self) -> Result<(), StorageError> {
         match self.buffer.rows() < limits::WRITE_BUFFER_ROWS / 2 {
             true => Ok(()),
             false => self.flush_buffer(Durability::None),
@@ -286,18 +286,18 @@ impl State {
 
     /// Makes all commits durable. Returns the last entry that is now on disk.
     pub fn persist(&mut self) -> Result<Option<AppliedId>, StorageError> {
-        self.persist_behind(drop)?;
+        self.persist_in_background(drop)?;
         self.wait_for_disk()?;
-        Ok(self.latest.mark().applied)
+        Ok(self.latest.applied_state().applied)
     }
 
-    /// Calls `notice` once all earlier `persist_behind` calls have completed or failed. It must be
+    /// Calls `notice` once all earlier `persist_in_background` calls have completed or failed. It must be
     /// quick.
     pub fn when_on_disk(&self, notice: impl FnOnce(Result<(), StorageError>) + Send + 'static) {
         self.database.file().when_done(|done| notice(done.map_err(failed)));
     }
 
-    /// Blocks until all earlier `persist_behind` calls have completed.
+    /// Blocks until all earlier `persist_in_background` calls have completed.
     pub fn wait_for_disk(&mut self) -> Result<(), StorageError> {
         self.unless_failed(|state| {
             let (sender, receiver) = mpsc::channel();
@@ -312,14 +312,15 @@ impl State {
     }
 
     /// Starts to make all commits durable. `on_disk` receives the last durable entry, or the error.
-    pub fn persist_behind(
+    pub fn persist_in_background(
         &mut self,
         on_disk: impl FnOnce(Result<Option<AppliedId>, StorageError>) + Send + 'static,
     ) -> Result<(), StorageError> {
         self.flush_buffer(Durability::Immediate)?;
         self.unless_failed(|state| {
             state.removed_rows = 0;
-            let (applied, disk_usage) = (state.latest.mark().applied, state.disk_usage.clone());
+            let (applied, disk_usage) =
+                (state.latest.applied_state().applied, state.disk_usage.clone());
             state.when_on_disk(move |done| {
                 disk_usage.read();
                 on_disk(done.map(|()| applied));
@@ -392,7 +393,7 @@ impl State {
             let usage = std::mem::replace(&mut state.usage, Usage::new());
             state.disk_usage = DiskUsage::new(&state.path);
             state.stored = read(&state.database, &state.specs, &state.usage.in_use)?;
-            state.refresh(state.latest.mark().clone());
+            state.refresh(state.latest.applied_state().clone());
             state.views.publish(state.latest.clone());
             retire(old, usage)?;
             Ok(state.view())
@@ -473,7 +474,7 @@ impl State {
 
     fn flush_buffer(&mut self, durability: Durability) -> Result<(), StorageError> {
         self.unless_failed(|state| {
-            let applied_state = state.latest.mark().clone();
+            let applied_state = state.latest.applied_state().clone();
             state.write_file(&Writes::default(), &applied_state, durability)?;
             state.refresh(applied_state);
             Ok(())

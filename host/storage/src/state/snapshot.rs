@@ -31,7 +31,7 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
     let file = create_private(path).map_err(failed)?;
     let mut inner = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
     let tables = view.durable_tables();
-    let head = head(view.mark(), &tables);
+    let head = head(view.applied_state(), &tables);
     inner.write_all(&head).map_err(failed)?;
     let mut writer = HashingWriter { inner, sum: Xxh3::new() };
 
@@ -200,7 +200,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    pub fn mark(&self) -> &AppliedState {
+    pub fn applied_state(&self) -> &AppliedState {
         &self.applied_state
     }
 

@@ -108,7 +108,7 @@ impl View {
         Self { applied_state, specs: specs.clone(), stored: stored.clone(), tables, size }
     }
 
-    pub fn mark(&self) -> &AppliedState {
+    pub fn applied_state(&self) -> &AppliedState {
         &self.applied_state
     }
 

@@ -126,7 +126,7 @@ impl Disk {
     }
 
     /// An opener that returns this file for every path.
-    pub fn backends(&self) -> FileOpener {
+    pub fn opener(&self) -> FileOpener {
         let disk = self.clone();
         Arc::new(move |_: &Path| Ok(Box::new(disk.clone()) as Box<dyn StorageBackend>))
     }

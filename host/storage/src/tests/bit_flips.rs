@@ -76,11 +76,11 @@ impl Member {
         data.check_state()?;
         let (log, _) = Log::open(data.files(), &files())?;
         let state = State::open(data.files(), &files(), &specs())?;
-        let index = state.view().mark().applied_index() as usize;
+        let index = state.view().applied_state().applied_index() as usize;
         assert!(index + 2 >= model.states.len(), "the state fell back to commit {index}");
         // A restored state has the digest of its rows.
         assert!(
-            index == 0 || *state.view().mark() == applied_state(index as u64),
+            index == 0 || *state.view().applied_state() == applied_state(index as u64),
             "wrong applied state"
         );
         model.states.truncate(index + 1);

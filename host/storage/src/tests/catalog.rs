@@ -42,7 +42,7 @@ fn added_table_survives_reopening() {
     drop(state);
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
     assert_eq!(rows_of(&*reopened.view(), NEW), rows);
-    assert_eq!(*reopened.view().mark(), applied_state(3));
+    assert_eq!(*reopened.view().applied_state(), applied_state(3));
 }
 
 #[test]

@@ -180,8 +180,11 @@ fn restored_directory_builds_its_state_on_first_open() {
         assert!(!data.files().join("state.restored").exists());
         let state = State::open(data.files(), &files(), &tables).expect("open the state");
         let view = state.view();
-        assert_eq!((view.mark().revision, &view.mark().membership), (7, &applied_state.membership));
-        assert_ne!(view.mark().digest, 0);
+        assert_eq!(
+            (view.applied_state().revision, &view.applied_state().membership),
+            (7, &applied_state.membership)
+        );
+        assert_ne!(view.applied_state().digest, 0);
         assert_eq!([1, 2].map(|table| view.count(table, b"", b"").unwrap()), [2, 1]);
     };
     let directory = restore();
@@ -217,7 +220,7 @@ fn log_moves_to_the_wal_dir() {
     fs::write(place.join("09".repeat(16) + ".wal"), b"INST").unwrap();
     let other = parent.path().join("deep").join("wal");
     for directory in [&place, &place, &other] {
-        data.place_log(directory).expect("it moves");
+        data.move_log(directory).expect("it moves");
         assert_eq!(fs::read_dir(directory).unwrap().count(), 1);
         assert_eq!(Log::open(data.files(), &files()).unwrap().1.vote, vote);
     }

@@ -59,7 +59,7 @@ fn releases_space_and_keeps_all_rows() {
     work.copy().unwrap();
     let after = state.finish_defragment(work).unwrap();
     assert_eq!(durable_rows(&*after), rows);
-    assert_eq!(after.mark(), before.mark());
+    assert_eq!(after.applied_state(), before.applied_state());
     assert_eq!(after.count(INDEX, b"", b""), before.count(INDEX, b"", b""));
     assert_eq!(after.size_in_use_bytes(), before.size_in_use_bytes());
     assert!(after.size_bytes() < 1_200_000, "{}", after.size_bytes());
@@ -75,7 +75,7 @@ fn releases_space_and_keeps_all_rows() {
     drop(state);
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
     assert_eq!(durable_rows(&*reopened.view()), rows);
-    assert_eq!(*reopened.view().mark(), applied_state(21));
+    assert_eq!(*reopened.view().applied_state(), applied_state(21));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn concurrent_writes_are_copied() {
     drop((after, state));
     let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
     assert_eq!(durable_rows(&*reopened.view()), rows);
-    assert_eq!(*reopened.view().mark(), applied_state(last + 1));
+    assert_eq!(*reopened.view().applied_state(), applied_state(last + 1));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn too_many_dirty_keys_abort_the_defragmentation() {
 
 /// Puts the defragmentation's new file on `fresh`, and all other files on `old`.
 fn two_disks(old: &Disk, fresh: &Disk) -> FileOpener {
-    let (old, fresh) = (old.backends(), fresh.backends());
+    let (old, fresh) = (old.opener(), fresh.opener());
     Arc::new(move |path| {
         let is_fresh = path.extension().is_some_and(|end| end == "defragmented");
         if is_fresh { fresh(path) } else { old(path) }
@@ -222,14 +222,14 @@ fn survives_power_loss_at_every_sync() {
         let images = std::mem::take(&mut *images.lock().unwrap());
         assert!(images.len() >= 3, "{}", images.len());
         for image in images {
-            let found = State::open(path, &Disk::holding(image).backends(), &specs()).unwrap();
-            let index = found.view().mark().applied_index();
+            let found = State::open(path, &Disk::holding(image).opener(), &specs()).unwrap();
+            let index = found.view().applied_state().applied_index();
             assert!((29..33).contains(&index), "{index}");
         }
         for _ in 0..5 {
             let image = fresh.with_content(|content| content.image(&mut random));
-            let found = State::open(path, &Disk::holding(image).backends(), &specs()).unwrap();
-            assert_eq!(*found.view().mark(), applied_state(32));
+            let found = State::open(path, &Disk::holding(image).opener(), &specs()).unwrap();
+            assert_eq!(*found.view().applied_state(), applied_state(32));
             assert_eq!(durable_rows(&*found.view()), rows);
         }
     }

@@ -65,7 +65,7 @@ fn state_rejects_all_writes_after_a_failure() {
     let mut random = StdRng::seed_from_u64(seed());
     for faults in cases() {
         let disk = Disk::default();
-        let open = |disk: &Disk| State::open(Path::new(""), &disk.backends(), &specs());
+        let open = |disk: &Disk| State::open(Path::new(""), &disk.opener(), &specs());
         let mut state = open(&disk).expect("a new state");
         disk.set_faults(faults);
         let mut persisted = 0;
@@ -89,7 +89,7 @@ fn state_rejects_all_writes_after_a_failure() {
         let image = disk.with_content(|content| content.image(&mut random));
         let reopened = open(&Disk::holding(image)).expect("it opens");
         let reopened_view = reopened.view();
-        let found = reopened_view.mark().applied_index();
+        let found = reopened_view.applied_state().applied_index();
         assert!(found == persisted || found == persisted + 1, "{persisted}, now {found}");
         assert_eq!(durable_rows(&*reopened_view).len() as u64, found);
     }

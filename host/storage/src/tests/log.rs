@@ -16,7 +16,7 @@ fn entries(indices: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {
 #[test]
 fn purge_removes_only_the_purged_entries() {
     let disk = Disk::default();
-    let open = |disk: &Disk| Log::open(Path::new(""), &disk.backends()).expect("open the log");
+    let open = |disk: &Disk| Log::open(Path::new(""), &disk.opener()).expect("open the log");
     let (mut log, _) = open(&disk);
     log.write(&LogBatch { entries: entries(1..6_011), ..LogBatch::default() }).unwrap();
     let reader = log.reader();
@@ -49,7 +49,7 @@ fn purge_removes_only_the_purged_entries() {
 fn purged_segments_are_reused_and_released() {
     const SEGMENT_BYTES: u64 = 64 << 10;
     let disk = Disk::default();
-    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.backends(), SEGMENT_BYTES)
+    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.opener(), SEGMENT_BYTES)
         .expect("open the log");
     let mut index = 0u64;
     let mut append = |log: &mut Log, kept: u64| {
@@ -81,8 +81,7 @@ fn purged_segments_are_reused_and_released() {
 fn damaged_sector_is_rejected() {
     const SEGMENT_BYTES: u64 = 8 << 10;
     let disk = Disk::default();
-    let open =
-        |disk: &Disk| Log::open_with_segments(Path::new(""), &disk.backends(), SEGMENT_BYTES);
+    let open = |disk: &Disk| Log::open_with_segments(Path::new(""), &disk.opener(), SEGMENT_BYTES);
     let (mut log, _) = open(&disk).expect("open the log");
     for index in 0..60 {
         let vote = (index == 3).then(|| Bytes::from_static(b"a vote"));
@@ -117,7 +116,7 @@ fn damaged_sector_is_rejected() {
 /// seal.
 fn three_frames(last_bytes: usize) -> (Vec<u8>, usize) {
     let disk = Disk::default();
-    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.backends(), 8 << 10).unwrap();
+    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.opener(), 8 << 10).unwrap();
     for (index, bytes) in [(0, 10), (1, 10), (2, last_bytes)] {
         let entries = vec![(index, Bytes::from(vec![7; bytes]))];
         log.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();
@@ -139,7 +138,7 @@ fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
             let mut damaged = whole.clone();
             damaged[at] ^= 1 << (at % 8);
             let disk = Disk::holding(damaged);
-            let (_, state) = Log::open(Path::new(""), &disk.backends()).expect("it is corrected");
+            let (_, state) = Log::open(Path::new(""), &disk.opener()).expect("it is corrected");
             assert_eq!(state.last_index, Some(2), "byte {at}");
             assert!(whole[at] == 0 || disk.with_content(|it| it.durable() == whole), "byte {at}");
         }
@@ -150,7 +149,7 @@ fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
 fn uncorrectable_last_frame_is_rejected_unless_torn() {
     let assert_rejected = |file: Vec<u8>| {
         let disk = Disk::holding(file.clone());
-        let error = Log::open(Path::new(""), &disk.backends()).err().expect("it is refused");
+        let error = Log::open(Path::new(""), &disk.opener()).err().expect("it is refused");
         assert!(error.to_string().contains("log.wal is damaged"), "{error}");
         assert!(disk.current() == file, "the file was modified");
     };
@@ -167,7 +166,7 @@ fn uncorrectable_last_frame_is_rejected_unless_torn() {
 #[test]
 fn entries_that_look_like_frames_are_preserved() {
     let disk = Disk::default();
-    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("open the log");
+    let (mut log, _) = Log::open(Path::new(""), &disk.opener()).expect("open the log");
     log.write(&LogBatch { entries: entries(0..3), ..LogBatch::default() }).unwrap();
     let image = Bytes::from(disk.current()[..16 << 10].to_vec());
     for index in 3..6 {
@@ -175,7 +174,7 @@ fn entries_that_look_like_frames_are_preserved() {
         log.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();
     }
     drop(log);
-    let (log, state) = Log::open(Path::new(""), &disk.backends()).expect("it opens");
+    let (log, state) = Log::open(Path::new(""), &disk.opener()).expect("it opens");
     assert_eq!(state.last_index, Some(5));
     assert_eq!(log.reader().read(4..5, usize::MAX).unwrap(), [(4, image)]);
 }
@@ -183,7 +182,7 @@ fn entries_that_look_like_frames_are_preserved() {
 #[test]
 fn entries_with_a_gap_are_rejected() {
     let disk = Disk::default();
-    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("open the log");
+    let (mut log, _) = Log::open(Path::new(""), &disk.opener()).expect("open the log");
     log.write(&LogBatch { entries: entries(0..3), ..LogBatch::default() }).unwrap();
     let gap = LogBatch { entries: entries(4..5), ..LogBatch::default() };
     let error = log.write(&gap).expect_err("entry 3 is missing");
@@ -193,7 +192,7 @@ fn entries_with_a_gap_are_rejected() {
 #[test]
 fn read_honours_max_bytes_but_returns_at_least_one_entry() {
     let disk = Disk::default();
-    let (mut log, _) = Log::open(Path::new(""), &disk.backends()).expect("open the log");
+    let (mut log, _) = Log::open(Path::new(""), &disk.opener()).expect("open the log");
     log.write(&LogBatch { entries: entries(10..100), ..LogBatch::default() }).unwrap();
     let read = |from, to, bytes| {
         let rows = log.reader().read(from..to, bytes).unwrap();

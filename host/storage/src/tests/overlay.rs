@@ -133,7 +133,7 @@ fn overlay_matches_the_model() {
         let old = state.view();
         let old_rows = TABLES.map(|table| rows_of(&*old, table));
         let view = state.commit(overlay.into_writes(), applied_state(batch)).unwrap();
-        assert_eq!(*view.mark(), applied_state(batch));
+        assert_eq!(*view.applied_state(), applied_state(batch));
         for _ in 0..5 {
             compare(&*view, &model, &mut random);
         }
@@ -241,7 +241,7 @@ fn partly_rebuilt_tables_are_not_visible() {
     state.rebuild(rebuild).unwrap();
     for view in [views.latest(), state.view()] {
         assert_eq!(rows_of(&*view, INDEX), [(INDEX, b"b".to_vec(), vec![])]);
-        assert_eq!(*view.mark(), applied_state(1));
+        assert_eq!(*view.applied_state(), applied_state(1));
     }
     // Later commits write to the rebuilt tables.
     let mut overlay = state.overlay();

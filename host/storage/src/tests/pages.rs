@@ -38,7 +38,7 @@ fn put(state: &mut State, numbers: std::ops::Range<u32>) -> Result<(), StorageEr
         let table = if number % 10 == 9 { OTHER } else { ROWS };
         overlay.put(table, &number.to_be_bytes(), &value(number))?;
     }
-    let index = state.view().mark().applied_index() + 1;
+    let index = state.view().applied_state().applied_index() + 1;
     state.commit(overlay.into_writes(), applied_state(index))?;
     state.persist().map(drop)
 }

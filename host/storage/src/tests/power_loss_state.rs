@@ -46,7 +46,7 @@ fn sum_of_view(view: &View) -> u128 {
 }
 
 fn open(disk: &Disk) -> Result<State, String> {
-    let opened = State::open(Path::new(""), &disk.backends(), &specs());
+    let opened = State::open(Path::new(""), &disk.opener(), &specs());
     opened.map_err(|error| format!("failed to open: {error}"))
 }
 
@@ -54,13 +54,13 @@ impl Expectation for StateExpected {
     fn check(&self, disk: &Disk, write_on: bool) -> Result<(), String> {
         let mut state = open(disk)?;
         let view = state.view();
-        let found = view.mark().applied.map_or(0, |applied| applied.index as usize);
+        let found = view.applied_state().applied.map_or(0, |applied| applied.index as usize);
         let commits = self.commits.lock().unwrap().clone();
         if found < self.persisted {
             return Err(format!("commit {} is lost, this is {found}", self.persisted));
         }
         let expected = commits.get(found).ok_or("it is at a commit that was never made")?;
-        if found > 0 && *view.mark() != applied_state(found as u64) {
+        if found > 0 && *view.applied_state() != applied_state(found as u64) {
             return Err(format!("its applied state is not that of commit {found}"));
         }
         if sum_of_view(&view) != *expected {
@@ -117,7 +117,7 @@ impl Work for StateWork {
                 let persisted = applied.map_or(0, |applied| applied.index as usize);
                 *expected.lock().unwrap() = Some(StateExpected { commits, persisted });
             };
-            self.state.persist_behind(on_disk).expect("the disk works");
+            self.state.persist_in_background(on_disk).expect("the disk works");
         } else if random.random_bool(0.5) {
             let last = self.commits.lock().unwrap().len() - 1;
             let applied = self.state.persist().expect("the disk works");
@@ -166,6 +166,6 @@ impl StateWork {
         };
         let view =
             self.state.commit(overlay.into_writes(), applied_state(index)).expect("the disk works");
-        assert_eq!(view.mark().applied.map(|applied| applied.index), Some(index));
+        assert_eq!(view.applied_state().applied.map(|applied| applied.index), Some(index));
     }
 }

@@ -41,20 +41,20 @@ fn installed_snapshot_equals_its_source() {
     let (views, old) = (target.views(), target.view());
     let old_rows = durable_rows(&*old);
     let view = target.install_snapshot(&path).unwrap();
-    assert_eq!(*view.mark(), applied_state(30));
+    assert_eq!(*view.applied_state(), applied_state(30));
     assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
     assert_eq!(target.totals, source.totals);
     assert_eq!(view.count(INDEX, b"", b"").unwrap(), 0);
 
-    assert_eq!(*views.latest().mark(), applied_state(5), "it has no derived tables yet");
+    assert_eq!(*views.latest().applied_state(), applied_state(5), "it has no derived tables yet");
     target.rebuild(Ok::<_, StorageError>).unwrap();
-    assert_eq!(*views.latest().mark(), applied_state(30));
+    assert_eq!(*views.latest().applied_state(), applied_state(30));
     assert_eq!(durable_rows(&*old), old_rows, "an old view remains valid");
 
     // The installed state is already durable, and accepts commits.
     drop((view, old, views, target));
     let mut target = State::open(there.path(), &files(), &specs()).unwrap();
-    assert_eq!(*target.view().mark(), applied_state(30));
+    assert_eq!(*target.view().applied_state(), applied_state(30));
     let mut overlay = target.overlay();
     overlay.put(ROWS, b"more", b"").unwrap();
     let view = target.commit(overlay.into_writes(), applied_state(31)).unwrap();
@@ -78,14 +78,14 @@ fn consecutive_snapshots_install_18055() {
     }
     // The first snapshot's derived tables were never rebuilt, and its views are still held.
     target.rebuild(Ok::<_, StorageError>).unwrap();
-    assert_eq!(*target.views().latest().mark(), applied_state(40));
+    assert_eq!(*target.views().latest().applied_state(), applied_state(40));
     assert_eq!(
-        held.iter().map(|view| view.mark().clone()).collect::<Vec<_>>(),
+        held.iter().map(|view| view.applied_state().clone()).collect::<Vec<_>>(),
         [5, 30, 40].map(applied_state)
     );
     drop((held, target));
     let target = State::open(there.path(), &files(), &specs()).unwrap();
-    assert_eq!(*target.view().mark(), applied_state(40));
+    assert_eq!(*target.view().applied_state(), applied_state(40));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn empty_state_round_trips() {
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let path = directory.path().join("a.snapshot");
     snapshot::write(&state.view(), &path).unwrap();
-    assert_eq!(state.install_snapshot(&path).unwrap().mark().applied, None);
+    assert_eq!(state.install_snapshot(&path).unwrap().applied_state().applied, None);
 }
 
 /// A snapshot that is truncated or changed at any byte is rejected, with the offset and the reason.
@@ -179,7 +179,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
     assert!(state.install_snapshot(&path).is_err());
     make(&[(INDEX, "index")], &[]);
     assert!(state.install_snapshot(&path).is_err());
-    assert_eq!(*state.view().mark(), applied_state(2));
+    assert_eq!(*state.view().applied_state(), applied_state(2));
 }
 
 /// Empty rows count towards the chunk size too.
@@ -209,7 +209,7 @@ fn failed_installation_changes_nothing() {
 
     let full = Disk::default();
     let opener: FileOpener = {
-        let (files, full) = (files(), full.backends());
+        let (files, full) = (files(), full.opener());
         std::sync::Arc::new(move |path| {
             if path.extension().is_some_and(|end| end == "new") { full(path) } else { files(path) }
         })
@@ -250,7 +250,7 @@ fn leftover_of_an_interrupted_installation_is_ignored() {
     snapshot::write(&state(here.path(), 40).view(), &path).unwrap();
     let mut target = state(there.path(), 4);
     fs::write(there.path().join("state.new"), b"half a file").unwrap();
-    assert_eq!(*target.install_snapshot(&path).unwrap().mark(), applied_state(40));
+    assert_eq!(*target.install_snapshot(&path).unwrap().applied_state(), applied_state(40));
 }
 
 #[test]

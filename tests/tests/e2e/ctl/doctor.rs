@@ -26,11 +26,11 @@ pub async fn doctor_diagnoses_common_problems(ctx: TestContext) -> Result<Verdic
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let taken = doctor(&silent.local_addr()?.to_string(), SHORT_TIMEOUT).await?;
     let own = format!("(process {})", std::process::id());
-    ensure!(taken.contains("the port belongs to") && taken.contains(&own), "{taken}");
+    ensure!(taken.contains("the port is in use by") && taken.contains(&own), "{taken}");
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = cluster.members[0].address.clone();
     let serves = doctor(&address, LONG_TIMEOUT).await?;
-    ensure!(serves.contains(&format!("{address} has the time of this machine")), "{serves}");
+    ensure!(serves.contains(&format!("{address}: its clock matches this host's")), "{serves}");
     let disk_space = format!("{address}: its disk has ");
     ensure!(serves.contains(&disk_space) || !ctx.is_instar(), "{serves}");
     let new_member = cluster.add(0, true).await?;
@@ -40,7 +40,7 @@ pub async fn doctor_diagnoses_common_problems(ctx: TestContext) -> Result<Verdic
     new_member.start().await?;
     new_member.kill();
     let stopped = doctor(&address, LONG_TIMEOUT).await?;
-    let expected = format!("{} is not reached at {} (", new_member.name, new_member.peer_url());
+    let expected = format!("{} is unreachable at {} (", new_member.name, new_member.peer_url());
     ensure!(stopped.contains(&expected), "{stopped}");
     Ok(Verdict::Passed)
 }

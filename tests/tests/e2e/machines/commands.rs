@@ -118,14 +118,16 @@ async fn check_errors(machine: &Machine, directory: &Path) -> Result<()> {
     };
     let (text, foreign) = (file("text.wasm", b"text")?, file("foreign.wasm", FOREIGN)?);
     let unknown = format!("sha256:{}", "07".repeat(32));
-    machine.expect_error(&["put", &text], "this is no component").await?;
+    machine.expect_error(&["put", &text], "is not a WebAssembly component").await?;
     // A core module, which compilers emit, gets its own message instead of wasmtime's.
     let core = file("core.wasm", b"\0asm\x01\0\0\0")?;
-    machine.expect_error(&["put", &core], "the core module of one").await?;
+    machine.expect_error(&["put", &core], "is a core module, not a component").await?;
     machine.expect_error(&["put", &foreign], "`evil`").await?;
     machine.expect_error(&["prepare", &unknown], "put it first").await?;
     machine.expect_error(&["activate", &unknown], "put it first").await?;
-    machine.expect_error(&["activate"], "`machine put` and `machine list` show it").await?;
+    machine
+        .expect_error(&["activate"], "`machine put` and `machine list` print the digest")
+        .await?;
     machine.expect_error(&["rollback"], "there is no previous machine").await?;
     machine.expect_error(&["finalise"], "no machine was activated").await
 }
@@ -139,7 +141,7 @@ async fn put_and_prepare(machine: &Machine, directory: &Path, old: &str) -> Resu
     // The built-in state machine is active, so the output must not suggest `prepare`, which would
     // be rejected.
     let output = machine.text(&["put", "--built-in"]).await?;
-    let expected = format!("{old}\nIt is active already: there is nothing to do.\n");
+    let expected = format!("{old}\nThis state machine is already active: nothing to do.\n");
     ensure!(output == expected, "{output}");
     let output = machine.text(&["put", file]).await?;
     let new = output.lines().next().context("no digest in the output")?;

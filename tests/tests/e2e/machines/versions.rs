@@ -126,7 +126,10 @@ pub async fn missing_machine_stalls_the_member(ctx: TestContext) -> Result<Verdi
     for read in [client.get("versions/a").await, client.get_serializable("versions/a").await] {
         let rejected = read.err().context("the stalled member served a read")?;
         ensure!(rejected.code() == Code::Unavailable, "{rejected}");
-        ensure!(rejected.message().contains("start the Instar that made it"), "{rejected}");
+        ensure!(
+            rejected.message().contains("start the Instar version that wrote the state"),
+            "{rejected}"
+        );
     }
 
     cluster.members[1].terminate().await?;

@@ -155,10 +155,10 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(Program::Instar, 3, &ctx.directory.join("new")).prepare()?;
     let mut migration = Migration::start(&etcd, &cluster)?;
     for _ in &cluster.members {
-        migration.expect_line("on it now").await?;
+        migration.expect_line("with it now").await?;
     }
     cluster.start_all().await?;
-    migration.expect_line("level at revision").await?;
+    migration.expect_line("in sync at revision").await?;
     let synced_at = Instant::now();
     abandoned.abort();
     old.revoke(REVOKED).await?;
@@ -171,11 +171,11 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     migration.interrupt()?;
-    migration.expect_line("Not yet: the old cluster is written to").await?;
+    migration.expect_line("The old cluster is still receiving writes").await?;
     writer.stop().await?;
     let stopped = Instant::now();
     migration.interrupt()?;
-    migration.expect_line("The last write came").await?;
+    migration.expect_line("The last write was").await?;
     migration.expect_line("Switch the clients over now").await?;
     let pause = stopped.elapsed();
     ctx.note(format!("write pause: {pause:?}"));

@@ -40,7 +40,7 @@ pub async fn failing_module_stays_active_and_is_reported(ctx: TestContext) -> Re
     ctl.doctor_says("MEND  module hostile has failed 11 times in a row: it panicked").await?;
 
     let activate = |policy| ["module", "activate", "hostile", "--on-failure", policy];
-    ctl.fails(&activate("never"), "--on-failure is reject, ignore or disable").await?;
+    ctl.fails(&activate("never"), "expected reject, ignore or disable").await?;
     let listed = ctl.succeeds(&activate("ignore")).await?;
     ensure!(listed.contains("on failure: ignore"), "{listed}");
     client.put(KEY, "admit:panic").await?;
@@ -51,7 +51,7 @@ pub async fn failing_module_stays_active_and_is_reported(ctx: TestContext) -> Re
         ensure!(client.put(KEY, "admit:panic").await.is_err(), "the module was bypassed");
     }
     client.put(KEY, "admit:panic").await?;
-    ctl.doctor_says("MEND  module hostile is disabled since it failed 10 times").await?;
+    ctl.doctor_says("MEND  module hostile was disabled because it failed 10 times").await?;
     cluster.members[0].terminate().await?;
     cluster.members[0].start().await?;
     wait_for_log(&cluster.members[0], "is disabled because it kept failing: it panicked").await?;

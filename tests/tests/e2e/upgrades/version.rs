@@ -142,7 +142,7 @@ pub async fn must_be_healthy(cluster: &Cluster) -> Result<()> {
 pub async fn mark_on_disk(member: &Member) -> Result<AppliedState> {
     let copy = member.data_directory.with_extension("copy");
     copy_directory(&member.data_directory, &copy).await?;
-    let mark = OfflineState::open(&copy, &[])?.view().mark().clone();
+    let mark = OfflineState::open(&copy, &[])?.view().applied_state().clone();
     fs::remove_dir_all(&copy)?;
     Ok(mark)
 }

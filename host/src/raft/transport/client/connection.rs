@@ -105,7 +105,7 @@ impl Connection {
         // A removed member first learns of it here, because it never receives the entry that
         // removes it.
         if let Some(reason) = response.as_ref().err().and_then(PeerError::eviction) {
-            self.peers.status().set_expelled(reason);
+            self.peers.status().set_evicted(reason);
         }
         self.state.note_response(response.as_ref().err());
         let response = response?.into_inner();

@@ -17,7 +17,7 @@ use crate::raft::transport::append_acks::AppendAcks;
 use crate::raft::types::{Entry, LeaderId, Member, Membership, StoredMembership, Vote};
 
 const LEARNER: u64 = 9;
-const TOO_LONG: Duration = limits::THRIFT_PATIENCE.saturating_mul(2);
+const TOO_LONG: Duration = limits::LAZY_REPLICATION_TIMEOUT.saturating_mul(2);
 
 fn id(index: u64) -> LogId {
     LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index }
@@ -28,9 +28,9 @@ fn permits(voters: u64) -> Arc<LazyPermits> {
     let member = |id: &u64| (*id, Member::initial(String::new(), Vec::new()));
     let members: BTreeMap<_, _> = voters.iter().chain([&LEARNER]).map(member).collect();
     let membership = Membership::new(vec![voters], members).expect("a membership");
-    let progress = Arc::new(MemberStatus::new(0));
-    progress.set_membership(Arc::new(StoredMembership::new(None, membership)));
-    Arc::new(LazyPermits::new(progress))
+    let status = Arc::new(MemberStatus::new(0));
+    status.set_membership(Arc::new(StoredMembership::new(None, membership)));
+    Arc::new(LazyPermits::new(status))
 }
 
 /// A request as the follower receives it, with the entries after `previous` up to `last`.
@@ -128,7 +128,7 @@ async fn follower_turns_eager_on_a_stall_and_after_many_writes() {
     assert!(!follower.is_lazy());
 
     let mut other = Replication::to(3, &permits).outrun();
-    for _ in 0..limits::THRIFT_WRITES {
+    for _ in 0..limits::LAZY_REPLICATION_PROBE_WRITES {
         assert!(other.is_lazy());
         other.commit(other.last);
     }

@@ -28,7 +28,7 @@ pub(crate) fn write<W: Write + Seek>(
     let first_machine = first_machine.filter(|_| slots.active.is_empty());
     let machine = match first_machine {
         Some(component) => instar_storage::host_table::digest_name(&component_digest(component)),
-        None => instar_storage::host_table::digest_name(&view.mark().machine),
+        None => instar_storage::host_table::digest_name(&view.applied_state().machine),
     };
     let modules = apply::module_slots(view)?.into_iter().map(|slot| ModuleRecord {
         digest: instar_storage::host_table::digest_name(&slot.digest),
@@ -38,9 +38,9 @@ pub(crate) fn write<W: Write + Seek>(
     let manifest = Manifest {
         format: FORMAT,
         // A store that has never been written to is at revision 1.
-        revision: view.mark().revision.max(1),
-        index: view.mark().applied_index(),
-        time_ms: view.mark().time_ms,
+        revision: view.applied_state().revision.max(1),
+        index: view.applied_state().applied_index(),
+        time_ms: view.applied_state().time_ms,
         tables,
         environment: slots.environment,
         machine,
