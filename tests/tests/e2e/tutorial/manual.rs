@@ -140,7 +140,10 @@ impl Runner {
         let is_server = matches!(command.split(' ').next(), Some("instar" | "etcd"));
         match mode {
             Mode::Skip => Ok(()),
-            _ if is_server => self.servers.start(command, &mut self.ports),
+            _ if is_server => {
+                let command = self.fill_in(command);
+                self.servers.start(&command, &mut self.ports)
+            }
             Mode::Background => {
                 self.servers.wait_ready().await?;
                 let mut terminal = Terminal::open(&self.setup, &self.directory).await?;
@@ -225,10 +228,14 @@ impl Runner {
         }
     }
 
-    /// Replaces the page's ports and placeholders in a command.
+    /// Replaces the page's placeholders and ports in a command.
     fn localize(&mut self, command: &str) -> String {
-        let command = self.ports.localize(command);
+        let command = self.fill_in(command);
+        self.ports.localize(&command)
+    }
+
+    fn fill_in(&self, command: &str) -> String {
         let values = self.placeholders.iter();
-        values.fold(command, |command, (placeholder, value)| command.replace(placeholder, value))
+        values.fold(command.to_owned(), |command, (name, value)| command.replace(name, value))
     }
 }

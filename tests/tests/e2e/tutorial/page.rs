@@ -111,7 +111,8 @@ fn match_from(pattern: &str, text: &str) -> Option<Vec<(String, String)>> {
     }
     let text = text.strip_prefix(literal)?;
     let (placeholder, pattern) = pattern.split_at(pattern.find('>')? + 1);
-    let (word, text) = text.split_at(text.find([' ', ',']).unwrap_or(text.len()));
+    let delimiters = [' ', pattern.chars().next().unwrap_or(' ')];
+    let (word, text) = text.split_at(text.find(delimiters).unwrap_or(text.len()));
     let mut values = match_from(pattern, text).filter(|_| !word.is_empty())?;
     values.push((placeholder.to_owned(), word.to_owned()));
     Some(values)
