@@ -1,7 +1,7 @@
 //! A minimal replacement for the crate `base2histogram` (0.2.3), with only what openraft uses.
 //!
 //! openraft records its batch sizes with that crate. Its first histogram computes the bucket
-//! boundaries of sixteen resolutions, which takes 30 MB per process. Here a histogram has one
+//! boundaries of sixteen resolutions, which takes 27 MB per process. Here a histogram has one
 //! counter per power of two. Instar never reads them (openraft's feature `runtime-stats` is off).
 //! Remove this crate once upstream computes one resolution at a time.
 
@@ -87,7 +87,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Histograms under each other; a line each.
+/// Prints histograms, one per line.
 #[derive(Debug, Default)]
 pub struct AsciiChart {
     lines: Vec<String>,
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_those_of_the_bucket() {
+    fn percentile_is_the_lower_bound_of_its_bucket() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats().p99_9, 0);
         (0..900).for_each(|_| histogram.record(5));

@@ -151,7 +151,7 @@ impl Replica {
             member_id: self.id,
             incarnation: 1,
             request_timeout: Duration::from_secs(5),
-            status: status,
+            status,
             proposals,
             read_rounds,
         }

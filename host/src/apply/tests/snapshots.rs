@@ -58,3 +58,22 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
     assert_eq!(diverged.applier().status().out_of_service(), None);
     expect_equal(&[leader, diverged]);
 }
+
+/// A real log starts at index 0, with the initial membership.
+#[test]
+fn replay_into_an_empty_state_starts_at_index_zero() {
+    let cache = scratch();
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let path = cache.path().join("snapshot");
+    snapshot::write(&replica.view(), &path).expect("a snapshot");
+    let mut first = Log::new().entries(1, 1).remove(0);
+    first.log_id.index = 0;
+    replica.kept.lock().expect("not poisoned").insert(0, first.clone());
+    replica.applier().status().set_corrupt(true);
+    replica.applier().apply(vec![first]).expect("the entry is skipped");
+
+    replica.applier().reinstall(&path).expect("the snapshot is installed");
+    replica.applier().resume();
+    assert_eq!(replica.applier().status().out_of_service(), None);
+    assert_eq!(replica.view().applied_state().applied.map(|applied| applied.index), Some(0));
+}

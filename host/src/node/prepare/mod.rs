@@ -79,7 +79,7 @@ impl Preparer {
             registry,
             views,
             status: raft.status.clone(),
-            handle: raft.shards.own(),
+            handle: raft.handles.own(),
             upload_views,
             log: raft.log.clone(),
         }

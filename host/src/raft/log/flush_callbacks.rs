@@ -9,6 +9,8 @@
 //!   like a slow disk. No quorum is counted here.
 //! - A callback is held at most until the next `release`, which `status_updater` calls
 //!   ten times per election timeout.
+//!
+//! Without it, the benchmark `put-1` on three members uses 5 to 8 % more CPU per put.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};

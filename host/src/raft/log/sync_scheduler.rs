@@ -6,6 +6,8 @@
 //!
 //! Invariant: a task is deferred for no longer than the writer's timeout, only while fewer than
 //! `limits::LOG_DEFERRED_APPENDS` are queued, and only until a later task is due.
+//!
+//! Its effect is measured together with `transport::lazy_replication`, which states the figure.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -22,6 +22,8 @@
 //! - A commit index is never delayed.
 //! - An empty request is omitted only if a request that ends at the same entry is still unsent. The
 //!   response to that one is newer than both, so it may confirm both (`append_acks`).
+//!
+//! Without it, the benchmark `put-1` on three members uses about 30 % more CPU per put.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
