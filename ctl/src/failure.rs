@@ -99,8 +99,8 @@ pub fn text(status: &Status) -> String {
     if message.starts_with("etcdserver: ") {
         return message.to_owned();
     }
-    if let Some(refusal) = too_large(message) {
-        return refusal;
+    if let Some(rejection) = too_large(message) {
+        return rejection;
     }
     if let Some(cause) = transport_error(status) {
         return format!("rpc error: code = Unavailable desc = error reading from server: {cause}");

@@ -3,7 +3,7 @@
 //! Every member gets its own client port, peer port, data directory and log file. Dropping a
 //! `Member` kills its process.
 
-mod diallers;
+mod dialers;
 mod disk;
 mod faults;
 mod links;

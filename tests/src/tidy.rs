@@ -164,13 +164,13 @@ fn foreign_crates_stay_in_their_modules() {
 
 #[test]
 fn code_has_no_todo_markers() {
-    let marks = [["FIX", "ME"], ["XX", "X:"], ["HA", "CK:"]].map(|parts| parts.concat());
+    let markers = [["FIX", "ME"], ["XX", "X:"], ["HA", "CK:"]].map(|parts| parts.concat());
     let calls = ["todo!(", "unimplemented!(", "dbg!("];
     let mut broken = Vec::new();
     for source in sources() {
         for (number, line) in source.text.lines().enumerate() {
             let code = source.code_line(number);
-            let left = marks.iter().any(|mark| line.contains(mark.as_str()))
+            let left = markers.iter().any(|marker| line.contains(marker.as_str()))
                 || calls.iter().any(|call| code.contains(call));
             if left {
                 broken.push(format!("{}:{}: {}", source.path, number + 1, line.trim()));

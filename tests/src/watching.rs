@@ -24,7 +24,7 @@ const REQUEST_QUEUE_CAPACITY: usize = 64;
 #[derive(Clone, Debug, PartialEq)]
 pub enum WatchUpdate {
     Created { revision: i64 },
-    Refused { revision: i64, reason: String },
+    Rejected { revision: i64, reason: String },
     Canceled { revision: i64 },
     Compacted { revision: i64, compact_revision: i64 },
     Event { revision: i64, event: Event },
@@ -61,7 +61,7 @@ impl Log {
         let updates = self.updates.entry(id).or_default();
         match response {
             pb::WatchResponse { created: true, canceled: true, cancel_reason: reason, .. } => {
-                updates.push(WatchUpdate::Refused { revision, reason });
+                updates.push(WatchUpdate::Rejected { revision, reason });
             }
             pb::WatchResponse { created: true, .. } => {
                 updates.push(WatchUpdate::Created { revision })

@@ -22,8 +22,8 @@ fn role(machines: &Machines, component: &Component) -> &'static str {
 /// The largest number of voters whose dry runs started from the same state and had the same result.
 /// The others were not compared.
 fn matching_dry_runs(component: &Component) -> usize {
-    let rehearsals = component.voters.iter().filter_map(|voter| voter.rehearsal.as_ref());
-    let complete = rehearsals.filter(|it| it.is_whole).map(|it| (it.index, it.written));
+    let dry_runs = component.voters.iter().filter_map(|voter| voter.rehearsal.as_ref());
+    let complete = dry_runs.filter(|it| it.is_whole).map(|it| (it.index, it.written));
     let alike = |one: (u64, u64)| complete.clone().filter(|other| *other == one).count();
     complete.clone().map(alike).max().unwrap_or_default()
 }
@@ -112,11 +112,11 @@ fn voter_json(voter: &Readiness) -> String {
         .raw("member_id", voter.member_id)
         .raw("ready", voter.ready)
         .quoted("refusal", &voter.refusal)
-        .raw("rehearsal", or_null(voter.rehearsal.as_ref().map(rehearsal_json)))
+        .raw("rehearsal", or_null(voter.rehearsal.as_ref().map(dry_run_json)))
         .end()
 }
 
-fn rehearsal_json(rehearsal: &Rehearsal) -> String {
+fn dry_run_json(rehearsal: &Rehearsal) -> String {
     Object::new()
         .raw("steps", rehearsal.steps)
         .raw("took_us", rehearsal.took_us)

@@ -1,4 +1,4 @@
-//! Per-directory key counts, which answer a prefix count without a scan (version 1.1, schema 2).
+//! Per-directory key counts, which serve a prefix count without a scan (version 1.1, schema 2).
 //!
 //! A directory is a key prefix that ends in a slash. Only a key's first `LEVELS` directories are
 //! counted, and only those of at most `DIRECTORY_BYTES`. The table is durable and has two kinds of

@@ -4,8 +4,10 @@
 //! the inputs of the digest, and the formats that members write. The replicated state names the
 //! cluster's environment (`apply/machine/environment.rs` in the server).
 //!
-//! - A released environment never changes. New behaviour gets a new variant, and a method here that callers test.
-//! - A release supports the environment of the release before it, so that members can be upgraded one at a time.
+//! - A released environment never changes. New behaviour gets a new variant, and a method here that
+//!   callers test.
+//! - A release supports the environment of the release before it, so that members can be upgraded
+//!   one at a time.
 
 use std::fmt;
 
@@ -60,7 +62,8 @@ impl Environment {
         self >= Self::V4
     }
 
-    /// Whether a member that allows uploads only because it listens on loopback defers to members that deny them.
+    /// Whether a member that allows uploads only because it listens on loopback defers to members
+    /// that deny them.
     pub fn shares_upload_denial(self) -> bool {
         self >= Self::V4
     }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::apply::{Standby, TokenKey, WatchEvent};
 use crate::metrics::MachineGauge;
-use crate::raft::{ChangeRefused, MembershipChange};
+use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Telemetry};
 use crate::watch::Hub;
 
@@ -120,7 +120,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Runs a short query on this member's state synchronously, even if the member is out of
     /// service. Returns the response body.
-    fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError>;
+    fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError>;
 
     /// The cluster's key for signing simple tokens. `None` until the first token is issued.
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
@@ -137,7 +137,7 @@ pub trait Backend: Send + Sync + 'static {
         0
     }
 
-    /// Refuses to enable authentication if an automatic rollback could disable it again.
+    /// Rejects a request to enable authentication if an automatic rollback could disable it again.
     fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
         Ok(())
     }
@@ -342,7 +342,7 @@ pub enum RequestError {
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
     #[error(transparent)]
-    Membership(#[from] ChangeRefused),
+    Membership(#[from] ChangeRejected),
     #[error("etcdserver: not leader")]
     NotLeader,
     #[error("etcdserver: bad leader transferee")]

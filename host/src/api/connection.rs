@@ -260,7 +260,7 @@ async fn serve_http2<C: Backend>(
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, response))) => {
                     let Some(open) = InFlightCall::new(&calls, &service) else {
-                        router::refuse(&service, &backlog, &request, response);
+                        router::reject(&service, &backlog, &request, response);
                         continue;
                     };
                     spawn_call(open, &backlog, (&common_name, &http_client), request, response);

@@ -91,13 +91,19 @@ enum Authority<'a> {
 }
 
 impl Authority<'_> {
-    fn ask<C: Backend>(self, service: &Service<C>, request: &[u8]) -> Result<Bytes, RequestError> {
+    fn query_local<C: Backend>(
+        self,
+        service: &Service<C>,
+        request: &[u8],
+    ) -> Result<Bytes, RequestError> {
         match self {
-            Authority::Active => service.backend.ask(request),
-            Authority::Standby(standby) => standby.ask(request).map_err(|error| match error {
-                QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
-                QueryError::Failed(error) => RequestError::Unavailable(error.to_string()),
-            }),
+            Authority::Active => service.backend.query_local(request),
+            Authority::Standby(standby) => {
+                standby.query_local(request).map_err(|error| match error {
+                    QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
+                    QueryError::Failed(error) => RequestError::Unavailable(error.to_string()),
+                })
+            }
         }
     }
 }
@@ -205,7 +211,7 @@ fn user_by<C: Backend>(
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
     let query = internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
-    match by.ask(service, &query) {
+    match by.query_local(service, &query) {
         Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
             let message = format!("the state machine returned a malformed user record: {error}");
             RequestError::Unavailable(message)
@@ -256,7 +262,7 @@ fn check<C: Backend>(
 ) -> Result<(), RequestError> {
     let check = kv::AuthCheck { right: Some(right) };
     let query = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
-    by.ask(service, &principal.attach(query.into())).map(drop)
+    by.query_local(service, &principal.attach(query.into())).map(drop)
 }
 
 /// Rejects a caller that an inactive state machine would not allow to administer the cluster.
@@ -305,9 +311,9 @@ mod tests {
                 kv::Asker { identity: Some(identity), by_host: false },
             ),
         ] {
-            let asked = principal.attach(request.clone());
-            assert_eq!(kv::Asker::decode(asked.clone()), Ok(expected));
-            assert_eq!(kv::Request::decode(asked), kv::Request::decode(request.clone()));
+            let attached = principal.attach(request.clone());
+            assert_eq!(kv::Asker::decode(attached.clone()), Ok(expected));
+            assert_eq!(kv::Request::decode(attached), kv::Request::decode(request.clone()));
         }
     }
 

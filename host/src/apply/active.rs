@@ -44,11 +44,11 @@ impl ActiveComponents {
 }
 
 /// The digest of the state's machine, or `None` for a new state.
-fn active(slots: &Slots, mark: &AppliedState) -> Option<Vec<u8>> {
+fn active(slots: &Slots, applied_state: &AppliedState) -> Option<Vec<u8>> {
     if !slots.active.is_empty() {
         return Some(slots.active.to_vec());
     }
-    (mark.machine != MachineDigest::default()).then(|| mark.machine.to_vec())
+    (applied_state.machine != MachineDigest::default()).then(|| applied_state.machine.to_vec())
 }
 
 /// The state that a member starts with, and the components that apply entries to it.

@@ -121,14 +121,17 @@ impl Applier {
         let (stall, reason) = stall.unzip();
         raft.status.set_stalled(reason);
         let view = state.view();
-        let mark = view.applied_state();
+        let applied_state = view.applied_state();
         let outputs = ApplyOutputs {
             digests: Arc::default(),
-            feed: Arc::new(EventFeed::new(mark.revision, raft.handles.client_count())),
+            feed: Arc::new(EventFeed::new(applied_state.revision, raft.handles.client_count())),
             shadows: Arc::default(),
             upload_views: Arc::default(),
         };
-        outputs.digests.restart_from(Digest { index: mark.applied_index(), digest: mark.digest });
+        outputs.digests.restart_from(Digest {
+            index: applied_state.applied_index(),
+            digest: applied_state.digest,
+        });
         Self {
             state,
             active,
@@ -321,31 +324,31 @@ impl Applier {
         modules: Option<ActiveModules>,
     ) -> io::Result<()> {
         let Execution { commands, applied, switch, .. } = execution;
-        let Applied { overlay, outcomes, spent, cost } = applied;
+        let Applied { overlay, outcomes, used_instance, cost } = applied;
         let view = self.state.view();
-        let mut mark = view.applied_state().clone();
+        let mut applied_state = view.applied_state().clone();
         let keys = view.table_named(feed::KEYS);
         drop(view);
-        assert_continues(&mark, entries, &commands, &outcomes);
-        let digests = advance(&mut mark, entries, &commands, &outcomes);
+        assert_continues(&applied_state, entries, &commands, &outcomes);
+        let digests = advance(&mut applied_state, entries, &commands, &outcomes);
         let membership = self.membership_after(entries);
         if let Some(membership) = &membership {
-            mark.membership = membership.encode();
+            applied_state.membership = membership.encode();
         }
         let machine = switch.as_ref().map_or(&self.active.machine, |(machine, _)| machine);
-        mark.machine = machine.digest();
+        applied_state.machine = machine.digest();
         // Declare the tables first: the new machine's queries read the view that this commit
         // publishes.
         let tables = &machine.description().tables;
         self.state.declare(tables).map_err(io::Error::other)?;
         let task_pending = outcomes.last().map(|outcome| outcome.task_pending);
-        let applied_index = mark.applied_index();
-        let (time_ms, revision) = (mark.time_ms, mark.revision);
+        let applied_index = applied_state.applied_index();
+        let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
         self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost);
         let timer = metrics().state_commit_seconds.start_timer();
-        self.state.commit(writes, mark).map_err(io::Error::other)?;
+        self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
         if let Some((machine, slots)) = switch {
             self.switch_machine(machine, slots);
@@ -373,7 +376,7 @@ impl Applier {
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
         self.raft.handles.complete(origins.zip(outcomes.into_iter().map(Ok)));
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
-        self.active.machine.keep_warm(spent, &self.state.view());
+        self.active.machine.keep_warm(used_instance, &self.state.view());
         self.state.flush_if_half_full().map_err(io::Error::other)
     }
 

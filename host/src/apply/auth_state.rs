@@ -14,7 +14,7 @@ use proto::instar::kv::AuthUserQuery;
 use proto::instar::kv::request::Kind;
 use proto::instar::log as pb;
 
-use super::command::{Failed, INVALID_ARGUMENT, refuse};
+use super::command::{Failed, INVALID_ARGUMENT, reject};
 use super::host_table::{self, MachineDigest};
 use super::internal_request::internal_request;
 use crate::runtime::{CallError, Machine, QueryError, RuntimeError};
@@ -79,7 +79,7 @@ pub(crate) fn put_token_key(
 ) -> Result<(), Failed> {
     if command.key.len() != TOKEN_KEY_BYTES {
         let message = format!("a key for tokens has {TOKEN_KEY_BYTES} bytes");
-        return Err(refuse(INVALID_ARGUMENT, message).into());
+        return Err(reject(INVALID_ARGUMENT, message).into());
     }
     if token_key(overlay)?.is_none() {
         overlay.put(HOST_TABLE, TOKEN_KEY_ROW, &command.encode_to_vec())?;
@@ -131,11 +131,11 @@ mod tests {
                 environments: Vec::new(),
             };
             let mut overlay = self.state.overlay();
-            let answer = execute(Some(command), &mut overlay, &context).expect("no disk fails");
+            let reply = execute(Some(command), &mut overlay, &context).expect("no disk fails");
             self.state
                 .commit(overlay.into_writes(), AppliedState::default())
                 .expect("no disk fails");
-            answer
+            reply
         }
 
         fn set_enabled(&mut self, is_enabled: bool) {
@@ -182,8 +182,8 @@ mod tests {
         replica.put(ACTIVE, true);
         replica.put(OTHER, false);
         replica.set_enabled(true);
-        let refused = replica.activate(OTHER).expect_err("it knows no users");
-        assert!(refused.message.contains("it knows no users and permissions"), "{refused:?}");
+        let rejected = replica.activate(OTHER).expect_err("it knows no users");
+        assert!(rejected.message.contains("it knows no users and permissions"), "{rejected:?}");
         replica.set_enabled(false);
         replica.activate(OTHER).expect("there are no users");
 

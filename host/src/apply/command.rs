@@ -26,7 +26,7 @@ pub struct CommandContext<'a> {
 
 /// A host command failed: it was rejected, or storage failed.
 pub(crate) enum Failed {
-    Refused(Rejection),
+    Rejected(Rejection),
     Storage(StorageError),
 }
 
@@ -38,12 +38,12 @@ impl From<StorageError> for Failed {
 
 impl From<Rejection> for Failed {
     fn from(rejection: Rejection) -> Self {
-        Failed::Refused(rejection)
+        Failed::Rejected(rejection)
     }
 }
 
 /// Builds the rejection of a host command. The message should say what to do.
-pub(crate) fn refuse(code: u32, message: impl Into<String>) -> Rejection {
+pub(crate) fn reject(code: u32, message: impl Into<String>) -> Rejection {
     Rejection { code, message: format!("instar: {}", message.into()) }
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn expect_active(
         return Ok(());
     }
     let active = digest_name(&context.active);
-    Err(refuse(
+    Err(reject(
         FAILED_PRECONDITION,
         format!(
             "{active} is active, and not the machine that was expected: list them, and decide again"
@@ -65,7 +65,7 @@ pub(crate) fn expect_active(
 }
 
 pub(crate) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, Rejection> {
-    bytes.try_into().map_err(|_| refuse(INVALID_ARGUMENT, "a machine's digest has 32 bytes"))
+    bytes.try_into().map_err(|_| reject(INVALID_ARGUMENT, "a machine's digest has 32 bytes"))
 }
 
 /// The record of a fully uploaded machine or module. Rejects the command if there is none.
@@ -79,7 +79,7 @@ pub(crate) fn whole(
         _ => {
             let (what, name) = (if for_module { "the module " } else { "" }, digest_name(digest));
             let message = format!("{what}{name} is not there, or not whole: put it first");
-            Err(refuse(NOT_FOUND, message).into())
+            Err(reject(NOT_FOUND, message).into())
         }
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 
-use super::command::{self, FAILED_PRECONDITION, Failed, refuse};
+use super::command::{self, FAILED_PRECONDITION, Failed, reject};
 use super::host_table;
 use super::module::commands::{module_slots, needs};
 
@@ -50,7 +50,7 @@ pub(crate) fn execute_step(
 ) -> Result<(), Failed> {
     if next_step(overlay)?.as_ref() != Some(step) {
         let message = "this component is not the next to be removed, or is gone";
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let digest = command::digest_of(&step.digest)?;
     Ok(host_table::shorten_component(overlay, &digest)?)

@@ -49,22 +49,22 @@ pub(crate) fn commands_of(entries: &[Entry], mut time_ms: u64) -> Vec<runtime::E
 
 /// Advances the applied state past the entries, and returns the state digest after each one.
 pub(crate) fn advance(
-    mark: &mut AppliedState,
+    applied_state: &mut AppliedState,
     entries: &[Entry],
     commands: &[runtime::Entry],
     outcomes: &[Outcome],
 ) -> Vec<Digest> {
     let mut digests = Vec::with_capacity(entries.len());
-    let mut before = mark.digest;
+    let mut before = applied_state.digest;
     for (command, outcome) in commands.iter().zip(outcomes) {
         let mut digest = Xxh3::new();
-        digest.update(&mark.digest.to_le_bytes());
+        digest.update(&applied_state.digest.to_le_bytes());
         digest.update(&command.index.to_le_bytes());
         digest.update(&outcome.digest.to_le_bytes());
-        mark.digest = digest.digest128();
-        mark.time_ms = command.time_ms;
-        mark.revision = outcome.revision;
-        digests.push(Digest { index: command.index, digest: mark.digest });
+        applied_state.digest = digest.digest128();
+        applied_state.time_ms = command.time_ms;
+        applied_state.revision = outcome.revision;
+        digests.push(Digest { index: command.index, digest: applied_state.digest });
     }
     // An entry without a command leaves the digest unchanged.
     let mut of_commands = std::mem::take(&mut digests).into_iter().peekable();
@@ -76,7 +76,7 @@ pub(crate) fn advance(
         digests.push(Digest { index, digest: before });
     }
     if let Some(last) = entries.last() {
-        mark.applied = Some(AppliedId {
+        applied_state.applied = Some(AppliedId {
             term: last.log_id.leader_id.term,
             leader_id: last.log_id.leader_id.node_id,
             index: last.log_id.index,
@@ -91,12 +91,12 @@ pub(crate) fn advance(
 /// The first entry's index was checked when it arrived, and the runtime turns a guest that lowers
 /// the revision into a fault. A violation is therefore a bug in the host.
 pub(crate) fn assert_continues(
-    mark: &AppliedState,
+    applied_state: &AppliedState,
     entries: &[Entry],
     commands: &[runtime::Entry],
     outcomes: &[Outcome],
 ) {
-    let mut applied = mark.applied.map(|applied| applied.index);
+    let mut applied = applied_state.applied.map(|applied| applied.index);
     for entry in entries {
         let index = entry.log_id.index;
         assert!(
@@ -106,7 +106,7 @@ pub(crate) fn assert_continues(
         applied = Some(index);
     }
     assert_eq!(commands.len(), outcomes.len(), "every command must have one outcome");
-    let mut revision = mark.revision;
+    let mut revision = applied_state.revision;
     for outcome in outcomes {
         assert!(
             outcome.revision >= revision,

@@ -23,8 +23,8 @@ impl Execution {
     /// The execution of an entry that did not run the machine.
     pub fn of_host(entry: &Entry, overlay: Overlay, outcome: Outcome) -> Self {
         let commands = commands_of(slice::from_ref(entry), overlay.base().applied_state().time_ms);
-        let (spent, cost) = (ReusableInstance::default(), Cost::default());
-        let applied = Applied { overlay, outcomes: vec![outcome], spent, cost };
+        let (used_instance, cost) = (ReusableInstance::default(), Cost::default());
+        let applied = Applied { overlay, outcomes: vec![outcome], used_instance, cost };
         Self { entries: 1, commands, applied, switch: None }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use instar_storage::{Overlay, StorageError};
 use proto::instar::log::host_command::Kind;
 
-use super::command::{CommandContext, Failed, INVALID_ARGUMENT, refuse};
+use super::command::{CommandContext, Failed, INVALID_ARGUMENT, reject};
 use super::machine::{commands as machine_commands, environment, schema};
 use super::module::{commands as module_commands, removal};
 use super::{auth_state, component_gc, uploads};
@@ -26,7 +26,7 @@ pub fn execute(
 ) -> Result<Result<Bytes, Rejection>, StorageError> {
     match try_execute(command, overlay, context) {
         Ok(()) => Ok(Ok(Bytes::new())),
-        Err(Failed::Refused(rejection)) => {
+        Err(Failed::Rejected(rejection)) => {
             overlay.discard_entry();
             Ok(Err(rejection))
         }
@@ -39,7 +39,7 @@ fn try_execute(
     overlay: &mut Overlay,
     context: &CommandContext<'_>,
 ) -> Result<(), Failed> {
-    let unknown = || refuse(INVALID_ARGUMENT, "this is no command that this version knows");
+    let unknown = || reject(INVALID_ARGUMENT, "this is no command that this version knows");
     match command.ok_or_else(unknown)? {
         Kind::PutChunk(chunk) => uploads::put_chunk(&chunk, overlay, context),
         Kind::Ready(ready) => uploads::record_ready(&ready, overlay),

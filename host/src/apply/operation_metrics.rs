@@ -153,7 +153,7 @@ pub(crate) fn applied(commands: &[Entry], outcomes: &[Outcome], keys: Option<Tab
 }
 
 /// Counts a successful query.
-pub fn answered(request: &[u8], body: &[u8]) {
+pub fn count_query(request: &[u8], body: &[u8]) {
     let mut counts = Counts::default();
     counts.add(Counts::of(request, body, 0));
     counts.record();

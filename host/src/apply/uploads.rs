@@ -5,7 +5,7 @@ use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 
 use super::command::{
-    CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, digest_of, refuse,
+    CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, digest_of, reject,
 };
 use super::host_table::{
     blob, blobs, is_whole, remove_component, slots, write_blob, write_chunk, write_ready,
@@ -21,7 +21,7 @@ pub(super) fn put_chunk(
     let digest = digest_of(&chunk.digest)?;
     if chunk.size_bytes == 0 || chunk.size_bytes > limits::COMPONENT_BYTES as u64 {
         let limit = limits::COMPONENT_BYTES;
-        return Err(refuse(INVALID_ARGUMENT, format!("a component has 1 to {limit} bytes")).into());
+        return Err(reject(INVALID_ARGUMENT, format!("a component has 1 to {limit} bytes")).into());
     }
     let known = blob(overlay, &digest)?;
     let mut blob = match known {
@@ -35,13 +35,13 @@ pub(super) fn put_chunk(
     };
     if blob.size_bytes != chunk.size_bytes || blob.for_module != chunk.for_module {
         let message = "another size was named for this component, or it is here as a module already, or as a machine";
-        return Err(refuse(INVALID_ARGUMENT, message).into());
+        return Err(reject(INVALID_ARGUMENT, message).into());
     }
     let end = chunk.offset.saturating_add(chunk.data.len() as u64);
     if chunk.offset >= blob.received_bytes {
         if chunk.offset > blob.received_bytes || end > blob.size_bytes || chunk.data.is_empty() {
             let message = "a part of the component is missing; put it again";
-            return Err(refuse(FAILED_PRECONDITION, message).into());
+            return Err(reject(FAILED_PRECONDITION, message).into());
         }
         write_chunk(overlay, &digest, blob.chunks, &chunk.data)?;
         blob.received_bytes = end;
@@ -94,7 +94,7 @@ fn make_room(
 pub(super) fn record_ready(ready: &pb::Ready, overlay: &mut Overlay) -> Result<(), Failed> {
     let digest = digest_of(&ready.digest)?;
     if !blob(overlay, &digest)?.as_ref().is_some_and(is_whole) {
-        return Err(refuse(NOT_FOUND, "the component is not there any more").into());
+        return Err(reject(NOT_FOUND, "the component is not there any more").into());
     }
     Ok(write_ready(overlay, &digest, ready)?)
 }

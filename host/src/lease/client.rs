@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A request that waits for the next batch. The response includes the applied index at which it was
 /// computed.
 struct Waiting {
-    ask: TtlRequest,
+    request: TtlRequest,
     reply: oneshot::Sender<Result<(Ttl, u64), ProposeError>>,
 }
 
@@ -26,7 +26,7 @@ struct Waiting {
 pub struct LeaseClient {
     lessor: Arc<Lessor>,
     links: LessorLinks,
-    rounds: mpsc::Sender<TtlBatch>,
+    batches: mpsc::Sender<TtlBatch>,
     request_timeout: Duration,
     waiting: Mutex<Vec<Waiting>>,
     filled: Notify,
@@ -36,22 +36,23 @@ impl LeaseClient {
     pub fn new(
         lessor: Arc<Lessor>,
         links: LessorLinks,
-        rounds: mpsc::Sender<TtlBatch>,
+        batches: mpsc::Sender<TtlBatch>,
         request_timeout: Duration,
     ) -> Self {
         let waiting = Mutex::default();
-        Self { lessor, links, rounds, request_timeout, waiting, filled: Notify::new() }
+        Self { lessor, links, batches, request_timeout, waiting, filled: Notify::new() }
     }
 
     /// Renews a lease and returns its TTL in seconds, or `None` if it does not exist.
     pub async fn renew(&self, id: i64) -> Result<Option<i64>, ProposeError> {
-        self.ask(TtlRequest { id, renew: true }).await.map(|(seconds, _)| seconds)
+        self.request_with_retries(TtlRequest { id, renew: true }).await.map(|(seconds, _)| seconds)
     }
 
     /// Returns a lease's remaining TTL in seconds, or `None` if it does not exist. On return, this
     /// member has applied everything that the leader had when it responded.
     pub async fn remaining(&self, id: i64) -> Result<Option<i64>, ProposeError> {
-        let (seconds, applied_index) = self.ask(TtlRequest { id, renew: false }).await?;
+        let (seconds, applied_index) =
+            self.request_with_retries(TtlRequest { id, renew: false }).await?;
         let applied = self.links.status.wait_applied(applied_index);
         tokio::time::timeout(self.request_timeout, applied)
             .await
@@ -59,10 +60,13 @@ impl LeaseClient {
         Ok(seconds)
     }
 
-    async fn ask(&self, ask: TtlRequest) -> Result<(Option<i64>, u64), ProposeError> {
+    async fn request_with_retries(
+        &self,
+        request: TtlRequest,
+    ) -> Result<(Option<i64>, u64), ProposeError> {
         let attempts = async {
             loop {
-                match self.request_once(ask).await? {
+                match self.request_once(request).await? {
                     (Ttl::Seconds(seconds), index) => return Ok((Some(seconds), index)),
                     (Ttl::Unknown, index) => return Ok((None, index)),
                     (Ttl::Pending, _) => tokio::time::sleep(RETRY_DELAY).await,
@@ -74,43 +78,43 @@ impl LeaseClient {
             .map_err(|_| ProposeError::TimedOut)?
     }
 
-    async fn request_once(&self, ask: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
-        let answer = {
+    async fn request_once(&self, request: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
+        let response = {
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
             if waiting.len() >= limits::TTL_REQUESTS_PER_WORKER {
                 return Err(ProposeError::TooManyRequests);
             }
-            let (reply, answer) = oneshot::channel();
-            waiting.push(Waiting { ask, reply });
-            answer
+            let (reply, response) = oneshot::channel();
+            waiting.push(Waiting { request, reply });
+            response
         };
         self.filled.notify_one();
-        answer.await.map_err(|_| ProposeError::Stopped)?
+        response.await.map_err(|_| ProposeError::Stopped)?
     }
 
     /// Sends batches until the member stops. Run it on the worker thread.
     pub async fn run(&self) {
         loop {
-            let mut round = {
+            let mut batch = {
                 let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
                 let count = waiting.len().min(limits::TTL_BATCH_REQUESTS);
                 waiting.drain(..count).collect::<Vec<_>>()
             };
             // Skip requests whose client has disconnected.
-            round.retain(|waiting| !waiting.reply.is_closed());
-            if round.is_empty() {
+            batch.retain(|waiting| !waiting.reply.is_closed());
+            if batch.is_empty() {
                 self.filled.notified().await;
                 continue;
             }
-            let asks: Vec<TtlRequest> = round.iter().map(|waiting| waiting.ask).collect();
-            match self.round(asks).await {
+            let requests: Vec<TtlRequest> = batch.iter().map(|waiting| waiting.request).collect();
+            match self.send_batch(requests).await {
                 Ok(Ttls { times, applied_index }) => {
-                    for (waiting, time) in round.into_iter().zip(times) {
+                    for (waiting, time) in batch.into_iter().zip(times) {
                         drop(waiting.reply.send(Ok((time, applied_index))));
                     }
                 }
                 Err(error) => {
-                    for waiting in round {
+                    for waiting in batch {
                         drop(waiting.reply.send(Err(error.clone())));
                     }
                 }
@@ -118,18 +122,18 @@ impl LeaseClient {
         }
     }
 
-    async fn round(&self, asks: Vec<TtlRequest>) -> Result<Ttls, ProposeError> {
-        let (reply, answer) = oneshot::channel();
-        let round = TtlBatch { asks: asks.clone(), reply };
-        self.rounds.send(round).await.map_err(|_| ProposeError::Stopped)?;
-        match answer.await.map_err(|_| ProposeError::Stopped)?? {
-            TtlResponse::Told(times) => Ok(times),
+    async fn send_batch(&self, requests: Vec<TtlRequest>) -> Result<Ttls, ProposeError> {
+        let (reply, response) = oneshot::channel();
+        let batch = TtlBatch { requests: requests.clone(), reply };
+        self.batches.send(batch).await.map_err(|_| ProposeError::Stopped)?;
+        match response.await.map_err(|_| ProposeError::Stopped)?? {
+            TtlResponse::Resolved(times) => Ok(times),
             TtlResponse::Leads { term, index } => {
-                let times = self.lessor.times(&asks, (term, index), &self.links);
+                let times = self.lessor.times(&requests, (term, index), &self.links);
                 let times = tokio::time::timeout(self.request_timeout, times).await;
                 // The term has just ended: have the callers retry.
                 Ok(times.map_err(|_| ProposeError::TimedOut)?.unwrap_or_else(|| Ttls {
-                    times: vec![Ttl::Pending; asks.len()],
+                    times: vec![Ttl::Pending; requests.len()],
                     applied_index: 0,
                 }))
             }

@@ -42,7 +42,7 @@ pub struct Lessor {
 /// The lessor's access to Raft and the state.
 #[derive(Clone)]
 pub struct LessorLinks {
-    pub shard: Arc<Handle>,
+    pub handle: Arc<Handle>,
     pub status: Arc<MemberStatus>,
     pub views: Views,
 }
@@ -128,7 +128,7 @@ impl Lessor {
     /// proposal of an earlier leader is either in the state or will never be.
     async fn begin(&self, term: u64, links: &LessorLinks) {
         let Some(tables) = self.tables else { return std::future::pending().await };
-        while links.shard.read_index().await.is_err() {
+        while links.handle.read_index().await.is_err() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         if let Err(error) = self.make_timers(tables, term, &links.views).await {
@@ -212,7 +212,7 @@ impl Lessor {
         }
         // Elapsed time counts only with a quorum. The quorum's response sets the clock back by any
         // outage.
-        links.shard.read_index().await?;
+        links.handle.read_index().await?;
         let now = before.min(self.now());
         let has_expired = self.expire(now, links).await?;
         Ok(self.checkpoint(now, links).await? || has_expired)
@@ -241,7 +241,7 @@ impl Lessor {
         if expired.is_empty() {
             return Ok(false);
         }
-        let outcome = match links.shard.submit(command::expiry(&expired), term) {
+        let outcome = match links.handle.submit(command::expiry(&expired), term) {
             Ok(outcome) => outcome.await,
             Err(error) => Err(error),
         };
@@ -281,7 +281,7 @@ impl Lessor {
             }
             // Submitted under the lock, so that a command that clears this checkpoint comes after
             // it in the log.
-            links.shard.submit(command::checkpoint(&due), timers.term)
+            links.handle.submit(command::checkpoint(&due), timers.term)
         };
         // A lost checkpoint only leaves a lease with more time.
         submitted?.await.map(|_| true)
@@ -291,22 +291,22 @@ impl Lessor {
     /// `index` must be applied before a lease is reported as unknown.
     pub async fn times(
         &self,
-        asks: &[TtlRequest],
+        requests: &[TtlRequest],
         (term, index): (u64, u64),
         links: &LessorLinks,
     ) -> Option<Ttls> {
         self.wait_for_timers(term, links).await?;
-        let mut times = vec![Ttl::Unknown; asks.len()];
-        let mut open: Vec<usize> = (0..asks.len()).collect();
+        let mut times = vec![Ttl::Unknown; requests.len()];
+        let mut open: Vec<usize> = (0..requests.len()).collect();
         let mut applied = false;
         loop {
-            let (unknown, submitted) = self.resolve(asks, &open, &mut times, term, links)?;
+            let (unknown, submitted) = self.resolve(requests, &open, &mut times, term, links)?;
             if let Some((checkpointed, cleared)) = submitted {
                 cleared.await.ok()?;
                 let mut timers = self.timers();
                 let timers = timers.as_mut().filter(|timers| timers.term == term)?;
                 for (position, checkpoint) in &checkpointed {
-                    timers.checkpoint_cleared(asks[*position].id, *checkpoint);
+                    timers.checkpoint_cleared(requests[*position].id, *checkpoint);
                 }
                 open = checkpointed.into_iter().map(|(position, _)| position).collect();
                 open.extend(unknown);
@@ -325,7 +325,7 @@ impl Lessor {
     /// leases whose checkpoints are being cleared.
     fn resolve(
         &self,
-        asks: &[TtlRequest],
+        requests: &[TtlRequest],
         open: &[usize],
         times: &mut [Ttl],
         term: u64,
@@ -342,7 +342,7 @@ impl Lessor {
         let mut timers = self.timers();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
         for position in open {
-            let TtlRequest { id, renew } = asks[*position];
+            let TtlRequest { id, renew } = requests[*position];
             let renewal = match renew {
                 true => timers.renew(id, now),
                 false => timers.remaining_s(id, now).map_or(Renewal::Unknown, Renewal::Renewed),
@@ -370,8 +370,8 @@ impl Lessor {
             return Some((unknown, None));
         }
         let leases: Vec<(i64, i64)> =
-            checkpointed.iter().map(|(position, _)| (asks[*position].id, 0)).collect();
-        let submitted = links.shard.submit(command::checkpoint(&leases), term).ok()?;
+            checkpointed.iter().map(|(position, _)| (requests[*position].id, 0)).collect();
+        let submitted = links.handle.submit(command::checkpoint(&leases), term).ok()?;
         Some((unknown, Some((checkpointed, submitted))))
     }
 
@@ -396,13 +396,13 @@ impl Lessor {
     async fn serve_peers(
         self: Arc<Self>,
         links: &LessorLinks,
-        mut rounds: mpsc::Receiver<PeerTtlBatch>,
+        mut batches: mpsc::Receiver<PeerTtlBatch>,
     ) {
-        while let Some(PeerTtlBatch { asks, term, index, reply }) = rounds.recv().await {
+        while let Some(PeerTtlBatch { requests, term, index, reply }) = batches.recv().await {
             let (lessor, links) = (self.clone(), links.clone());
             tokio::spawn(async move {
                 // A peer that has timed out retries.
-                drop(reply.send(lessor.times(&asks, (term, index), &links).await));
+                drop(reply.send(lessor.times(&requests, (term, index), &links).await));
             });
         }
     }

@@ -256,8 +256,9 @@ async fn leader_retries_reading_the_leases() {
         tokio::task::yield_now().await;
         assert_eq!(lessor.timers_term(), None);
         state.declare(&tables).unwrap();
-        let (writes, mark) = (state.overlay().into_writes(), state.view().applied_state().clone());
-        state.commit(writes, mark).unwrap();
+        let (writes, applied_state) =
+            (state.overlay().into_writes(), state.view().applied_state().clone());
+        state.commit(writes, applied_state).unwrap();
     };
     let both = async { tokio::join!(make, appear) };
     let made = tokio::time::timeout(s(20), both).await;

@@ -41,7 +41,8 @@ struct Timer {
     deadline: Instant,
     /// Whether its revocation is in flight.
     taken: bool,
-    /// Whether it was ever taken: a proposal to revoke it may be in the log, so it must not be renewed.
+    /// Whether it was ever taken: a proposal to revoke it may be in the log, so it must not be
+    /// renewed.
     has_expired: bool,
     /// The time of the last renewal. `None` if it was inherited from an earlier leader and not
     /// renewed since.

@@ -33,7 +33,7 @@ pub async fn run(config: AutoCompaction, node: Arc<Node>, views: Views) {
             continue;
         }
         let Some(revision) = schedule.due(started.elapsed(), revision(&views)) else { continue };
-        match node.own_shard().propose(kv_requests::compact(revision)).await {
+        match node.own_handle().propose(kv_requests::compact(revision)).await {
             Ok(outcome) => match outcome.response {
                 Err(refusal) if refusal.code != COMPACTED_CODE => {
                     tracing::warn!(revision, error = refusal.message, "failed auto compaction");

@@ -72,19 +72,19 @@ pub enum TtlResponse {
     /// This member is the leader in `term`. It knows all leases once it has applied `index`.
     Leads { term: u64, index: u64 },
     /// Another member is the leader, and sent these TTLs.
-    Told(Ttls),
+    Resolved(Ttls),
 }
 
 /// A batch of requests from one client runtime.
 pub struct TtlBatch {
-    pub asks: Vec<TtlRequest>,
+    pub requests: Vec<TtlRequest>,
     pub reply: oneshot::Sender<Result<TtlResponse, ProposeError>>,
 }
 
 /// A batch of requests from a peer, after a quorum has confirmed that this member leads in `term`.
 /// The reply is `None` if it no longer does.
 pub struct PeerTtlBatch {
-    pub asks: Vec<TtlRequest>,
+    pub requests: Vec<TtlRequest>,
     pub term: u64,
     pub index: u64,
     pub reply: oneshot::Sender<Option<Ttls>>,
@@ -94,47 +94,51 @@ pub struct PeerTtlBatch {
 pub async fn run(
     leader: LeaderClient,
     request_timeout: Duration,
-    mut rounds: mpsc::Receiver<TtlBatch>,
+    mut batches: mpsc::Receiver<TtlBatch>,
 ) {
-    while let Some(first) = rounds.recv().await {
-        let mut count = first.asks.len();
+    while let Some(first) = batches.recv().await {
+        let mut count = first.requests.len();
         let mut waiting = vec![first];
         while count < limits::TTL_BATCH_REQUESTS
-            && let Ok(more) = rounds.try_recv()
+            && let Ok(more) = batches.try_recv()
         {
-            count += more.asks.len();
+            count += more.requests.len();
             waiting.push(more);
         }
-        let asks: Vec<TtlRequest> =
-            waiting.iter().flat_map(|round| round.asks.iter().copied()).collect();
-        let answer = tokio::time::timeout(request_timeout, ask(&leader, &asks)).await;
-        let mut times = match answer {
-            Ok(TtlResponse::Told(times)) => times,
+        let requests: Vec<TtlRequest> =
+            waiting.iter().flat_map(|batch| batch.requests.iter().copied()).collect();
+        let response =
+            tokio::time::timeout(request_timeout, query_leader(&leader, &requests)).await;
+        let mut times = match response {
+            Ok(TtlResponse::Resolved(times)) => times,
             common => {
                 let common = common.map_err(|_| ProposeError::TimedOut);
-                for round in waiting {
+                for batch in waiting {
                     // The receiver is gone only if its runtime has stopped.
-                    drop(round.reply.send(common.clone()));
+                    drop(batch.reply.send(common.clone()));
                 }
                 continue;
             }
         };
-        for round in waiting {
-            let rest = times.times.split_off(round.asks.len().min(times.times.len()));
+        for batch in waiting {
+            let rest = times.times.split_off(batch.requests.len().min(times.times.len()));
             let share = std::mem::replace(&mut times.times, rest);
             let share = Ttls { times: share, applied_index: times.applied_index };
-            drop(round.reply.send(Ok(TtlResponse::Told(share))));
+            drop(batch.reply.send(Ok(TtlResponse::Resolved(share))));
         }
     }
 }
 
 /// Retries are safe: renewing a lease twice is harmless.
-async fn ask(leader: &LeaderClient, asks: &[TtlRequest]) -> TtlResponse {
+async fn query_leader(leader: &LeaderClient, requests: &[TtlRequest]) -> TtlResponse {
     let leads = |ReadState { term, index }| TtlResponse::Leads { term, index };
     let forward = |leader_id| async move {
-        let asks = asks.iter().map(|ask| pb::LeaseAsk { id: ask.id, renew: ask.renew }).collect();
-        let response = leader.peers().lease_times(leader_id, asks).await?;
-        Ok(response.map(|response| TtlResponse::Told(Ttls::from_pb(&response))))
+        let requests = requests
+            .iter()
+            .map(|request| pb::LeaseAsk { id: request.id, renew: request.renew })
+            .collect();
+        let response = leader.peers().lease_times(leader_id, requests).await?;
+        Ok(response.map(|response| TtlResponse::Resolved(Ttls::from_pb(&response))))
     };
     leader.request(leads, forward).await
 }

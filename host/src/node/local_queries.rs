@@ -1,4 +1,4 @@
-//! Queries that each member answers from its own state, so that etcd's hash checks can compare the
+//! Queries that each member serves from its own state, so that etcd's hash checks can compare the
 //! responses.
 //!
 //! Such a query reads the whole state, so it runs on a blocking thread, one at a time.
@@ -30,7 +30,7 @@ impl LocalQueries {
     /// Waits briefly for `applied_index`, then queries the machine. Returns `None` if this member
     /// is out of service or the machine rejects the query, as it does for a compacted or future
     /// revision.
-    pub async fn answer(&self, query: Bytes, applied_index: u64) -> Option<Bytes> {
+    pub async fn query(&self, query: Bytes, applied_index: u64) -> Option<Bytes> {
         let applied = self.status.wait_applied(applied_index);
         // Ignore a timeout: a lagging member may still have the revision.
         drop(tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, applied).await);
@@ -39,12 +39,12 @@ impl LocalQueries {
             return None;
         }
         let (view, machines) = (self.views.latest(), self.machines.clone());
-        let answered = tokio::task::spawn_blocking(move || {
+        let running = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             machines.reader().query(&view, &query)
         });
-        let answer = answered.await.ok()?;
-        let answer = answer.inspect_err(|error| logging::debug!(%error, "no hash to compare"));
-        answer.ok().map(|answer| answer.body)
+        let reply = running.await.ok()?;
+        let reply = reply.inspect_err(|error| logging::debug!(%error, "no hash to compare"));
+        reply.ok().map(|reply| reply.body)
     }
 }

@@ -70,10 +70,10 @@ pub struct Node {
     digests: Arc<DigestHistory>,
     /// Held while the state is defragmented.
     defragmenting: tokio::sync::Mutex<()>,
-    shards: Arc<Handles>,
+    handles: Arc<Handles>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    lease_rounds: mpsc::Sender<TtlBatch>,
-    peer_lease_rounds: Mutex<Option<mpsc::Receiver<PeerTtlBatch>>>,
+    ttl_batches: mpsc::Sender<TtlBatch>,
+    peer_ttl_batches: Mutex<Option<mpsc::Receiver<PeerTtlBatch>>>,
 }
 
 impl Node {
@@ -90,30 +90,30 @@ impl Node {
             (replica.views(), replica.machines.clone(), log.1.clone());
         let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
         let shared = builder.shared();
-        let (status, shards) = (shared.status.clone(), shared.handles.clone());
+        let (status, handles) = (shared.status.clone(), shared.handles.clone());
         let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let ApplyOutputs { digests, feed, shadows, upload_views } = applier.outputs().clone();
         let (apply, thread) = ApplyThread::start(applier)?;
         let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
 
-        let (peer_lease_sender, peer_lease_rounds) = mpsc::channel(limits::PEER_TTL_BATCHES);
+        let (peer_lease_sender, peer_ttl_batches) = mpsc::channel(limits::PEER_TTL_BATCHES);
         let handler = NodePeerHandler {
             digests: digests.clone(),
             views: views.clone(),
             reader: Mutex::new(machines.reader()),
             local_queries: LocalQueries::new(views.clone(), machines.clone(), status.clone()),
-            lease_rounds: peer_lease_sender,
+            ttl_batches: peer_lease_sender,
             first_machine: machines.first().unwrap_or_default(),
             upgrade: upgrade.clone(),
         };
         let raft =
             builder.start(Arc::new(apply.clone()), Arc::new(handler), peer_listeners).await?;
 
-        let (lease_rounds, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
+        let (ttl_batches, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
         let (leader, timeout) = (raft.leader_client(), raft.request_timeout());
         tokio::spawn(lease_queries::run(leader, timeout, lease_requests));
-        let (handle, reader) = (shards.own(), machines.reader());
+        let (handle, reader) = (handles.own(), machines.reader());
         tokio::spawn(auto_rollback::roll_back_on_query_fault(machines, handle.clone()));
         tokio::spawn(preparer.run());
         tokio::spawn(LeaderTasks::new(reader, views, status.clone(), handle).run());
@@ -127,54 +127,54 @@ impl Node {
             feed,
             shadows,
             upgrade,
-            shards,
+            handles,
             threads: Mutex::new(vec![log_thread, thread]),
-            lease_rounds,
-            peer_lease_rounds: Mutex::new(Some(peer_lease_rounds)),
+            ttl_batches,
+            peer_ttl_batches: Mutex::new(Some(peer_ttl_batches)),
         }))
     }
 
     /// The Raft handle of a client runtime.
-    pub fn shard(&self, number: usize) -> Option<Arc<Handle>> {
-        self.shards.get(number)
+    pub fn handle(&self, number: usize) -> Option<Arc<Handle>> {
+        self.handles.get(number)
     }
 
     /// The number of client runtimes.
-    pub fn shard_count(&self) -> usize {
-        self.shards.client_count()
+    pub fn handle_count(&self) -> usize {
+        self.handles.client_count()
     }
 
     /// The Raft handle for this member's internal requests, on the Raft runtime.
-    pub fn own_shard(&self) -> Arc<Handle> {
-        self.shards.own()
+    pub fn own_handle(&self) -> Arc<Handle> {
+        self.handles.own()
     }
 
     /// Proposes an internal command without waiting for its outcome.
     pub fn propose_unattended(&self, command: Bytes) {
-        let shard = self.own_shard();
+        let handle = self.own_handle();
         tokio::spawn(async move {
-            if let Err(error) = shard.propose(command).await {
+            if let Err(error) = handle.propose(command).await {
                 logging::debug!(error = %error, "the outcome of an internal proposal is unknown");
             }
         });
     }
 
     /// The channel for lease TTL requests to the leader.
-    pub fn lease_rounds(&self) -> mpsc::Sender<TtlBatch> {
-        self.lease_rounds.clone()
+    pub fn ttl_batches(&self) -> mpsc::Sender<TtlBatch> {
+        self.ttl_batches.clone()
     }
 
     /// The channel of TTL requests that peers send to this member while it leads. Only the first
     /// call returns it.
-    pub fn peer_lease_rounds(&self) -> Option<mpsc::Receiver<PeerTtlBatch>> {
-        self.peer_lease_rounds.lock().unwrap_or_else(PoisonError::into_inner).take()
+    pub fn peer_ttl_batches(&self) -> Option<mpsc::Receiver<PeerTtlBatch>> {
+        self.peer_ttl_batches.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Waits until this member can serve: a read index has succeeded, and the membership has this
     /// member's current attributes. etcd is ready at the same point.
     pub async fn ready(&self) {
-        let shard = self.own_shard();
-        while shard.read_index().await.is_err() {}
+        let handle = self.own_handle();
+        while handle.read_index().await.is_err() {}
         self.raft.wait_published().await;
         self.upgrade.started().await;
     }

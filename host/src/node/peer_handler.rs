@@ -1,4 +1,4 @@
-//! Answers the peer requests that concern the state machine: digests, queries and lease TTLs.
+//! Handles the peer requests that concern the state machine: digests, queries and lease TTLs.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -23,7 +23,7 @@ pub struct NodePeerHandler {
     /// Peers send few queries, so one instance is enough.
     pub reader: Mutex<ActiveQuerier>,
     pub local_queries: LocalQueries,
-    pub lease_rounds: mpsc::Sender<PeerTtlBatch>,
+    pub ttl_batches: mpsc::Sender<PeerTtlBatch>,
     /// The component that the log starts with; empty if it is unknown.
     pub first_machine: Bytes,
     pub upgrade: Arc<Upgrade>,
@@ -41,7 +41,7 @@ impl PeerHandler for NodePeerHandler {
     }
 
     fn local_query(&self, query: Bytes, applied_index: u64) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(self.local_queries.answer(query, applied_index))
+        Box::pin(self.local_queries.query(query, applied_index))
     }
 
     fn lease_times(
@@ -49,10 +49,11 @@ impl PeerHandler for NodePeerHandler {
         requests: Vec<pb::LeaseAsk>,
         ReadState { term, index }: ReadState,
     ) -> BoxFuture<'_, Option<pb::LeaseTimesResponse>> {
-        let asks = requests.iter().map(|it| TtlRequest { id: it.id, renew: it.renew }).collect();
+        let requests =
+            requests.iter().map(|it| TtlRequest { id: it.id, renew: it.renew }).collect();
         Box::pin(async move {
             let (reply, response) = oneshot::channel();
-            self.lease_rounds.send(PeerTtlBatch { asks, term, index, reply }).await.ok()?;
+            self.ttl_batches.send(PeerTtlBatch { requests, term, index, reply }).await.ok()?;
             Some(response.await.ok()??.into_pb())
         })
     }

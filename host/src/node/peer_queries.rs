@@ -21,12 +21,12 @@ pub async fn compare_digests(
     let voters: Vec<u64> = membership.voter_ids().collect();
     let own = history.sample();
     let indices: Vec<u64> = own.iter().map(|digest| digest.index).collect();
-    let ask = |peer: u64| {
+    let query_peer = |peer: u64| {
         let request = raft.peers().digests(peer, &indices);
         async move { tokio::time::timeout(RESPONSE_TIMEOUT, request).await }
     };
     let peers = voters.iter().filter(|id| **id != raft.member_id());
-    let responses = join_all(peers.map(|id| ask(*id))).await;
+    let responses = join_all(peers.map(|id| query_peer(*id))).await;
     let decode = |sent: Vec<_>| sent.iter().filter_map(Digest::from_pb).collect();
     let responses: Vec<_> =
         responses.into_iter().filter_map(|it| it.ok()?.ok()).map(decode).collect();
@@ -56,12 +56,12 @@ pub async fn query_each_peer(
     extra_time: Duration,
 ) -> Vec<(u64, Option<Bytes>)> {
     let (membership, applied_index) = (status.membership(), status.applied_index());
-    let ask = async |id: u64| {
+    let query_peer = async |id: u64| {
         let request = raft.peers().local_query(id, query.clone(), applied_index);
         let response = tokio::time::timeout(raft.request_timeout() + extra_time, request).await;
         (id, response.ok().and_then(Result::ok).flatten())
     };
     let ids: Vec<u64> =
         membership.nodes().map(|(id, _)| *id).filter(|id| *id != raft.member_id()).collect();
-    join_all(ids.into_iter().map(ask)).await
+    join_all(ids.into_iter().map(query_peer)).await
 }

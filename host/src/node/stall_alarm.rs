@@ -32,7 +32,7 @@ pub async fn raise(node: &Node) {
 /// service.
 pub fn clear(node: &Node, views: &Views, reader: &mut ActiveQuerier) {
     match reader.query(&views.latest(), &kv_requests::list_alarms()) {
-        Ok(answer) if kv_requests::alarms(&answer.body).contains(&own(node)) => {
+        Ok(reply) if kv_requests::alarms(&reply.body).contains(&own(node)) => {
             node.propose_unattended(kv_requests::disarm(own(node)));
         }
         Ok(_) => {}

@@ -57,7 +57,8 @@ impl Upgrade {
         log: &LogState,
     ) -> Arc<Self> {
         let membership = shared.status.applied_membership();
-        // A restored member has a record already. One that joins has neither a record nor initial members.
+        // A restored member has a record already. One that joins has neither a record nor initial
+        // members.
         let is_initial = match membership.stored.get_node(&options.own.member_id) {
             Some(own) => !is_published(own),
             None => !options.initial_members.is_empty(),
@@ -91,7 +92,8 @@ impl Upgrade {
         }
     }
 
-    /// Waits until a new cluster has its environment, so that no client request is applied in an older one.
+    /// Waits until a new cluster has its environment, so that no client request is applied in an
+    /// older one.
     pub(crate) async fn started(&self) {
         self.started.notified().await;
     }
@@ -99,16 +101,16 @@ impl Upgrade {
     /// Asks all members, including learners, what their binaries support.
     pub async fn survey(self: &Arc<Self>) -> Vec<UpgradeMember> {
         let membership = self.peers.status().applied_membership();
-        let ask = |(&id, member): (&u64, &Member)| {
+        let spawn_query = |(&id, member): (&u64, &Member)| {
             let (upgrade, record) = (self.clone(), member.clone());
-            let asking = self.runtime.spawn(async move { upgrade.ask(id).await });
-            async move { surveyed(id, record.attributes(), asking.await.unwrap_or(Reply::None)) }
+            let task = self.runtime.spawn(async move { upgrade.query_member(id).await });
+            async move { surveyed(id, record.attributes(), task.await.unwrap_or(Reply::None)) }
         };
-        let asked: Vec<_> = membership.stored.nodes().map(ask).collect();
-        join_all(asked).await
+        let queries: Vec<_> = membership.stored.nodes().map(spawn_query).collect();
+        join_all(queries).await
     }
 
-    async fn ask(&self, id: u64) -> Reply {
+    async fn query_member(&self, id: u64) -> Reply {
         if id == self.peers.own_id() {
             return Reply::Described(self.describe());
         }

@@ -92,14 +92,14 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             LogStore::new(writer, reader, recovered, durable_applied_index.clone(), status.clone());
 
         let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
-        let (read_rounds, reads) = mpsc::channel(limits::READ_INDEX_BATCHES);
+        let (read_batches, reads) = mpsc::channel(limits::READ_INDEX_BATCHES);
         let channels = RaftChannels {
             member_id: options.own.member_id,
             incarnation: options.process_incarnation,
             request_timeout: options.request_timeout,
             status: status.clone(),
             proposals: proposal_sender.clone(),
-            read_rounds,
+            read_batches,
         };
         let peers = Peers::new(
             options.own.clone(),

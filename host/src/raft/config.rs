@@ -80,7 +80,7 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         // `retention` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // The backoff can be short: replication to a peer resumes only after it answers a
+        // The backoff can be short: replication to a peer resumes only after it responds to a
         // heartbeat.
         backoff: "50ms 100ms".to_owned(),
         broadcast_submitted_on_append: Some(true),

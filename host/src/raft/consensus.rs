@@ -162,7 +162,7 @@ impl Consensus {
                 loop {
                     match this.attempt_change(&change).await? {
                         Attempt::NotNow => tokio::time::sleep(CHANGE_RETRY_DELAY).await,
-                        Attempt::Refused(refused) => return Err(ChangeError::Refused(refused)),
+                        Attempt::Rejected(rejected) => return Err(ChangeError::Rejected(rejected)),
                         Attempt::Unknown => return Err(ProposeError::LeaderLost.into()),
                         Attempt::Changed(changed) => return Ok(changed),
                     }

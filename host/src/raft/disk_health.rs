@@ -4,9 +4,9 @@
 //! detector counts ticks instead of reading a clock, so a suspended process does not blame its
 //! disk. A stall ends when the write completes.
 //!
-//! A member with a stalled disk fails its health checks, neither votes nor answers heartbeats, and
-//! transfers leadership (`election::driver`). Once it is a follower, it rejects requests that need
-//! the log.
+//! A member with a stalled disk fails its health checks, neither votes nor responds to heartbeats,
+//! and transfers leadership (`election::driver`). Once it is a follower, it rejects requests that
+//! need the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,7 +83,8 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Accounts for one [`TICK`], and sets or clears the stall. Returns whether the disk is stalled.
+    /// Accounts for one [`TICK`], and sets or clears the stall. Returns whether the disk is
+    /// stalled.
     pub fn tick(&mut self, disk: &DiskHealth) -> bool {
         let files = [
             ("raft log", self.log.tick(&disk.log_writes), limits::LOG_STALL),

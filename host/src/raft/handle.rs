@@ -45,7 +45,7 @@ pub struct RaftChannels {
     pub request_timeout: Duration,
     pub status: Arc<MemberStatus>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
-    pub read_rounds: mpsc::Sender<ReadIndexBatch>,
+    pub read_batches: mpsc::Sender<ReadIndexBatch>,
 }
 
 /// A request ID has the handle's number in its top byte and the waiter's number in the rest.
@@ -160,7 +160,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         let Some(inbox) = lock(&self.inbox).take() else { return };
         tokio::join!(
             self.send_proposals(),
-            self.send_read_rounds(),
+            self.send_read_batches(),
             self.deliver(inbox),
             self.expire()
         );
@@ -177,16 +177,16 @@ impl<R: Send + 'static> RaftHandle<R> {
     }
 
     /// Runs one round at a time. Reads that arrive during a round share the next one.
-    async fn send_read_rounds(&self) {
+    async fn send_read_batches(&self) {
         loop {
             self.readers_waiting.notified().await;
-            self.gather_readers().await;
+            self.wait_for_more_readers().await;
             let readers = std::mem::take(&mut *lock(&self.readers));
             if readers.is_empty() {
                 continue;
             }
             let (reply, response) = oneshot::channel();
-            if self.channels.read_rounds.send(ReadIndexBatch { reply }).await.is_err() {
+            if self.channels.read_batches.send(ReadIndexBatch { reply }).await.is_err() {
                 return;
             }
             let result = response.await.unwrap_or(Err(ProposeError::Stopped));
@@ -198,8 +198,8 @@ impl<R: Send + 'static> RaftHandle<R> {
     }
 
     /// Yields for as long as more readers keep arriving. On an idle runtime this costs a
-    /// microsecond or two; on a saturated CPU it lets many reads share one round.
-    async fn gather_readers(&self) {
+    /// microsecond or two; on a saturated CPU it lets many reads share one batch.
+    async fn wait_for_more_readers(&self) {
         let since = Instant::now();
         let mut seen = 0;
         while since.elapsed() < limits::BATCH_DELAY {
@@ -326,14 +326,14 @@ mod tests {
         const APPLIED: u64 = 7;
         let status = Arc::new(MemberStatus::new(APPLIED));
         let (proposals, _proposed) = mpsc::channel(1);
-        let (read_rounds, _asked) = mpsc::channel(1);
+        let (read_batches, _batches) = mpsc::channel(1);
         let channels = RaftChannels {
             member_id: 1,
             incarnation: 2,
             request_timeout: Duration::from_secs(1),
             status: status.clone(),
             proposals,
-            read_rounds,
+            read_batches,
         };
         let handle = RaftHandle::<()>::new(0, channels);
         let rejection = || handle.submit(Bytes::new(), 0).err();

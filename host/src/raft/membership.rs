@@ -86,8 +86,8 @@ pub fn records(membership: &Membership) -> Vec<MemberRecord> {
 ///
 /// # Errors
 /// The stored membership cannot be decoded.
-pub fn recorded_members(mark: &AppliedState) -> io::Result<Vec<MemberRecord>> {
-    let membership = AppliedMembership::decode(&mark.membership)?;
+pub fn recorded_members(applied_state: &AppliedState) -> io::Result<Vec<MemberRecord>> {
+    let membership = AppliedMembership::decode(&applied_state.membership)?;
     Ok(membership.records())
 }
 
@@ -95,8 +95,8 @@ pub fn recorded_members(mark: &AppliedState) -> io::Result<Vec<MemberRecord>> {
 ///
 /// # Errors
 /// As [`recorded_members`].
-pub fn removed_members(mark: &AppliedState) -> io::Result<BTreeSet<u64>> {
-    let membership = AppliedMembership::decode(&mark.membership)?;
+pub fn removed_members(applied_state: &AppliedState) -> io::Result<BTreeSet<u64>> {
+    let membership = AppliedMembership::decode(&applied_state.membership)?;
     Ok(membership.removed)
 }
 
@@ -111,7 +111,7 @@ pub enum MembershipChange {
 
 /// Why a membership change was rejected. The messages match etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum ChangeRefused {
+pub enum ChangeRejected {
     #[error("etcdserver: member ID already exist")]
     MemberExists,
     #[error("etcdserver: member not found")]
@@ -158,7 +158,7 @@ impl ClusterView<'_> {
         &self,
         change: &MembershipChange,
         policy: &ChangePolicy,
-    ) -> Result<(), ChangeRefused> {
+    ) -> Result<(), ChangeRejected> {
         match change {
             MembershipChange::Add { id, peer_urls, is_learner } => {
                 if policy.strict {
@@ -166,12 +166,12 @@ impl ClusterView<'_> {
                 }
                 self.not_removed(*id)?;
                 if self.member(*id).is_some() {
-                    return Err(ChangeRefused::MemberExists);
+                    return Err(ChangeRejected::MemberExists);
                 }
                 self.check_urls_unused(*id, peer_urls)?;
                 let learners = self.members.iter().filter(|member| member.is_learner).count();
                 if *is_learner && learners >= policy.max_learners as usize {
-                    return Err(ChangeRefused::TooManyLearners);
+                    return Err(ChangeRejected::TooManyLearners);
                 }
             }
             MembershipChange::Promote { id } => {
@@ -184,7 +184,7 @@ impl ClusterView<'_> {
                 self.existing(*id)?;
                 if !self.voters().any(|voter| voter.id != *id) {
                     // A cluster without voters could not commit anything, including this change.
-                    return Err(ChangeRefused::NotEnoughStarted);
+                    return Err(ChangeRejected::NotEnoughStarted);
                 }
             }
             MembershipChange::Update { id, peer_urls } => {
@@ -199,18 +199,18 @@ impl ClusterView<'_> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    fn not_removed(&self, id: u64) -> Result<(), ChangeRefused> {
-        if self.removed.contains(&id) { Err(ChangeRefused::MemberNotFound) } else { Ok(()) }
+    fn not_removed(&self, id: u64) -> Result<(), ChangeRejected> {
+        if self.removed.contains(&id) { Err(ChangeRejected::MemberNotFound) } else { Ok(()) }
     }
 
-    fn existing(&self, id: u64) -> Result<&MemberRecord, ChangeRefused> {
-        self.member(id).ok_or(ChangeRefused::MemberNotFound)
+    fn existing(&self, id: u64) -> Result<&MemberRecord, ChangeRejected> {
+        self.member(id).ok_or(ChangeRejected::MemberNotFound)
     }
 
-    fn check_urls_unused(&self, id: u64, urls: &[String]) -> Result<(), ChangeRefused> {
+    fn check_urls_unused(&self, id: u64, urls: &[String]) -> Result<(), ChangeRejected> {
         let mut others = self.members.iter().filter(|member| member.id != id);
         if others.any(|member| member.peer_urls.iter().any(|url| urls.contains(url))) {
-            return Err(ChangeRefused::PeerUrlExists);
+            return Err(ChangeRejected::PeerUrlExists);
         }
         Ok(())
     }
@@ -227,11 +227,11 @@ impl ClusterView<'_> {
     }
 
     /// Fails unless the started voters would be a quorum of `count`.
-    fn enough_started(started: usize, count: usize) -> Result<(), ChangeRefused> {
-        if started < quorum(count) { Err(ChangeRefused::NotEnoughStarted) } else { Ok(()) }
+    fn enough_started(started: usize, count: usize) -> Result<(), ChangeRejected> {
+        if started < quorum(count) { Err(ChangeRejected::NotEnoughStarted) } else { Ok(()) }
     }
 
-    fn may_add(&self, is_learner: bool) -> Result<(), ChangeRefused> {
+    fn may_add(&self, is_learner: bool) -> Result<(), ChangeRejected> {
         let (voters, started) =
             (self.voters().count(), self.voters().filter(|voter| voter.is_started()).count());
         let may_grow = voters == 1 && started == 1;
@@ -239,24 +239,24 @@ impl ClusterView<'_> {
             Self::enough_started(started, voters + 1)?;
         }
         if voters > 1 && self.active_voters() < quorum(voters + 1) {
-            return Err(ChangeRefused::Unhealthy);
+            return Err(ChangeRejected::Unhealthy);
         }
         Ok(())
     }
 
-    fn may_promote(&self, id: u64, strict: bool) -> Result<(), ChangeRefused> {
+    fn may_promote(&self, id: u64, strict: bool) -> Result<(), ChangeRejected> {
         let member = self.existing(id)?;
         if self.matched_index * 100 < self.last_index * READY_PERCENT && id != self.own_id {
-            return Err(ChangeRefused::LearnerNotReady);
+            return Err(ChangeRejected::LearnerNotReady);
         }
         if strict {
             let started = self.voters().filter(|voter| voter.is_started()).count();
             Self::enough_started(started + 1, self.voters().count() + 1)?;
         }
-        if member.is_learner { Ok(()) } else { Err(ChangeRefused::NotALearner) }
+        if member.is_learner { Ok(()) } else { Err(ChangeRejected::NotALearner) }
     }
 
-    fn may_remove(&self, id: u64) -> Result<(), ChangeRefused> {
+    fn may_remove(&self, id: u64) -> Result<(), ChangeRejected> {
         if self.member(id).is_some_and(|member| member.is_learner) {
             return Ok(());
         }
@@ -267,7 +267,7 @@ impl ClusterView<'_> {
             return Ok(());
         }
         if self.active_voters() < 2 + self.voters().count().saturating_sub(1) / 2 {
-            return Err(ChangeRefused::Unhealthy);
+            return Err(ChangeRejected::Unhealthy);
         }
         Ok(())
     }

@@ -49,7 +49,7 @@ pub use consensus::Consensus;
 pub use error::{ExitReason, MoveLeaderError, ProposeError, StartError};
 pub use join::{JoinError, Joined, check_not_bootstrapped, join};
 pub use membership::{
-    ChangePolicy, ChangeRefused, MemberRecord, MembershipChange, recorded_members, removed_members,
+    ChangePolicy, ChangeRejected, MemberRecord, MembershipChange, recorded_members, removed_members,
 };
 pub use peer_service::PeerListener;
 pub use peer_service::{HandlerError, PeerHandler};

@@ -117,19 +117,23 @@ impl StartRepair {
     /// `Alone`, or the log cannot be read.
     pub fn new(
         own: LocalIdentity,
-        (log, mark, mut urls): (&Log, Option<&AppliedState>, Vec<Url>),
+        (log, applied_state, mut urls): (&Log, Option<&AppliedState>, Vec<Url>),
         election_timeout: Duration,
         snapshot_directory: PathBuf,
         connector: Arc<PeerConnector>,
     ) -> Result<Self, RepairError> {
-        let members: Option<Vec<(u64, Vec<String>)>> = match (last_membership(log)?, mark) {
+        let members: Option<Vec<(u64, Vec<String>)>> = match (last_membership(log)?, applied_state)
+        {
             (Some(membership), _) => {
                 let nodes = membership.nodes();
                 Some(nodes.map(|(id, it)| (*id, it.attributes().peer_urls.clone())).collect())
             }
-            (None, Some(mark)) if mark.applied.is_some() => {
-                Some(recorded_members(mark)?.into_iter().map(|it| (it.id, it.peer_urls)).collect())
-            }
+            (None, Some(applied_state)) if applied_state.applied.is_some() => Some(
+                recorded_members(applied_state)?
+                    .into_iter()
+                    .map(|it| (it.id, it.peer_urls))
+                    .collect(),
+            ),
             _ => None,
         };
         if let Some(mut others) = members {
@@ -178,13 +182,13 @@ impl StartRepair {
 
     /// The membership according to the first peer that responds, and the other members' IDs.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
-        let ask = |url| {
+        let query_peer = |url| {
             tokio::time::timeout(
                 limits::PEER_PROBE_TIMEOUT,
                 join::fetch_members(url, &self.connector),
             )
         };
-        let mut responses: FuturesUnordered<_> = self.urls.iter().map(ask).collect();
+        let mut responses: FuturesUnordered<_> = self.urls.iter().map(query_peer).collect();
         let mut failure = "no peer responded".to_owned();
         while let Some(response) = responses.next().await {
             match response {

@@ -84,12 +84,12 @@ fn must_await_apply(entries: &[Entry]) -> bool {
 }
 
 /// The last applied log ID and the membership of an applied state.
-pub fn applied_state(mark: &AppliedState) -> io::Result<(Option<LogId>, StoredMembership)> {
-    let applied = mark.applied.map(|applied| LogId {
+pub fn applied_state(state: &AppliedState) -> io::Result<(Option<LogId>, StoredMembership)> {
+    let applied = state.applied.map(|applied| LogId {
         leader_id: LeaderId { term: applied.term, node_id: applied.leader_id },
         index: applied.index,
     });
-    let membership = AppliedMembership::decode(&mark.membership).map_err(|error| {
+    let membership = AppliedMembership::decode(&state.membership).map_err(|error| {
         let message = format!("cannot decode the stored membership: {error}");
         io::Error::new(io::ErrorKind::InvalidData, message)
     })?;

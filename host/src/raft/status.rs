@@ -34,8 +34,8 @@ pub enum EvictionReason {
     LostData,
 }
 
-/// Why a member serves neither requests nor streams, and does not answer peers as their leader. It
-/// keeps replicating the log.
+/// Why a member serves neither requests nor streams, and does not respond to peers as their leader.
+/// It keeps replicating the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfService {
     #[error("this member's state differs from that of its peers")]

@@ -199,7 +199,7 @@ pub enum QueryError {
 pub enum StepError {
     /// The state machine's own message for the operator.
     #[error("the state machine refuses: {0}")]
-    Refused(String),
+    Rejected(String),
     /// A dry run showed that members running this state machine would diverge. The message is for
     /// the operator.
     #[error("{0}")]
@@ -240,7 +240,7 @@ pub enum RuntimeError {
     #[error(
         "the component imports interfaces of two versions of instar:machine: build all of it for one"
     )]
-    MixedContracts,
+    MixedWitVersions,
     #[error("the component does not export `{name}` as instar:machine has it: {reason}")]
     Export { name: &'static str, reason: String },
     #[error(

@@ -51,7 +51,7 @@ impl Runtime {
     pub fn load_module(
         &self,
         _component: &[u8],
-        _journal: &Arc<Telemetry>,
+        _telemetry: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
         let reason = "this server was built to run the machine natively, and runs no modules";
         Err(RuntimeError::Invalid(reason.to_owned()))
@@ -117,7 +117,7 @@ impl Machine {
     }
 
     /// Does nothing: there are no instances.
-    pub fn keep_warm(&self, _spent: ReusableInstance, _state: &View) {}
+    pub fn keep_warm(&self, _used_instance: ReusableInstance, _state: &View) {}
 
     pub fn apply(
         &self,
@@ -164,7 +164,7 @@ impl Machine {
             outcomes.push(outcome);
         }
         let cost = Cost { fuel: 0, time: started.elapsed() };
-        Ok(Applied { overlay, outcomes, spent: ReusableInstance::default(), cost })
+        Ok(Applied { overlay, outcomes, used_instance: ReusableInstance::default(), cost })
     }
 
     fn apply_entry(
@@ -216,7 +216,7 @@ impl Machine {
             let (mut overlay, migrated) = self.migrate_step(from_schema, &[], &view)?;
             overlay.finish_entry();
             view = commit(overlay).map_err(LocalFailure::Storage)?;
-            if migrated.map_err(StepError::Refused)? == Migrated::Done {
+            if migrated.map_err(StepError::Rejected)? == Migrated::Done {
                 return Ok(());
             }
         }
@@ -227,16 +227,12 @@ impl Machine {
         &self,
         _from_schema: u32,
         _view: Arc<View>,
-        _patience: Duration,
+        _timeout: Duration,
     ) -> Result<DryRun, StepError> {
         Ok(DryRun { is_whole: true, ..DryRun::default() })
     }
 
-    pub fn dry_run_rebuild(
-        &self,
-        _overlay: &Overlay,
-        _patience: Duration,
-    ) -> Result<(), StepError> {
+    pub fn dry_run_rebuild(&self, _overlay: &Overlay, _timeout: Duration) -> Result<(), StepError> {
         Ok(())
     }
 
@@ -262,7 +258,7 @@ impl Machine {
             let rows = Rows::new(Source::View(view));
             let progress = guest_kv::check(&rows, &cursor);
             rows.finish()?;
-            match progress.map_err(StepError::Refused)? {
+            match progress.map_err(StepError::Rejected)? {
                 guest_kv::Progress::Done => return Ok(()),
                 guest_kv::Progress::More(next) => cursor = next,
             }

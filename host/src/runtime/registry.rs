@@ -233,14 +233,14 @@ impl ActiveQuerier {
         call: impl Fn(&mut Querier, u64) -> Result<(T, u64), QueryError>,
     ) -> Result<T, QueryError> {
         let Some(fallback) = self.machines.fallback(&self.digest) else {
-            return call(&mut self.reader, u64::MAX).map(|(answer, _)| answer);
+            return call(&mut self.reader, u64::MAX).map(|(reply, _)| reply);
         };
         let failed = match call(&mut self.reader, fallback.probation_fuel()) {
             Err(QueryError::Failed(CallError::Fault(fault))) => fault,
-            result => return result.map(|(answer, _)| answer),
+            result => return result.map(|(reply, _)| reply),
         };
-        let (answer, fuel) = match call(&mut fallback.reader(), u64::MAX) {
-            Ok((answer, fuel)) => (Ok(answer), fuel),
+        let (reply, fuel) = match call(&mut fallback.reader(), u64::MAX) {
+            Ok((reply, fuel)) => (Ok(reply), fuel),
             Err(QueryError::Rejected(rejection)) => (Err(QueryError::Rejected(rejection)), 0),
             Err(QueryError::Failed(CallError::Fault(_))) => {
                 return Err(CallError::Fault(failed).into());
@@ -251,7 +251,7 @@ impl ActiveQuerier {
         if !failed.is_out_of_fuel() || fallback.more_on_probation(fuel).is_none() {
             self.machines.failing.send_replace(Some(self.digest));
         }
-        answer
+        reply
     }
 
     /// Switches to the state machine that produced `view`. If that one is not compiled here, the

@@ -37,7 +37,7 @@ use crate::node::Node;
 use crate::raft::PeerConnector;
 use crate::raft::error::ExitReason;
 
-/// How long a removed member keeps running, so that it can answer the client that removed it.
+/// How long a removed member keeps running, so that it can respond to the client that removed it.
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs a member until it receives a stop signal, is removed, or fails.
@@ -65,8 +65,8 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     check_name(&config, identity.member_id, &replica.state)?;
     let (views, machines) = (replica.views(), replica.machines.clone());
 
-    let shards = std::thread::available_parallelism().map_or(1, usize::from);
-    let options = node_options(&config, &data, shards, connector);
+    let client_threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let options = node_options(&config, &data, client_threads, connector);
     let request_timeout = options.raft.request_timeout;
     let lessor = Arc::new(new_lessor(&config, &machines.active()));
     let start = RaftStart {
@@ -82,10 +82,10 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let hash_checks = config.maintenance.hash_checks;
     let raft = RaftThread::start(start)?.start_hash_checks(hash_checks, &views, &machines)?;
     let leases = start_lessor(lessor, raft.node(), &views)?;
-    let lease_rounds = raft.node().lease_rounds();
+    let ttl_batches = raft.node().ttl_batches();
     let leases = || {
         let (lessor, links) = leases.clone();
-        LeaseClient::new(lessor, links, lease_rounds.clone(), request_timeout)
+        LeaseClient::new(lessor, links, ttl_batches.clone(), request_timeout)
     };
     let shared = Shared {
         node: raft.node().clone(),
@@ -168,9 +168,12 @@ fn start_lessor(
     node: &Arc<Node>,
     views: &Views,
 ) -> Result<(Arc<Lessor>, LessorLinks), ServerError> {
-    let links =
-        LessorLinks { shard: node.own_shard(), status: node.status.clone(), views: views.clone() };
-    let Some(peers) = node.peer_lease_rounds() else { return Ok((lessor, links)) };
+    let links = LessorLinks {
+        handle: node.own_handle(),
+        status: node.status.clone(),
+        views: views.clone(),
+    };
+    let Some(peers) = node.peer_ttl_batches() else { return Ok((lessor, links)) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let run = lessor.clone().run(links.clone(), peers);
     std::thread::Builder::new().name("lease".to_owned()).spawn(move || runtime.block_on(run))?;

@@ -76,9 +76,9 @@ mod tests {
         let mut replica = open(&data, None).expect("it starts");
         assert!(replica.stall.is_none());
         let machine = replica.running.machine.digest();
-        let mark = AppliedState { machine, ..AppliedState::default() };
+        let applied_state = AppliedState { machine, ..AppliedState::default() };
         let nothing = replica.state.overlay().into_writes();
-        replica.state.commit(nothing, mark).expect("a commit");
+        replica.state.commit(nothing, applied_state).expect("a commit");
         replica.state.persist().expect("a disk");
         machine
     }
@@ -109,10 +109,10 @@ mod tests {
         let data = DataDir::open(directory.path(), identity).expect("a data directory");
         let tables = instar_storage::host_table::with_host_tables(&[]);
         let mut state = State::open(data.files(), &files(), &tables).expect("a state");
-        let mark =
+        let applied_state =
             AppliedState { machine: component_digest(&earlier()), ..AppliedState::default() };
         let nothing = state.overlay().into_writes();
-        state.commit(nothing, mark).expect("a commit");
+        state.commit(nothing, applied_state).expect("a commit");
         state.persist().expect("a disk");
         drop(state);
         let replica = open(&data, None).expect("it starts, out of service");

@@ -94,8 +94,8 @@ impl Repair<'_> {
             &files(),
             &instar_storage::host_table::with_host_tables(&[]),
         );
-        let mark = state.ok().map(|state| state.view().applied_state().clone());
-        self.replace(damage, log, mark.as_ref())?.map(|()| self.load(&log.1)).transpose()
+        let applied_state = state.ok().map(|state| state.view().applied_state().clone());
+        self.replace(damage, log, applied_state.as_ref())?.map(|()| self.load(&log.1)).transpose()
     }
 
     fn load(&self, log: &LogState) -> Result<RecoveredState, ServerError> {
@@ -117,7 +117,7 @@ impl Repair<'_> {
         &mut self,
         damage: StorageError,
         log: &mut (Log, LogState),
-        mark: Option<&AppliedState>,
+        applied_state: Option<&AppliedState>,
     ) -> Result<Option<()>, ServerError> {
         let unrepaired = |failure| ServerError::Unrepaired { damage: damage.clone(), failure };
         let config = self.config;
@@ -128,7 +128,7 @@ impl Repair<'_> {
         let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
         let repair = StartRepair::new(
             local_identity(self.data),
-            (&log.0, mark, urls),
+            (&log.0, applied_state, urls),
             Duration::from_millis(config.election_timeout_ms.into()),
             self.data.snapshots(),
             self.connector.clone(),

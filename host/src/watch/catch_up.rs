@@ -218,8 +218,8 @@ impl Hub {
         let revision = self.feed.revision();
         let step = kv::WatchStep { revision: from, target_bytes: target_bytes as u64 };
         let request = kv::Request { kind: Some(kv::request::Kind::WatchStep(step)) };
-        let answer = history.page(request.encode_to_vec().into()).await?;
-        let page = kv::WatchPage::decode(answer)?;
+        let reply = history.page(request.encode_to_vec().into()).await?;
+        let page = kv::WatchPage::decode(reply)?;
         let events = page.keys.iter().zip(&page.rows).map(|(key, row)| {
             WatchEvent::from_row(key, row).map(Arc::new).ok_or(PageError::InvalidRow)
         });

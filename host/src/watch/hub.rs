@@ -181,23 +181,24 @@ impl WatchStream<'_> {
         }
         let revision = self.hub.feed.revision();
         if let Err(reason) = state.create(self.number, request, revision) {
-            state.push(self.number, WatchMessage::Refused { revision, reason });
+            state.push(self.number, WatchMessage::Rejected { revision, reason });
         }
         state.deactivate_if_empty(self.hub);
         let reached = state.revision;
         drop(state);
         if self.hub.feed.revision() != reached {
-            // The feed does not wake the hub for batches that were published before this watcher existed. The watcher may
-            // need them, however: catching up ends at the hub's revision, not at the store's.
+            // The feed does not wake the hub for batches that were published before this watcher
+            // existed. The watcher may need them, however: catching up ends at the hub's revision,
+            // not at the store's.
             self.hub.feed.hurry(self.hub.number);
         }
         self.hub.wake_if_lagging();
     }
 
     /// Queues a rejection of a create request, after all earlier messages.
-    pub fn refuse(&self, reason: &'static str) {
+    pub fn reject(&self, reason: &'static str) {
         let revision = self.hub.feed.revision();
-        self.hub.lock().push(self.number, WatchMessage::Refused { revision, reason });
+        self.hub.lock().push(self.number, WatchMessage::Rejected { revision, reason });
     }
 
     /// Cancels a watcher. There is no response if it does not exist.
@@ -220,7 +221,7 @@ impl WatchStream<'_> {
         let Some(stream) = state.streams.get_mut(&self.number) else { return };
         if stream.is_synced(revision) {
             stream.progress_wanted = Some(revision);
-            state.answer_progress(self.number);
+            state.respond_to_progress_request(self.number);
             if !state.progress_wanted.is_empty() {
                 // The batch that the response waits for may concern no watcher.
                 self.hub.feed.hurry(self.hub.number);
@@ -419,7 +420,7 @@ impl State {
             _ => self.miss(revision),
         }
         for stream in std::mem::take(&mut self.progress_wanted) {
-            self.answer_progress(stream);
+            self.respond_to_progress_request(stream);
         }
     }
 
@@ -508,7 +509,7 @@ impl State {
         }
     }
 
-    fn answer_progress(&mut self, number: u64) {
+    fn respond_to_progress_request(&mut self, number: u64) {
         let revision = self.revision;
         let Some(stream) = self.streams.get_mut(&number) else { return };
         match stream.progress_wanted {

@@ -18,7 +18,7 @@ pub enum WatchMessage {
         revision: i64,
     },
     /// A create request was rejected.
-    Refused {
+    Rejected {
         revision: i64,
         reason: &'static str,
     },

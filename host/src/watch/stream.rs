@@ -24,7 +24,7 @@ pub struct Stream {
     /// The highest revision that the client has seen in any message. Progress is never reported
     /// below it, because a client resumes after the last reported revision.
     pub reached: i64,
-    /// A pending progress request, to be answered once the hub reaches this revision.
+    /// A pending progress request, which gets its response once the hub reaches this revision.
     pub progress_wanted: Option<i64>,
     pub outbox: Outbox,
 }

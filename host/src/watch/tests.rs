@@ -17,7 +17,7 @@ use super::delivery::Delivery;
 use super::*;
 use crate::apply::{EventFeed, WatchEvent};
 
-/// A fake store that answers history queries as the state machine would.
+/// A fake store that serves history queries as the state machine would.
 #[derive(Debug, Default)]
 struct Rows {
     rows: Mutex<BTreeMap<Vec<u8>, Bytes>>,
@@ -122,7 +122,7 @@ impl Client {
 struct Reader<'h> {
     stream: WatchStream<'h>,
     clients: BTreeMap<i64, Client>,
-    /// Requests that the server has not answered.
+    /// Requests that the server has not responded to.
     created: VecDeque<WatchRequest>,
     wire: Wire,
 }
@@ -145,7 +145,7 @@ impl Shortcut for Wire {
 
 impl Reader<'_> {
     /// Requests progress, sometimes after cancelling a watcher.
-    fn ask(&mut self, random: &mut StdRng) {
+    fn request_progress(&mut self, random: &mut StdRng) {
         if let Some(id) = self.clients.keys().next().copied()
             && random.random_range(0..3) == 0
         {
@@ -206,7 +206,7 @@ impl Reader<'_> {
                         client.received.last().map_or(client.from, |received| received.0 + 1);
                     assert!(next < compact_revision);
                 }
-                Some(WatchMessage::Refused { reason, .. }) => panic!("{reason}"),
+                Some(WatchMessage::Rejected { reason, .. }) => panic!("{reason}"),
             }
         }
     }
@@ -258,7 +258,8 @@ fn write_some(random: &mut StdRng, rows: &Rows, feed: &EventFeed) {
     feed.publish(revision as u64, (!is_lost).then_some(events));
 }
 
-/// A backlog on keys that only ranges cover, so that it often stays in the feed's queue: large values, or many revisions.
+/// A backlog on keys that only ranges cover, so that it often stays in the feed's queue: large
+/// values, or many revisions.
 fn write_backlog(random: &mut StdRng, rows: &Rows, feed: &EventFeed) {
     let (count, bytes) = *[(3, 200 << 10), (40, 8 << 10)].choose(random).unwrap();
     let key = format!("k{}", 1 + 2 * random.random_range(0..3));
@@ -268,7 +269,8 @@ fn write_backlog(random: &mut StdRng, rows: &Rows, feed: &EventFeed) {
     }
 }
 
-/// Reads until every watcher has all its events. Nothing is written and no progress is requested: either would wake the hub.
+/// Reads until every watcher has all its events. Nothing is written and no progress is requested:
+/// either would wake the hub.
 async fn read_while_idle(readers: &mut [Reader<'_>], rows: &Rows) {
     let end = rows.revision();
     for _ in 0..10_000 {
@@ -311,7 +313,7 @@ async fn random_workload_delivers_every_event_once_in_order() {
                         readers[at].stream.create(&request);
                         readers[at].created.push_back(request);
                     }
-                    4 => readers.iter_mut().for_each(|reader| reader.ask(&mut random)),
+                    4 => readers.iter_mut().for_each(|reader| reader.request_progress(&mut random)),
                     5 => {
                         let limit = random.random_range(0..20);
                         let unread_bytes = random.random_range(0..2) * limits::WATCH_QUEUES_BYTES;
@@ -427,7 +429,7 @@ fn invalid_watch_is_rejected_with_etcds_message() {
         stream.create(&WatchRequest { id, key, range_end, start_revision, ..Default::default() });
         match stream.pop() {
             Some(WatchMessage::Created { id, revision: 3 }) => Ok(id),
-            Some(WatchMessage::Refused { revision: 3, reason }) => Err(reason),
+            Some(WatchMessage::Rejected { revision: 3, reason }) => Err(reason),
             other => panic!("{other:?}"),
         }
     };
@@ -454,7 +456,7 @@ fn one_stream_cannot_exhaust_the_watcher_budget() {
         stream.create(&WatchRequest { key: key.clone(), ..Default::default() });
         match stream.pop() {
             Some(WatchMessage::Created { .. }) => true,
-            Some(WatchMessage::Refused { reason: "etcdserver: too many requests", .. }) => false,
+            Some(WatchMessage::Rejected { reason: "etcdserver: too many requests", .. }) => false,
             other => panic!("{other:?}"),
         }
     };
@@ -678,7 +680,8 @@ async fn resumed_watcher_gets_its_whole_backlog_on_an_idle_store() {
     }
 }
 
-/// A view is published before its batch, so a watcher can read a revision from the storage that the feed does not have yet.
+/// A view is published before its batch, so a watcher can read a revision from the storage that the
+/// feed does not have yet.
 #[tokio::test]
 async fn progress_does_not_wait_for_a_later_write() {
     let (feed, rows) = (Arc::new(EventFeed::new(2, 1)), Rows::default());

@@ -10,7 +10,8 @@ use std::marker::PhantomData;
 
 const BUCKETS: usize = u64::BITS as usize + 1;
 
-/// How often values of each magnitude were recorded. Bucket 0 counts zeros, bucket `n` values of `n` bits.
+/// How often values of each magnitude were recorded. Bucket 0 counts zeros, bucket `n` values of
+/// `n` bits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BUCKETS],
@@ -31,7 +32,8 @@ impl<T> Histogram<T> {
         self.counts[bucket] = self.counts[bucket].saturating_add(times);
     }
 
-    /// The smallest value of the bucket that `per_mille` of the values do not exceed; 0 if there are none.
+    /// The smallest value of the bucket that `per_mille` of the values do not exceed; 0 if there
+    /// are none.
     fn percentile(&self, samples: u64, per_mille: u64) -> u64 {
         let wanted = (u128::from(samples) * u128::from(per_mille)).div_ceil(1000).max(1);
         let mut seen = 0;

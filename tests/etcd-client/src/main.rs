@@ -76,8 +76,8 @@ async fn watches(client: &mut Client) -> CheckResult {
 async fn leases(client: &mut Client) -> CheckResult {
     let lease = client.lease_grant(60, None).await?.id();
     client.put("leased", "", Some(PutOptions::new().with_lease(lease))).await?;
-    let (mut keeper, mut renewed) = client.lease_keep_alive(lease).await?;
-    keeper.keep_alive().await?;
+    let (mut keep_alive_sender, mut renewed) = client.lease_keep_alive(lease).await?;
+    keep_alive_sender.keep_alive().await?;
     expect("renewed", renewed.message().await?.map(|response| response.ttl()), Some(60))?;
     let listed = client.leases().await?;
     expect("listed", listed.leases().iter().any(|found| found.id() == lease), true)?;

@@ -4,7 +4,7 @@
 pub const KV_1_1: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.1.0.wasm"));
 
 /// A checked-in build of the KV state machine against `wit/1/machine.wit`.
-pub const OF_CONTRACT_1: &[u8] = include_bytes!("../kv-contract-1.wasm");
+pub const KV_WIT_V1: &[u8] = include_bytes!("../kv-contract-1.wasm");
 
 /// A checked-in build of the KV state machine from when `apply` in `wit/machine.wit` took one entry
 /// and returned its outcome. Existing data directories contain such machines.

@@ -374,10 +374,10 @@ mod tests {
 
     #[test]
     fn errors_are_counted_and_connection_failures_fail_the_run() {
-        let refused = run(&load(Action::Transaction, floor_server(), BRIEF)).expect("a run");
-        assert_eq!(refused.calls.count(), 0);
-        assert!(refused.failures > 0);
-        assert!(refused.first_failure.is_some_and(|failure| failure.contains("code 12")));
+        let rejected = run(&load(Action::Transaction, floor_server(), BRIEF)).expect("a run");
+        assert_eq!(rejected.calls.count(), 0);
+        assert!(rejected.failures > 0);
+        assert!(rejected.first_failure.is_some_and(|failure| failure.contains("code 12")));
 
         // Accepts connections and closes them at once.
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -125,8 +125,8 @@ pub struct Verdict {
 impl Verdict {
     /// Creates a verdict with the description `about`.
     pub fn new(holds: bool, about: &str) -> Self {
-        let mark = if holds { "met" } else { "MISSED" };
-        Self { holds, text: format!("{mark}: {about}") }
+        let label = if holds { "met" } else { "MISSED" };
+        Self { holds, text: format!("{label}: {about}") }
     }
 }
 

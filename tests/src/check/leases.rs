@@ -13,7 +13,7 @@ pub const EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseObservation {
     pub sent: Duration,
-    pub answered: Duration,
+    pub received: Duration,
     pub what: LeaseState,
 }
 
@@ -51,13 +51,13 @@ pub fn check_lease(lease: &LeaseHistory, health: Health) -> Result<(), String> {
     let fail = |what: String| Err(format!("lease {:x} {what}", lease.id));
     for gone in lease.seen.iter().filter(|seen| seen.what == LeaseState::Gone) {
         let alive = lease.seen.iter().filter(|seen| seen.what != LeaseState::Gone);
-        if let Some(after) = alive.into_iter().find(|seen| seen.sent > gone.answered) {
+        if let Some(after) = alive.into_iter().find(|seen| seen.sent > gone.received) {
             return fail(format!("was gone ({gone:?}) and came back ({after:?})"));
         }
         let renewed = lease.seen.iter().filter(|seen| seen.what == LeaseState::Renewed);
-        let early = renewed.into_iter().find(|seen| gone.answered < seen.sent + lease.ttl);
+        let early = renewed.into_iter().find(|seen| gone.received < seen.sent + lease.ttl);
         if let Some(renewed) = early
-            && lease.revoked.is_none_or(|revoked| revoked > gone.answered)
+            && lease.revoked.is_none_or(|revoked| revoked > gone.received)
         {
             return fail(format!("expired early ({gone:?}) after {renewed:?}"));
         }
@@ -68,7 +68,7 @@ pub fn check_lease(lease: &LeaseHistory, health: Health) -> Result<(), String> {
 
 fn late(lease: &LeaseHistory, health: Health) -> Result<(), String> {
     let renewed = lease.seen.iter().filter(|seen| seen.what == LeaseState::Renewed);
-    let Some(last) = renewed.map(|seen| seen.answered).max() else { return Ok(()) };
+    let Some(last) = renewed.map(|seen| seen.received).max() else { return Ok(()) };
     let expiry = match health.since {
         Duration::ZERO => last + lease.ttl,
         since => (last + lease.ttl).max(since + lease.ttl + health.extension),
@@ -99,9 +99,9 @@ fn check_atomic_deletion(keys: &[(i64, usize)]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn at(sent_ms: u64, answered_ms: u64, what: LeaseState) -> LeaseObservation {
+    fn at(sent_ms: u64, received_ms: u64, what: LeaseState) -> LeaseObservation {
         let ms = Duration::from_millis;
-        LeaseObservation { sent: ms(sent_ms), answered: ms(answered_ms), what }
+        LeaseObservation { sent: ms(sent_ms), received: ms(received_ms), what }
     }
 
     /// Granted with a TTL of 5 s, renewed at 3 s, and expired at 8 s.

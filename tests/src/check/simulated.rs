@@ -132,18 +132,18 @@ impl Simulation {
 
     fn outcome(&mut self, write: &Write) -> Outcome {
         let holds = write.condition.as_ref().is_none_or(|condition| condition.holds(self.now()));
-        let refused = Outcome::Saw {
+        let rejected = Outcome::Saw {
             revision: self.revision(),
             rows: Action::Write(write.clone()).view(self.now()),
         };
         if !holds {
             return match self.should_inject(Fault::ConditionIgnored) {
                 true => self.apply(write),
-                false => refused,
+                false => rejected,
             };
         }
         if write.condition.is_some() && self.should_inject(Fault::ConditionHeld) {
-            return refused;
+            return rejected;
         }
         if self.should_inject(Fault::LostWrite) {
             return Outcome::Wrote { revision: self.revision() + 1 };

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::wire::{self, Shape, Wire};
-use super::{Cluster, Member, diallers, free_port};
+use super::{Cluster, Member, dialers, free_port};
 
 /// A directed link between two members, identified by their advertised peer URLs.
 type Link = (String, String);
@@ -153,41 +153,41 @@ impl Cluster {
 async fn serve(listener: TcpListener, port: u16, wires: Arc<Mutex<Wires>>) {
     let mut connections = JoinSet::new();
     // `accept` fails only if the process is out of file descriptors, and then no test can continue.
-    while let Ok((dialler, _)) = listener.accept().await {
+    while let Ok((dialer, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        connections.spawn(connect(dialler, port, wires.clone()));
+        connections.spawn(connect(dialer, port, wires.clone()));
     }
 }
 
 /// Relays one connection until both sides have closed it.
-async fn connect(dialler: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
-    // If the dialler cannot be identified, it has already disconnected.
-    let Some((from, to)) = link_of(&dialler, &wires).await else { return };
+async fn connect(dialer: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
+    // If the dialer cannot be identified, it has already disconnected.
+    let Some((from, to)) = link_of(&dialer, &wires).await else { return };
     let [forward, back] =
         [(from.clone(), to.clone()), (to, from)].map(|link| lock(&wires).get(link));
-    // The TCP handshake needs both directions. A dialler that gives up before then must never reach
+    // The TCP handshake needs both directions. A dialer that gives up before then must never reach
     // the server.
     while forward.is_cut() || back.is_cut() {
         tokio::join!(forward.connected(), back.connected());
     }
-    let given_up = dialler.ready(Interest::READABLE | Interest::WRITABLE).await;
+    let given_up = dialer.ready(Interest::READABLE | Interest::WRITABLE).await;
     if !given_up.is_ok_and(|ready| ready.is_read_closed()) {
-        wire::relay(dialler, &format!("127.0.0.1:{port}"), &forward, &back).await;
+        wire::relay(dialer, &format!("127.0.0.1:{port}"), &forward, &back).await;
     }
 }
 
 /// The link that a connection belongs to, or `None` if the connection should be closed immediately.
 async fn link_of(connection: &TcpStream, wires: &Mutex<Wires>) -> Option<Link> {
     let accepted = Instant::now();
-    let (dialler, relay) = (connection.peer_addr().ok()?, connection.local_addr().ok()?);
+    let (dialer, relay) = (connection.peer_addr().ok()?, connection.local_addr().ok()?);
     let to = format!("http://{relay}");
     // Peers dial a dead member many times per second. Skip identifying the peer unless one of that
     // member's links is cut.
     let is_cut =
         |(link, wire): (&Link, &Arc<Wire>)| (link.0 == to || link.1 == to) && wire.is_cut();
-    if !diallers::is_running(&to) && !lock(wires).known.iter().any(is_cut) {
+    if !dialers::is_running(&to) && !lock(wires).known.iter().any(is_cut) {
         return None;
     }
-    let find = move || diallers::find((dialler.port(), relay.port()), accepted);
+    let find = move || dialers::find((dialer.port(), relay.port()), accepted);
     Some((tokio::task::spawn_blocking(find).await.ok()??, to))
 }

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::links::PeerPort;
-use super::{POLL_INTERVAL, READY_TIMEOUT, diallers, free_port};
+use super::{POLL_INTERVAL, READY_TIMEOUT, dialers, free_port};
 use crate::client::{Client, within};
 
 /// The line that a member logs when it is ready. The text is etcd's.
@@ -131,7 +131,7 @@ impl Member {
             self.preload_slow_fsync(&mut command)?;
         }
         let child = command.spawn().with_context(|| format!("start {}", self.binary.display()))?;
-        diallers::register(self.peer_url(), child.id());
+        dialers::register(self.peer_url(), child.id());
         self.child = Some(child);
         Ok(())
     }
@@ -178,7 +178,7 @@ impl Member {
     /// Sends SIGKILL and reaps the process.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            diallers::unregister(child.id());
+            dialers::unregister(child.id());
             // An error means that the process has already exited.
             drop(child.kill());
             drop(child.wait());

@@ -155,15 +155,15 @@ pub(super) fn listen() -> std::io::Result<TcpListener> {
 }
 
 /// Connects an accepted connection to `target`, and relays both directions until both are closed.
-pub(super) async fn relay(dialler: TcpStream, target: &str, forward: &Wire, back: &Wire) {
+pub(super) async fn relay(dialer: TcpStream, target: &str, forward: &Wire, back: &Wire) {
     // Simulate the latency of the TCP handshake, which the kernel completed immediately.
     wait_until(Instant::now() + forward.shape().delay + back.shape().delay).await;
-    // If the server is down, the dialler sees its connection close instead of a refusal.
+    // If the server is down, the dialer sees its connection close instead of "connection refused".
     let Ok(server) = TcpStream::connect(target).await else { return };
-    if dialler.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
+    if dialer.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
         return;
     }
-    let ((from_dialler, to_dialler), (from_server, to_server)) =
-        (dialler.into_split(), server.into_split());
-    tokio::join!(forward.pump(from_dialler, to_server), back.pump(from_server, to_dialler));
+    let ((from_dialer, to_dialer), (from_server, to_server)) =
+        (dialer.into_split(), server.into_split());
+    tokio::join!(forward.pump(from_dialer, to_server), back.pump(from_server, to_dialer));
 }

@@ -256,7 +256,7 @@ pub async fn unread_responses_use_bounded_memory(ctx: TestContext) -> Result<Ver
             else {
                 break;
             };
-            // The server may refuse further streams. Those it accepted are enough.
+            // The server may reject further streams. Those it accepted are enough.
             if body_stream.send_data(body.clone(), true).is_err() {
                 break;
             }

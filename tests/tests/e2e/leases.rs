@@ -52,7 +52,7 @@ impl Holder {
     ) -> Option<LeaseState> {
         let sent = self.epoch.elapsed();
         let what = within(REQUEST_TIMEOUT, request).await.ok().flatten()?;
-        self.seen.push(LeaseObservation { sent, answered: self.epoch.elapsed(), what });
+        self.seen.push(LeaseObservation { sent, received: self.epoch.elapsed(), what });
         Some(what)
     }
 
@@ -84,7 +84,7 @@ impl Holder {
         client.grant(self.id, self.ttl_s as i64).await.context("grant")?;
         self.seen.push(LeaseObservation {
             sent,
-            answered: self.epoch.elapsed(),
+            received: self.epoch.elapsed(),
             what: LeaseState::Renewed,
         });
         for key in 0..KEYS_PER_LEASE {
@@ -233,14 +233,14 @@ async fn expiries(program: Program, scratch: &Path) -> Result<Vec<Expiry>> {
     }
     let events_count = 2 * EXPIRING_KEYS.len() * EXPIRING_LEASES as usize;
     watching.wait("the expiry of all leases", |log| log.events(0) >= events_count).await?;
-    let told = watching.log(|log| log.updates.remove(&0)).unwrap_or_default();
+    let updates = watching.log(|log| log.updates.remove(&0)).unwrap_or_default();
     let mut expiries = Vec::new();
     for id in 1..=EXPIRING_LEASES {
         let time_to_live = client.time_to_live(id).await?;
         let keep_alive = client.keep_alive(id).await?;
         let headers = [time_to_live.header, keep_alive.header];
         expiries.push(Expiry {
-            events: events_of(id, &told),
+            events: events_of(id, &updates),
             time_to_live: pb::LeaseTimeToLiveResponse { header: None, ..time_to_live },
             keep_alive: pb::LeaseKeepAliveResponse { header: None, ..keep_alive },
             revisions: headers.map(|header| header.unwrap_or_default().revision),
@@ -269,8 +269,8 @@ async fn grant_with_keys(client: &Client, id: i64) -> Result<(), Status> {
 
 /// Returns the events of a lease's keys. Leases that expire together are revoked in any order, so
 /// each revision is replaced by its rank among this lease's revisions.
-fn events_of(id: i64, told: &[WatchUpdate]) -> Vec<Event> {
-    let own = told.iter().filter_map(|told| match told {
+fn events_of(id: i64, updates: &[WatchUpdate]) -> Vec<Event> {
+    let own = updates.iter().filter_map(|update| match update {
         WatchUpdate::Event { event, .. } => Some(event.clone()),
         _ => None,
     });

@@ -247,7 +247,7 @@ pub async fn previous_wit_version_still_runs(ctx: TestContext) -> Result<Verdict
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     cluster.client(0).put("contracts/2", "before").await?;
     let mut client = machine_service(&cluster, 0).await?;
-    let old = Bytes::from_static(machines::OF_CONTRACT_1);
+    let old = Bytes::from_static(machines::KV_WIT_V1);
     let response = put(&mut client, &old).await?;
     let (digest, before) = (response.digest, response.machines.context("machines")?.active);
     client.prepare(machine_pb::PrepareRequest { digest: digest.clone() }).await?;

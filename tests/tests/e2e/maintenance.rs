@@ -576,11 +576,11 @@ pub async fn damaged_pages_cause_no_panic(ctx: TestContext) -> Result<Verdict> {
         member.spawn()?;
         let serves = member.wait_ready().await.is_ok();
         let client = member.client();
-        let answered = serves
+        let responded = serves
             && client.put("key/1", "another").await.is_ok()
             && client.range(everything()).await.is_ok()
             && member.terminate().await.is_ok_and(|exit| exit.status.success());
-        if answered {
+        if responded {
             served += 1;
         } else {
             let exit = member.wait_exit(READY_TIMEOUT).await?;

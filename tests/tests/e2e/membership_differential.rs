@@ -146,8 +146,8 @@ async fn one_down(cluster: &mut Cluster) -> Result<Vec<(&'static str, Outcome)>>
     let members = client.members().await?;
     let id = members.iter().find(|member| member.is_learner).context("a learner")?.id;
     responses.push(("remove: the learner", remove(&client, id).await));
-    let asked_follower = move_leader(&cluster.client(follower), follower_id).await;
-    responses.push(("move: sent to a follower", asked_follower));
+    let via_follower = move_leader(&cluster.client(follower), follower_id).await;
+    responses.push(("move: sent to a follower", via_follower));
 
     cluster.members[down].kill();
     let unhealthy = async || {

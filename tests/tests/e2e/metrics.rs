@@ -210,9 +210,9 @@ pub async fn values_reflect_requests(ctx: TestContext) -> Result<Verdict> {
     for member in &cluster.members {
         let scrape = Scrape::of(&member.address).await?;
         leaders += scrape.sum("etcd_server_is_leader");
-        for way in ["sent", "received"] {
-            let bytes = scrape.sum(&format!("etcd_network_peer_{way}_bytes_total"));
-            ensure!(bytes > 0.0, "{} has {way} nothing", member.address);
+        for direction in ["sent", "received"] {
+            let bytes = scrape.sum(&format!("etcd_network_peer_{direction}_bytes_total"));
+            ensure!(bytes > 0.0, "{} has {direction} nothing", member.address);
         }
         let value = |name: &str| scrape.values.get(name).copied().unwrap_or(f64::NAN);
         ensure!(value("etcd_server_has_leader") == 1.0, "no leader is known");

@@ -74,8 +74,8 @@ async fn put_some(client: &Client) -> Result<Vec<i64>> {
     Ok(revisions)
 }
 
-fn revision(told: &WatchUpdate) -> Option<i64> {
-    match told {
+fn revision(update: &WatchUpdate) -> Option<i64> {
+    match update {
         WatchUpdate::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
         _ => None,
     }

@@ -39,7 +39,8 @@ fn findings<T>(
 ) -> Vec<Finding> {
     match response {
         Ok(served) => served.iter().flat_map(evaluate).collect(),
-        // A user without the root role has nothing to fix, and an outage is reported by the other checks.
+        // A user without the root role has nothing to fix, and an outage is reported by the other
+        // checks.
         Err(why) => vec![Finding::Ok(format!("{summary}: not checked ({why})"))],
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The in-memory cache of the newest entries, which spares replication and apply from reading the
+/// The in-memory cache of the newest entries, which saves replication and apply from reading the
 /// disk. Entries that are not yet durable stay cached even above this size.
 pub const LOG_TAIL_BYTES: usize = 32 << 20;
 /// The size of the entries in one message to a follower or the apply thread. A larger entry is sent
@@ -92,7 +92,8 @@ pub const REQUEST_BYTES: u32 = (PEER_MESSAGE_BYTES - (1 << 20)) as u32;
 pub const PEER_CONNECTIONS: usize = 512;
 /// The timeout for the first bytes of a peer connection, which occupies a slot meanwhile.
 pub const PEER_FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the peer port waits for the response to a ping, which may queue behind a snapshot on a slow link.
+/// How long the peer port waits for the response to a ping, which may queue behind a snapshot on a
+/// slow link.
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(600);
 /// Added to the timeouts of votes and forwarded proposals, for a slow disk or link. etcd adds the
 /// same to its request timeout.

@@ -54,11 +54,14 @@ pub const SCRUB_STEP_PAUSE: Duration = Duration::from_millis(125);
 /// minimum below.
 pub const SCRUB_PAUSE_FACTOR: u32 = 10;
 pub const SCRUB_MIN_PAUSE: Duration = Duration::from_secs(10);
-/// How long a member that starts with a damaged state looks for a peer that can send one, before it exits.
+/// How long a member that starts with a damaged state looks for a peer that can send one, before it
+/// exits.
 pub const REPAIR_AT_START: Duration = Duration::from_secs(60);
-/// How long a repairing member waits for its log to reach the snapshot that it has fetched, before it fetches another.
+/// How long a repairing member waits for its log to reach the snapshot that it has fetched, before
+/// it fetches another.
 pub const REPAIR_LOG_WAIT: Duration = Duration::from_secs(60);
-/// The longest frame of the log in which a flipped bit is searched for. The search is quadratic: about a second at most.
+/// The longest frame of the log in which a flipped bit is searched for. The search is quadratic:
+/// about a second at most.
 pub const LOG_CORRECTED_FRAME_BYTES: usize = 32 << 10;
 /// The same for a last frame without a seal, which is most likely torn.
 pub const LOG_CORRECTED_LAST_FRAME_BYTES: usize = 4 << 10;

@@ -136,7 +136,8 @@ fn quoted(text: &str) -> String {
 fn escaped(text: &str, escape: impl Fn(char, &mut String)) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
-        // Unicode's line and paragraph separators are not control characters, but many readers split lines at them.
+        // Unicode's line and paragraph separators are not control characters, but many readers
+        // split lines at them.
         match character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
             true => escape(character, &mut line),
             false => line.push(character),

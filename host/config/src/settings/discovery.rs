@@ -71,8 +71,8 @@ impl Discovery {
         let service_name = text(given, "discovery-srv-name");
         let (token, endpoints) =
             (text(given, "discovery-token"), text(given, "discovery-endpoints"));
-        let ways = [&text(given, "initial-cluster"), &domain, &endpoints];
-        if ways.iter().filter(|way| !way.is_empty()).count() > 1 {
+        let methods = [&text(given, "initial-cluster"), &domain, &endpoints];
+        if methods.iter().filter(|method| !method.is_empty()).count() > 1 {
             return Err(ConfigError::MultipleBootstrapFlags);
         }
         if token.is_empty() != endpoints.is_empty() {

@@ -112,8 +112,8 @@ mod tests {
             assert_eq!(chosen("SetMemberLocalAddr=true", advertised), Ok(address), "{advertised}");
             assert_eq!(chosen("SetMemberLocalAddr=false", advertised), Ok(None), "{advertised}");
         }
-        let refused = chosen("LeaseCheckpointPersist=true", "http://localhost:2380");
-        assert_eq!(refused, Err(ConfigError::LeaseCheckpointPersist));
+        let rejected = chosen("LeaseCheckpointPersist=true", "http://localhost:2380");
+        assert_eq!(rejected, Err(ConfigError::LeaseCheckpointPersist));
     }
 
     #[test]

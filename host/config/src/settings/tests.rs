@@ -350,7 +350,7 @@ fn environment_sets_unset_flags() {
         ("HOME", "/"),
         ("ETCD_VERIFY", "all"),
     ];
-    let Ok(Invocation::Serve(config)) = read(&[], &environment) else { panic!("refused") };
+    let Ok(Invocation::Serve(config)) = read(&[], &environment) else { panic!("rejected") };
     assert_eq!((config.name.as_str(), config.data_dir), ("e", PathBuf::from("e.etcd")));
     assert_eq!(
         config.notices,
@@ -359,15 +359,15 @@ fn environment_sets_unset_flags() {
             Notice::Used { variable: "ETCD_NAME".to_owned(), value: "e".to_owned() },
         ]
     );
-    let refused = |arguments: &[&str], environment: &[(&str, &str)]| {
+    let rejected = |arguments: &[&str], environment: &[(&str, &str)]| {
         let error = read(arguments, environment).expect_err("the settings are invalid");
         (error.to_string(), error.exit_code())
     };
     let conflict = "conflicting environment variable is shadowed by corresponding command-line flag \
                     (either unset environment variable or disable flag)): ETCD_NAME";
-    assert_eq!(refused(&["--name=b"], &[("ETCD_NAME", "a")]), (conflict.to_owned(), 1));
+    assert_eq!(rejected(&["--name=b"], &[("ETCD_NAME", "a")]), (conflict.to_owned(), 1));
     assert_eq!(
-        refused(&[], &[("ETCD_HEARTBEAT_INTERVAL", "xx")]),
+        rejected(&[], &[("ETCD_HEARTBEAT_INTERVAL", "xx")]),
         (
             "invalid value \"xx\" for ETCD_HEARTBEAT_INTERVAL: parse error; \
              write a whole number from 0 to 4294967295"
@@ -376,7 +376,7 @@ fn environment_sets_unset_flags() {
         )
     );
     assert_eq!(
-        refused(&[], &[("ETCD_CONFIG_FILE", "no/such/file")]),
+        rejected(&[], &[("ETCD_CONFIG_FILE", "no/such/file")]),
         (
             "the configuration file no/such/file cannot be used: No such file or directory (os error 2)"
                 .to_owned(),
@@ -472,7 +472,7 @@ fn discovery_flags_parse() {
     assert_ne!(through_registry.member_id, by_dns.member_id);
     assert!(!through_registry.initial_cluster_is_given && through_registry.notices.is_empty());
     let variables = [("ETCD_DISCOVERY_PASSWORD", "secret")];
-    let Ok(Invocation::Serve(from_variables)) = read(&[], &variables) else { panic!("refused") };
+    let Ok(Invocation::Serve(from_variables)) = read(&[], &variables) else { panic!("rejected") };
     assert!(
         !format!("{:?}", from_variables.notices).contains("secret"),
         "{:?}",

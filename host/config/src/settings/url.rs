@@ -4,7 +4,8 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
-/// A URL of a member: `http://host:port`, `unix://path`, or one of these with TLS, `https://` and `unixs://`.
+/// A URL of a member: `http://host:port`, `unix://path`, or one of these with TLS, `https://` and
+/// `unixs://`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     /// The original text with the scheme in lower case. IDs are derived from it.

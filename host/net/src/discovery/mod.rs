@@ -59,7 +59,7 @@ pub enum DiscoveryError {
         "failed to join discovery cluster: the discovery service rejected the request ({0}); \
          check --discovery-user and --discovery-password"
     )]
-    Refused(String),
+    Rejected(String),
     #[error("--discovery-endpoints has {endpoint:?}, which cannot be used: {reason}")]
     Endpoint { endpoint: String, reason: String },
     #[error(

@@ -96,7 +96,7 @@ impl From<Status> for AttemptError {
             code => matches!(code, Code::PermissionDenied | Code::Unimplemented),
         };
         match status.source() {
-            _ if is_fatal => Self::Fatal(DiscoveryError::Refused(message.to_owned())),
+            _ if is_fatal => Self::Fatal(DiscoveryError::Rejected(message.to_owned())),
             Some(cause) => Self::Transient(root_cause(cause)),
             None => Self::Transient(message.to_owned()),
         }

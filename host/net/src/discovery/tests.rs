@@ -43,7 +43,7 @@ fn answer(question: &[u8], is_truncated: bool) -> Vec<u8> {
             packet.answers.push(record);
         }
     }
-    packet.build_bytes_vec().expect("an answer")
+    packet.build_bytes_vec().expect("a response")
 }
 
 /// Starts a DNS server that truncates every UDP response, forcing TCP. It runs until the process
@@ -56,7 +56,7 @@ fn server() -> SocketAddr {
         let mut question = [0; DATAGRAM_BYTES_MAX];
         while let Ok((bytes, from)) = udp.recv_from(&mut question) {
             let cut = answer(&question[..bytes], true);
-            udp.send_to(&cut, from).expect("an answer is sent");
+            udp.send_to(&cut, from).expect("the response is sent");
         }
     });
     std::thread::spawn(move || {
@@ -67,9 +67,9 @@ fn server() -> SocketAddr {
             let mut question = vec![0; usize::from(u16::from_be_bytes(length))];
             stream.read_exact(&mut question).expect("a question");
             let answer = answer(&question, false);
-            let length = u16::try_from(answer.len()).expect("a short answer");
+            let length = u16::try_from(answer.len()).expect("a short response");
             let bytes = [&length.to_be_bytes()[..], &answer].concat();
-            stream.write_all(&bytes).expect("an answer is sent");
+            stream.write_all(&bytes).expect("the response is sent");
         }
     });
     address
@@ -214,8 +214,8 @@ fn missing_or_invalid_size_is_rejected() {
     let size = |found: &[(&str, &str)]| registration.size(rows(found)).map_err(|it| it.to_string());
     assert_eq!(size(&[("size", "3")]), Ok(3));
     for bad in ["0", "-1", "x", ""] {
-        let refused = size(&[("size", bad)]).expect_err(bad);
-        assert!(refused.contains("discovery: size key is bad"), "{refused}");
+        let rejected = size(&[("size", bad)]).expect_err(bad);
+        assert!(rejected.contains("discovery: size key is bad"), "{rejected}");
     }
     let missing = size(&[]).expect_err("there is none");
     let key = "/_etcd/registry/t/_config/size";
@@ -233,9 +233,9 @@ fn duplicate_names_are_rejected() {
     let two_urls = ("m/a", "a=http://a:1,a=http://a:2");
     assert!(matches!(step(&[two_urls, own, ("m/b", "b=http://b:1")]), Ok(Step::Bootstrap(_))));
     for (name, other) in [("a", "a=http://b:1"), ("own", "own=http://b:1")] {
-        let refused = step(&[two_urls, own, ("m/b", other)]).expect_err("one name");
+        let rejected = step(&[two_urls, own, ("m/b", other)]).expect_err("one name");
         let message = format!("two members of the new cluster are called {name:?}");
-        assert!(refused.contains(&message), "{refused}");
+        assert!(rejected.contains(&message), "{rejected}");
     }
 }
 

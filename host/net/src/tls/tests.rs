@@ -107,12 +107,12 @@ async fn handshake(
         stream.write_all(b"!").await.ok()?;
         stream.shutdown().await.ok()
     };
-    let asking = async {
+    let connecting = async {
         let mut stream = connector.connect("localhost", near).await.ok()?;
         stream.read_u8().await.ok()?;
         stream.get_ref().1.peer_certificates()?.first().cloned()
     };
-    let (served, presented) = tokio::join!(serving, asking);
+    let (served, presented) = tokio::join!(serving, connecting);
     served.and(presented)
 }
 
@@ -178,7 +178,7 @@ async fn trusted_self_signed_certificate_is_accepted() {
     ] {
         assert!(handshake(&acceptor(&one), &stranger).await.is_none(), "{stranger:?}");
     }
-    let refused: [(&str, fn(&mut CertificateParams)); 4] = [
+    let rejected: [(&str, fn(&mut CertificateParams)); 4] = [
         ("expired", |params| params.not_after = date_time_ymd(2020, 1, 1)),
         ("early", |params| params.not_before = date_time_ymd(2900, 1, 1)),
         ("elsewhere", |params| {
@@ -188,7 +188,7 @@ async fn trusted_self_signed_certificate_is_accepted() {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         }),
     ];
-    for (name, change) in refused {
+    for (name, change) in rejected {
         let side = alone(name, change);
         assert!(handshake(&acceptor(&side), &side).await.is_none(), "{name}");
     }
@@ -338,7 +338,7 @@ fn unusable_files_are_reported() {
     let authority = Authority::new();
     let (own, other) = (authority.sign("own", |_| {}), authority.sign("other", |_| {}));
     let rejection = |own: CertificateFiles| {
-        Acceptor::new(&authority.side(own), "client").expect_err("it is refused").to_string()
+        Acceptor::new(&authority.side(own), "client").expect_err("it is rejected").to_string()
     };
     let missing = CertificateFiles { cert: "/missing".into(), key: own.key.clone() };
     assert!(rejection(missing).starts_with("open /missing: No such file"));

@@ -420,7 +420,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Rejects a request that is not valid gRPC, with an HTTP status.
-    pub(crate) fn refuse(mut self, code: StatusCode, status: &Status) {
+    pub(crate) fn reject(mut self, code: StatusCode, status: &Status) {
         let response = response_with(code, &self.content_type, status_headers(status));
         let _ = self.response.send_response(response, true);
     }

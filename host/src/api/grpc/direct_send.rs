@@ -1,8 +1,8 @@
 //! Lets another task send small messages on a stream without waking the call's own task.
 //!
 //! Direct sends ignore the client's window, so each `DirectSender` is limited to
-//! `limits::DIRECT_SEND_BYTES`. The call reclaims the stream whenever it sends something itself; after
-//! that the `DirectSender` sends nothing.
+//! `limits::DIRECT_SEND_BYTES`. The call reclaims the stream whenever it sends something itself;
+//! after that the `DirectSender` sends nothing.
 //!
 //! Without it, the benchmark `watch-fanout` uses about 60 % more CPU per event.
 

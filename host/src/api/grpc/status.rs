@@ -4,7 +4,7 @@ use http::HeaderValue;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::api::backend::RequestError;
-use crate::raft::ChangeRefused;
+use crate::raft::ChangeRejected;
 
 /// The ASCII characters that are percent-encoded in `grpc-message`. Non-ASCII always is.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
@@ -69,11 +69,11 @@ impl From<RequestError> for Status {
             // recognise.
             RequestError::Corrupt => Code::DataLoss,
             RequestError::TooManyRequests
-            | RequestError::Membership(ChangeRefused::NotEnoughStarted)
+            | RequestError::Membership(ChangeRejected::NotEnoughStarted)
             | RequestError::TimeoutLeaderTransfer => Code::Unknown,
             RequestError::NotLeader | RequestError::BadLeaderTransferee => Code::FailedPrecondition,
-            RequestError::Membership(ChangeRefused::MemberNotFound) => Code::NotFound,
-            RequestError::Membership(ChangeRefused::Unhealthy) => Code::Unavailable,
+            RequestError::Membership(ChangeRejected::MemberNotFound) => Code::NotFound,
+            RequestError::Membership(ChangeRejected::Unhealthy) => Code::Unavailable,
             RequestError::Membership(_) => Code::FailedPrecondition,
             RequestError::NoLeader
             | RequestError::LeaderChanged
@@ -111,9 +111,9 @@ mod tests {
             (RequestError::Stopped, 14, "etcdserver: server stopped"),
             (RequestError::NotLeader, 9, "etcdserver: not leader"),
             (RequestError::BadLeaderTransferee, 9, "etcdserver: bad leader transferee"),
-            (ChangeRefused::MemberNotFound.into(), 5, "etcdserver: member not found"),
-            (ChangeRefused::Unhealthy.into(), 14, "etcdserver: unhealthy cluster"),
-            (ChangeRefused::PeerUrlExists.into(), 9, "etcdserver: Peer URLs already exists"),
+            (ChangeRejected::MemberNotFound.into(), 5, "etcdserver: member not found"),
+            (ChangeRejected::Unhealthy.into(), 14, "etcdserver: unhealthy cluster"),
+            (ChangeRejected::PeerUrlExists.into(), 9, "etcdserver: Peer URLs already exists"),
         ] {
             let status = Status::from(error);
             assert_eq!((status.code, status.message.as_str()), (code, message));

@@ -15,7 +15,7 @@ use crate::api::backend::Backend;
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::identity::{self, Caller};
-use crate::api::services::checks::refuse_learner;
+use crate::api::services::checks::reject_learner;
 use crate::api::services::module::call;
 
 /// `POST /instar/v1/modules/<name>/<procedure>`: the request body is the argument, and the response
@@ -26,13 +26,13 @@ pub(crate) async fn serve<C: Backend>(
     request: Request<RequestBody>,
 ) -> HttpResponse {
     let Some((name, procedure)) = path.split_once('/') else {
-        return gateway::refuse(&Status::new(Code::NotFound, "Not Found"));
+        return gateway::reject(&Status::new(Code::NotFound, "Not Found"));
     };
     if request.method() != Method::POST {
-        return gateway::refuse(&Status::new(Code::Unimplemented, "Method Not Allowed"));
+        return gateway::reject(&Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let served = async {
-        refuse_learner(service.backend.raft_status())?;
+        reject_learner(service.backend.raft_status())?;
         identity::require_root(service, Caller::of_http1(request.headers())).await?;
         let max_bytes = service.settings.max_request_bytes as usize;
         let body = Limited::new(request.into_body(), max_bytes).collect();
@@ -54,6 +54,6 @@ pub(crate) async fn serve<C: Backend>(
     };
     match served.await {
         Ok(response) => reply(StatusCode::OK, JSON, response.result),
-        Err(status) => gateway::refuse(&status),
+        Err(status) => gateway::reject(&status),
     }
 }

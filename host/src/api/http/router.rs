@@ -27,9 +27,9 @@ pub(crate) async fn serve<C: Backend>(
     // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,
     // as in etcd.
     let checks_host = !client.is_secure && (!is_for_metrics || is_browser(headers));
-    let refusal = if checks_host { check_host(http, headers) } else { None };
-    if let Some(refusal) = refusal.or_else(|| check_origin(http, request.method(), headers)) {
-        return Ok(refusal);
+    let rejection = if checks_host { check_host(http, headers) } else { None };
+    if let Some(rejection) = rejection.or_else(|| check_origin(http, request.method(), headers)) {
+        return Ok(rejection);
     }
     if is_for_metrics {
         return Ok(route(&client, request).await);

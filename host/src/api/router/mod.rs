@@ -37,7 +37,7 @@ use super::services::{
 use crate::metrics::Call;
 
 /// Rejects a call because its connection has too many in flight.
-pub(crate) fn refuse<C: Backend>(
+pub(crate) fn reject<C: Backend>(
     service: &Service<C>,
     backlog: &SendBacklog,
     request: &Request<RecvStream>,
@@ -62,14 +62,14 @@ pub(crate) async fn serve<C: Backend>(
     let content_type = head.headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     let Some(subtype) = content_subtype(content_type) else {
         return responder
-            .refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, &invalid_content_type(content_type));
+            .reject(StatusCode::UNSUPPORTED_MEDIA_TYPE, &invalid_content_type(content_type));
     };
     if !subtype.is_empty() {
         responder.set_subtype(subtype);
     }
     let deadline = match check_head(&head) {
         Ok(deadline) => deadline,
-        Err((code, status)) => return responder.refuse(code, &status),
+        Err((code, status)) => return responder.reject(code, &status),
     };
     let started = Instant::now();
     let outcome = {

@@ -90,16 +90,16 @@ async fn authenticate<C: Backend>(
         let message = "etcdserver: authentication is not enabled";
         return Err(Status::new(Code::FailedPrecondition, message));
     }
-    let refused = |status: Status| {
+    let rejected = |status: Status| {
         tracing::warn!(user = name, error = status.message, "invalid authentication was requested");
         Err(status)
     };
     if user.no_password {
         let message = "auth: authentication failed, password was given for no password user";
-        return refused(Status::new(Code::Unknown, message));
+        return rejected(Status::new(Code::Unknown, message));
     }
     if !user.exists || !service.passwords.verify(password, user.password_hash.clone()).await? {
-        return refused(Status::wrong_password());
+        return rejected(Status::wrong_password());
     }
     if service.tokens.need_key() && service.backend.token_key()?.is_none() {
         service.backend.make_token_key().await?;

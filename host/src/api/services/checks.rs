@@ -38,7 +38,7 @@ fn check_call<C: Backend>(
 ) -> Result<(), Status> {
     let raft_status = service.backend.raft_status();
     if !for_learners {
-        refuse_learner(raft_status)?;
+        reject_learner(raft_status)?;
     }
     let headers = caller.headers;
     let version = headers.get("client-api-version").map(|version| version.as_bytes());
@@ -54,7 +54,7 @@ fn check_call<C: Backend>(
 }
 
 /// Fails if this member is a learner.
-pub(crate) fn refuse_learner(raft_status: RaftStatus) -> Result<(), Status> {
+pub(crate) fn reject_learner(raft_status: RaftStatus) -> Result<(), Status> {
     if raft_status.is_learner {
         let message = "etcdserver: rpc not supported for learner";
         return Err(Status::new(Code::FailedPrecondition, message));

@@ -18,7 +18,7 @@ use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
-use crate::raft::{ChangeRefused, MembershipChange};
+use crate::raft::{ChangeRejected, MembershipChange};
 
 pub(crate) async fn member_list<C: Backend>(
     service: &Service<C>,
@@ -78,7 +78,7 @@ pub(crate) async fn unary<C: Backend>(
             let urls = match peer_urls(&request.peer_ur_ls) {
                 // etcd looks up the member and never validates the URLs.
                 Err(_) if members.iter().all(|member| member.id != request.id) => {
-                    return Err(RequestError::Membership(ChangeRefused::MemberNotFound).into());
+                    return Err(RequestError::Membership(ChangeRejected::MemberNotFound).into());
                 }
                 urls => urls?,
             };
@@ -135,12 +135,12 @@ fn respond<C: Backend>(service: &Service<C>, response: &impl Message) -> Frame {
 
 /// Parses the URLs of a request and sorts them as etcd does.
 fn peer_urls(urls: &[String]) -> Result<Vec<Url>, Status> {
-    let refused =
+    let rejected =
         || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     let parsed: Result<Vec<Url>, _> = urls.iter().map(|url| Url::parse(url.trim())).collect();
-    let mut parsed = parsed.map_err(|_| refused())?;
+    let mut parsed = parsed.map_err(|_| rejected())?;
     if parsed.is_empty() {
-        return Err(refused());
+        return Err(rejected());
     }
     parsed.sort();
     Ok(parsed)

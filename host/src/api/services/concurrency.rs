@@ -204,7 +204,7 @@ impl<C: Backend> LocalWatch<'_, C> {
                     return Ok(Some(ReceivedEvents { revision: revision as u64, events }));
                 }
                 Some(WatchMessage::Compacted { .. }) => return Ok(None),
-                Some(WatchMessage::Refused { reason, .. }) => {
+                Some(WatchMessage::Rejected { reason, .. }) => {
                     return Err(Status::new(Code::Unknown, reason));
                 }
                 Some(

@@ -66,9 +66,9 @@ pub(crate) async fn serve<C: Backend>(
                 Ok(Some(request)) => match decode_streamed(&request) {
                     Ok(request) => {
                         // Boxed, because requests are rare on a watch stream.
-                        let refusal = Box::pin(refusal(service, caller, &request));
-                        match responses.drive_until(refusal).await? {
-                            Some(reason) => stream.refuse(reason),
+                        let rejection = Box::pin(rejection(service, caller, &request));
+                        match responses.drive_until(rejection).await? {
+                            Some(reason) => stream.reject(reason),
                             None => handle_request(&stream, request),
                         }
                         if stream.wants_progress() != wants_progress {
@@ -205,7 +205,7 @@ fn with_jitter(interval: Duration) -> Duration {
 
 /// The reason why the caller may not create this watcher, in the form that etcd's clients match on.
 /// For the first two they get a new token and retry.
-async fn refusal<C: Backend>(
+async fn rejection<C: Backend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &pb::WatchRequest,
@@ -264,7 +264,7 @@ fn send<C: Backend>(
         WatchMessage::Created { id: watch_id, revision } => {
             (revision, Response { watch_id, created: true, ..Response::default() })
         }
-        WatchMessage::Refused { revision, reason } => {
+        WatchMessage::Rejected { revision, reason } => {
             let response = Response {
                 watch_id: NO_WATCHER,
                 created: true,

@@ -26,7 +26,7 @@ struct State {
     hashes: BTreeMap<String, Bytes>,
     token_key: Option<TokenKey>,
     /// The number of user and permission queries.
-    asked: usize,
+    queries: usize,
     /// The last request served, including its identity.
     request: Bytes,
 }
@@ -63,17 +63,17 @@ impl FakeUsers {
     }
 
     /// The identity of the last request.
-    fn asker(&self) -> kv::Asker {
+    fn caller(&self) -> kv::Asker {
         kv::Asker::decode(self.lock().request.clone()).unwrap()
     }
 
-    pub fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+    pub fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {
         let mut state = self.lock();
-        state.asked += 1;
-        let asker = kv::Asker::decode(request).unwrap();
+        state.queries += 1;
+        let caller = kv::Asker::decode(request).unwrap();
         match kv::Request::decode(request).unwrap().kind {
             Some(Kind::AuthUser(query)) => {
-                assert!(asker.by_host, "only the host may query users");
+                assert!(caller.by_host, "only the host may query users");
                 let hash = state.hashes.get(&query.name);
                 let user = kv::AuthUser {
                     enabled: state.is_on,
@@ -85,18 +85,18 @@ impl FakeUsers {
                 };
                 Ok(user.encode_to_vec().into())
             }
-            Some(Kind::AuthCheck(check)) => check_permission(asker, check.right.unwrap()),
+            Some(Kind::AuthCheck(check)) => check_permission(caller, check.right.unwrap()),
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn check_permission(asker: kv::Asker, right: Right) -> Result<Bytes, RequestError> {
-    let refuse = |code, message: &str| {
+fn check_permission(caller: kv::Asker, right: Right) -> Result<Bytes, RequestError> {
+    let reject = |code, message: &str| {
         Err(RequestError::Rejected(Rejection { code, message: message.to_owned() }))
     };
-    let Some(kv::Identity { user, auth_revision: 4 }) = asker.identity else {
-        return refuse(3, "etcdserver: user name is empty");
+    let Some(kv::Identity { user, auth_revision: 4 }) = caller.identity else {
+        return reject(3, "etcdserver: user name is empty");
     };
     let may = match right {
         _ if user == "root" => true,
@@ -104,7 +104,7 @@ fn check_permission(asker: kv::Asker, right: Right) -> Result<Bytes, RequestErro
         Right::Read(keys) => keys.key.starts_with(user.as_bytes()),
         Right::Administer(_) | Right::RenewLease(_) => false,
     };
-    if may { Ok(Bytes::new()) } else { refuse(7, "etcdserver: permission denied") }
+    if may { Ok(Bytes::new()) } else { reject(7, "etcdserver: permission denied") }
 }
 
 async fn authenticate(address: SocketAddr, name: &str, password: &str) -> Reply {
@@ -129,7 +129,7 @@ async fn requests_carry_the_callers_identity() {
     let (address, users) = (running.address, &running.fake.users);
     users.turn_on(&["alice"]);
     assert_eq!(call(address, PUT, &put("k", 1)).await.grpc(), (0, ""));
-    assert_eq!(users.asker(), kv::Asker::default(), "no credentials, no identity");
+    assert_eq!(users.caller(), kv::Asker::default(), "no credentials, no identity");
 
     let token = token(address, "alice").await;
     let bearer = format!("Bearer {token}");
@@ -160,7 +160,7 @@ async fn requests_carry_the_callers_identity() {
             body.put_slice(&message);
             let reply = exchange(&connect(address).await, request, &[body.freeze()]).await;
             assert_eq!(reply.unwrap().grpc(), (0, ""), "{path}");
-            assert_eq!(users.asker(), by("alice"), "{path} with {name}");
+            assert_eq!(users.caller(), by("alice"), "{path} with {name}");
         }
     }
     for wrong in ["", "abc.7", &token[1..], &token[..token.len() - 2]] {
@@ -178,7 +178,7 @@ async fn callers_are_not_checked_while_authentication_is_off() {
     let running = start();
     let (address, users) = (running.address, &running.fake.users);
     let plain = call(address, PUT, &put("k", 1)).await;
-    assert_eq!((plain.grpc(), users.lock().asked), ((0, ""), 0));
+    assert_eq!((plain.grpc(), users.lock().queries), ((0, ""), 0));
     for (path, message) in [
         ("/etcdserverpb.Maintenance/Status", Vec::new()),
         ("/etcdserverpb.Cluster/MemberList", Vec::new()),
@@ -186,10 +186,10 @@ async fn callers_are_not_checked_while_authentication_is_off() {
     ] {
         assert_eq!(call(address, path, &Bytes::from(message)).await.grpc(), (0, ""), "{path}");
     }
-    assert_eq!(users.lock().asked, 0);
+    assert_eq!(users.lock().queries, 0);
     // As in etcd, tokens are ignored while authentication is off.
     let reply = call_with(address, PUT, &put("k", 1), &[("token", "strange")]).await;
-    assert_eq!((reply.grpc(), users.asker()), ((0, ""), kv::Asker::default()));
+    assert_eq!((reply.grpc(), users.caller()), ((0, ""), kv::Asker::default()));
     let off = (9, "etcdserver: authentication is not enabled");
     assert_eq!(authenticate(address, "alice", "alice").await.grpc(), off);
     running.server.stop(Duration::ZERO);
@@ -372,6 +372,6 @@ async fn internal_requests_are_flagged() {
     let full = (8, "etcdserver: mvcc: database space exceeded");
     assert_eq!(call(address, PUT, &put("k", 1)).await.grpc(), full);
     let by_host = kv::Asker { identity: None, by_host: true };
-    assert_eq!((running.fake.raised.load(Ordering::SeqCst), users.asker()), (1, by_host));
+    assert_eq!((running.fake.raised.load(Ordering::SeqCst), users.caller()), (1, by_host));
     running.server.stop(Duration::ZERO);
 }

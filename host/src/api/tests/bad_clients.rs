@@ -164,7 +164,7 @@ async fn idle_connections_use_little_memory() {
         grpc.push(connect(running.address).await);
     }
     assert_alive(running.address).await;
-    // The figure includes the client side.
+    // The measurement includes the client side.
     let each_kib = resident_kib().saturating_sub(before) / (3 * EACH);
     assert!(each_kib < 100, "an idle connection costs {each_kib} KiB");
     for sender in &grpc {
@@ -191,7 +191,7 @@ async fn client_that_does_not_read_gets_backpressure() {
         responses.push(response);
     }
     let made = || running.fake.large_responses.load(Ordering::SeqCst);
-    until("the first calls are answered", || made() > 0).await;
+    until("the first calls complete", || made() > 0).await;
     assert_alive(running.address).await;
     // Calls that started together may all be admitted before the first one responds.
     let most = limits::UNREAD_RESPONSES_BYTES as u64 / RESPONSE_BYTES as u64 + 2;

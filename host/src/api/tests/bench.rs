@@ -49,7 +49,7 @@ impl Backend for NoopBackend {
         Ok(false)
     }
 
-    fn ask(&self, _request: &[u8]) -> Result<Bytes, RequestError> {
+    fn query_local(&self, _request: &[u8]) -> Result<Bytes, RequestError> {
         Err(RequestError::Stopped)
     }
 

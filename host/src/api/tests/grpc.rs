@@ -640,9 +640,9 @@ async fn shutdown_lets_calls_finish() {
     });
     until("the call waits", || fake.waiting.load(Ordering::SeqCst) == 1).await;
     let stop = tokio::task::spawn_blocking(move || running.server.stop(Duration::from_secs(5)));
-    let mut refused = false;
-    while !refused {
-        refused = TcpStream::connect(address).await.is_err();
+    let mut rejected = false;
+    while !rejected {
+        rejected = TcpStream::connect(address).await.is_err();
         tokio::task::yield_now().await;
     }
     fake.release.notify_waiters();

@@ -35,7 +35,7 @@ use super::{
 };
 use crate::apply::{EventFeed, TokenKey, WatchEvent};
 use crate::metrics::Calls;
-use crate::raft::{ChangeRefused, MembershipChange};
+use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Route};
 use crate::watch::Hub;
 
@@ -260,8 +260,8 @@ impl Backend for Fake {
         Ok(self.users.are_on())
     }
 
-    fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError> {
-        self.users.ask(request)
+    fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+        self.users.query_local(request)
     }
 
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
@@ -350,7 +350,7 @@ impl Backend for Fake {
     ) -> Result<Vec<MemberInfo>, RequestError> {
         match change {
             MembershipChange::Add { .. } => Ok(self.members()),
-            _ => Err(ChangeRefused::MemberNotFound.into()),
+            _ => Err(ChangeRejected::MemberNotFound.into()),
         }
     }
 

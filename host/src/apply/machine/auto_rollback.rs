@@ -5,7 +5,7 @@
 //!   instances. The decision depends only on the log, the state and fuel, never on a clock or on
 //!   batch boundaries. Each entry therefore gets its own instance, which costs about 20
 //!   microseconds.
-//! - For a query, the member that sees the fault answers with the previous machine and proposes a
+//! - For a query, the member that sees the fault responds with the previous machine and proposes a
 //!   rollback.
 //! - A machine on probation gets little fuel, so that an endless loop cannot block applying for
 //!   long. It gets more only for entries that are expensive for the previous machine too.

@@ -7,7 +7,7 @@ use proto::instar::log as pb;
 use super::schema;
 use crate::apply::auth_state;
 use crate::apply::command::{
-    CommandContext, FAILED_PRECONDITION, Failed, digest_of, expect_active, refuse, whole,
+    CommandContext, FAILED_PRECONDITION, Failed, digest_of, expect_active, reject, whole,
 };
 use crate::apply::host_table::{MachineDigest, readiness, slots, write_slots};
 
@@ -20,13 +20,13 @@ pub(crate) fn activate(
     let digest = digest_of(&activate.digest)?;
     expect_active(&activate.expected_active, context)?;
     if digest == context.active {
-        return Err(refuse(FAILED_PRECONDITION, "this machine is active already").into());
+        return Err(reject(FAILED_PRECONDITION, "this machine is active already").into());
     }
     whole(overlay, &digest, false)?;
     if whole(overlay, &context.active, false).is_err() {
         let message = "the component of the active machine is not in the state, so there would be no way back: put \
                        any machine again, which brings it there";
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let before = slots(overlay)?;
     let mut successor = None;
@@ -35,28 +35,29 @@ pub(crate) fn activate(
         match readiness.get(voter) {
             Some(ready) if ready.refusal.is_empty() => {
                 schema::check_successor(&before, context.description, ready).map_err(|reason| {
-                    refuse(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
+                    reject(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
                 })?;
                 successor = Some(ready);
             }
             Some(ready) => {
                 let reason = &ready.refusal;
                 let message = format!("member {voter:x} cannot run this machine: {reason}");
-                return Err(refuse(FAILED_PRECONDITION, message).into());
+                return Err(reject(FAILED_PRECONDITION, message).into());
             }
             None => {
                 let message = format!(
                     "member {voter:x} has not compiled this machine yet: wait for it with `instarctl machine prepare`"
                 );
-                return Err(refuse(FAILED_PRECONDITION, message).into());
+                return Err(reject(FAILED_PRECONDITION, message).into());
             }
         }
     }
     let voters = context.voters.iter().filter_map(|voter| readiness.get(voter));
-    let rehearsed = voters.clone().try_for_each(|ready| schema::check_rehearsed(&before, ready));
-    rehearsed
-        .and_then(|()| schema::compare_rehearsals(voters))
-        .map_err(|reason| refuse(FAILED_PRECONDITION, reason.to_string()))?;
+    let dry_runs_checked =
+        voters.clone().try_for_each(|ready| schema::check_dry_runs(&before, ready));
+    dry_runs_checked
+        .and_then(|()| schema::compare_dry_runs(voters))
+        .map_err(|reason| reject(FAILED_PRECONDITION, reason.to_string()))?;
     check_authentication(overlay, &digest)?;
     let mut after = match successor {
         Some(successor) => schema::with_tables(&before, context.description, &successor.tables),
@@ -83,7 +84,7 @@ pub(crate) fn roll_back(
     if before.previous.is_empty() {
         let message = "there is no previous machine to go back to, since the active one was finalised or is itself \
                        what was gone back to; `instarctl machine activate` takes any whose schema is that of the rows";
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     check_authentication(overlay, &digest_of(&before.previous)?)?;
     Ok(write_slots(overlay, &rolled_back(&before))?)
@@ -97,7 +98,7 @@ fn check_authentication(overlay: &Overlay, digest: &MachineDigest) -> Result<(),
     }
     let message = "this machine cannot take over: it knows no users and permissions, and would serve everybody, while \
                    authentication is on; turn that off first (`instarctl auth disable`), or take a newer machine";
-    Err(refuse(FAILED_PRECONDITION, message).into())
+    Err(reject(FAILED_PRECONDITION, message).into())
 }
 
 /// The slots after a rollback.

@@ -73,8 +73,8 @@ impl MachineContext<'_> {
         Ok(Execution { entries, commands, applied, switch: None })
     }
 
-    /// The machine that is active under `slots`. Before the first activation they name none, and the
-    /// current one stays.
+    /// The machine that is active under `slots`. Before the first activation they name none, and
+    /// the current one stays.
     pub fn successor(&self, slots: &Slots) -> Result<Machine, ApplyFailure> {
         environment::check(slots)?;
         match slots.active.is_empty() {

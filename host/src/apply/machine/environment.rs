@@ -1,15 +1,17 @@
 //! The cluster's execution environment ([`Environment`]), as part of the replicated state.
 //!
-//! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later ones in the new one.
-//! - A member that lacks the environment, or has another CPU architecture, stalls at that entry. It never guesses.
-//! - Every supported binary accepts and refuses a `Settle` alike, from the log alone. Checks that need more, such as whether
-//!   members respond, are made before it is proposed (`upgrade`).
+//! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later
+//!   ones in the new one.
+//! - A member that lacks the environment, or has another CPU architecture, stalls at that entry. It
+//!   never guesses.
+//! - Every supported binary accepts and rejects a `Settle` alike, from the log alone. Checks that
+//!   need more, such as whether members respond, are made before it is proposed (`upgrade`).
 
 use instar_config::{ARCHITECTURE, Environment, check_support};
 use instar_storage::Overlay;
 use proto::instar::log as pb;
 
-use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, refuse};
+use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, reject};
 use crate::apply::failure::ApplyFailure;
 use crate::apply::host_table::{slots, write_slots};
 use crate::raft::types::StoredMembership;
@@ -86,12 +88,12 @@ pub fn settle(
     let is_downgrade = target.is_some_and(|target| target < of(&slots));
     if slots.environment != settle.expected || is_downgrade {
         let message = "the cluster has another execution environment already";
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     if !context.environments.contains(&settle.environment) {
         let environment = &settle.environment;
         let message = format!("not all voters have the execution environment {environment}");
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     slots.environment = settle.environment.clone();
     if slots.architecture.is_empty() && target.is_some_and(Environment::pins_architecture) {
@@ -155,8 +157,8 @@ mod tests {
         for (other, named) in
             [(slots("wasmtime-99/1", ""), "wasmtime-99/1"), (slots(V4.name(), "vax"), "on vax")]
         {
-            let refused = check(&other).expect_err("it is not supported").to_string();
-            assert!(refused.contains(named), "{refused}");
+            let rejected = check(&other).expect_err("it is not supported").to_string();
+            assert!(rejected.contains(named), "{rejected}");
         }
     }
 }

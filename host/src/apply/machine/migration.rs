@@ -12,7 +12,7 @@ use proto::instar::log as pb;
 
 use super::context::MachineContext;
 use super::schema;
-use crate::apply::command::{FAILED_PRECONDITION, refuse};
+use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::apply::execution::Execution;
 use crate::apply::failure::ApplyFailure;
 use crate::apply::host_table::write_slots;
@@ -32,8 +32,8 @@ pub(crate) fn execute_step(
     let Some(migration) = due else {
         let message = "this step of the migration was taken already";
         let mut overlay = Overlay::new(view);
-        let refused = Err(refuse(FAILED_PRECONDITION, message));
-        let outcome = Outcome::from_host(refused, &mut overlay, revision, context.environment());
+        let rejected = Err(reject(FAILED_PRECONDITION, message));
+        let outcome = Outcome::from_host(rejected, &mut overlay, revision, context.environment());
         return Ok(Execution::of_host(entry, overlay, outcome));
     };
     let (mut overlay, migrated) =

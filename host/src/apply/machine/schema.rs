@@ -15,7 +15,7 @@ use instar_config::limits;
 use instar_storage::{Overlay, TableId, TableKind};
 use proto::instar::log as pb;
 
-use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, expect_active, refuse};
+use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, expect_active, reject};
 use crate::apply::host_table::{slots, write_slots};
 use crate::runtime::{Description, Migrated};
 
@@ -163,7 +163,7 @@ fn check_tables(
 
 /// Checks that a member's dry run was made on rows of the current schema. Otherwise `finalise`,
 /// which cannot be undone, would start an untested migration.
-pub fn check_rehearsed(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), Incompatible> {
+pub fn check_dry_runs(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), Incompatible> {
     let (own, rows) = (ready.schema_version, slots.schema_version);
     // If the slots name no schema, the rows still have the first one. During a migration, only a
     // machine of the target schema can be activated, to resume it.
@@ -182,7 +182,7 @@ pub fn check_rehearsed(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), Incom
 
 /// Checks that members whose dry runs started at the same index got the same result. On the same
 /// state they all run the same thing: the migration, or the last entries.
-pub fn compare_rehearsals<'a>(
+pub fn compare_dry_runs<'a>(
     ready: impl Iterator<Item = &'a pb::Ready>,
 ) -> Result<(), Incompatible> {
     let mut first = BTreeMap::new();
@@ -228,7 +228,7 @@ pub fn finalise(
     let stored = slots(overlay)?;
     if stored.active.is_empty() {
         let message = "no machine was activated, so there is nothing to finalise";
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let active = context.description;
     let mut slots = with_defaults(&stored, active);

@@ -99,7 +99,7 @@ impl Shared {
 
 /// Why a shadow run cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum ShadowRefused {
+pub enum ShadowRejected {
     #[error(
         "another shadow run is in progress on this member: wait for it to finish, or use another \
          member"
@@ -120,7 +120,7 @@ impl ShadowSlot {
         self: &Arc<Self>,
         machine: Machine,
         view: &View,
-    ) -> Result<ShadowRun, ShadowRefused> {
+    ) -> Result<ShadowRun, ShadowRejected> {
         let tables = &machine.description().tables;
         // Tables that the state lacks are empty, as they would be after an activation.
         let differs = |table: &&TableSpec| match view.kind(table.id) {
@@ -128,10 +128,10 @@ impl ShadowSlot {
             None => table.kind == TableKind::Derived,
         };
         if let Some(table) = tables.iter().find(differs) {
-            return Err(ShadowRefused::Table(table.name.clone()));
+            return Err(ShadowRejected::Table(table.name.clone()));
         }
         if self.is_busy.swap(true, Ordering::AcqRel) {
-            return Err(ShadowRefused::Busy);
+            return Err(ShadowRejected::Busy);
         }
         let shared = Arc::new(Shared::default());
         let (batches, queue) = sync_channel(limits::SHADOW_BATCHES);
@@ -216,10 +216,10 @@ fn follow(machine: &Machine, queue: &Receiver<ShadowBatch>, shared: &Arc<Shared>
     // The next expected index, and the instance to reuse for it, as the active machine does.
     let mut reusable = None;
     while let Ok(batch) = queue.recv() {
-        if let Some((next, spent)) = reusable.take()
+        if let Some((next, used_instance)) = reusable.take()
             && batch.commands.first().is_some_and(|command| command.index == next)
         {
-            machine.keep_warm(spent, &batch.view);
+            machine.keep_warm(used_instance, &batch.view);
         }
         shared.queued_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
         let is_cancelled = shared.clone();
@@ -236,12 +236,12 @@ fn follow(machine: &Machine, queue: &Receiver<ShadowBatch>, shared: &Arc<Shared>
         if applied.outcomes.len() < batch.commands.len() {
             return;
         }
-        let (cost, spent) = (applied.cost, std::mem::take(&mut applied.spent));
+        let (cost, used_instance) = (applied.cost, std::mem::take(&mut applied.used_instance));
         let digests: Vec<u128> = applied.outcomes.iter().map(|outcome| outcome.digest).collect();
         let differences = compare(machine.description(), &batch, applied);
         let is_equal = differences.entries == 0 && !differences.in_writes;
         if let Some(last) = batch.commands.last().filter(|_| is_equal) {
-            reusable = Some((last.index + 1, spent));
+            reusable = Some((last.index + 1, used_instance));
         }
         let stateful = match is_equal {
             true => Ok(None),

@@ -20,7 +20,7 @@ impl Standby {
     ///
     /// # Errors
     /// The machine rejects the query or faults.
-    pub fn ask(&self, request: &[u8]) -> Result<Bytes, QueryError> {
+    pub fn query_local(&self, request: &[u8]) -> Result<Bytes, QueryError> {
         let (mut reader, fuel) = (self.machine.reader(), self.machine.probation_fuel());
         Ok(reader.query_within(&self.views.latest(), request, fuel)?.0.body)
     }

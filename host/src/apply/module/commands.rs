@@ -12,7 +12,7 @@ use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
 use crate::apply::command::{
-    self, CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, refuse,
+    self, CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, reject,
 };
 use crate::apply::host_table::{self, MachineDigest};
 use crate::apply::machine::environment;
@@ -82,16 +82,16 @@ pub(crate) fn activate(
             Some(_) => continue,
         };
         let message = format!("member {voter:x} {refusal}");
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let slots = module_slots(overlay)?;
     if slots.iter().any(|slot| slot.removing && slot.name == *name) {
         let message = format!("the module {name:?} is being removed: put it again, and then this");
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     if slots.len() >= limits::MODULES && slots.iter().all(|slot| slot.name != *name) {
         let message = format!("there are {} modules already, as many as may be", limits::MODULES);
-        return Err(refuse(FAILED_PRECONDITION, message).into());
+        return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let before = slots.iter().find(|slot| slot.name == *name);
     let policy = match environment::of(&host_table::slots(overlay)?).has_failure_policies() {
@@ -142,11 +142,11 @@ fn check_prefixes(prefixes: &[Bytes]) -> Result<(), Rejection> {
     }
     let message =
         format!("a module may be granted {max_count} prefixes of {max_bytes} bytes at most");
-    Err(refuse(INVALID_ARGUMENT, message))
+    Err(reject(INVALID_ARGUMENT, message))
 }
 
 fn name_mismatch(name: &str, own: &str) -> Rejection {
-    refuse(FAILED_PRECONDITION, format!("this component calls itself {own:?}, and not {name:?}"))
+    reject(FAILED_PRECONDITION, format!("this component calls itself {own:?}, and not {name:?}"))
 }
 
 pub(crate) fn disable(disable: &pb::DisableModule, overlay: &mut Overlay) -> Result<(), Failed> {
@@ -160,7 +160,7 @@ pub(crate) fn disable(disable: &pb::DisableModule, overlay: &mut Overlay) -> Res
 pub(crate) fn unknown(name: &str) -> Rejection {
     let message =
         format!("there is no module {name:?}: `instarctl module list` shows those there are");
-    refuse(NOT_FOUND, message)
+    reject(NOT_FOUND, message)
 }
 
 /// Whether a module's consecutive failures have reached the limit of a policy that disables it.

@@ -28,7 +28,7 @@ use super::commands::{
     self as module_commands, after_failure, module_slots, row_prefix, write_slot,
 };
 use super::kv_access::{self, Effects, MachineKeys, effects, touched, touches};
-use crate::apply::command::{FAILED_PRECONDITION, refuse};
+use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::apply::compile::compile;
 use crate::apply::entries::command_of;
 use crate::apply::execution::Execution;
@@ -180,7 +180,7 @@ struct ModuleEffects {
 
 /// Why an entry stopped early: a rejection, or a failure that is local to this member.
 enum Stop {
-    Refused(Rejection),
+    Rejected(Rejection),
     Failed(ApplyFailure),
 }
 
@@ -199,7 +199,7 @@ impl From<StorageError> for Stop {
 /// Rejects a request that exceeds a limit on module work.
 fn over_limit(what: String) -> Stop {
     let message = format!("instar: this request touches {what}");
-    Stop::Refused(Rejection { code: RESOURCE_EXHAUSTED, message })
+    Stop::Rejected(Rejection { code: RESOURCE_EXHAUSTED, message })
 }
 
 fn check_count(count: usize) -> Result<(), Stop> {
@@ -213,8 +213,8 @@ fn check_count(count: usize) -> Result<(), Stop> {
 }
 
 /// Logs that leases end without a module's reaction, where a client request would be rejected.
-fn log_missed_reaction(refusal: &Rejection) {
-    tracing::warn!(reason = refusal.message, "leases ended without a module's reaction");
+fn log_missed_reaction(rejection: &Rejection) {
+    tracing::warn!(reason = rejection.message, "leases ended without a module's reaction");
 }
 
 /// The execution state of one entry that involves modules.
@@ -258,9 +258,11 @@ pub(crate) fn execute_call(
 impl<'a> EntryContext<'a> {
     fn new(base: MachineContext<'a>, modules: &'a ActiveModules, entry: &'a Entry) -> Self {
         let view = base.view();
-        let mark = view.applied_state();
-        let time_ms = command_of(entry).map_or(0, |command| command.time_ms).max(mark.time_ms);
-        let moment = Moment { index: entry.log_id.index, time_ms, revision: mark.revision };
+        let applied_state = view.applied_state();
+        let time_ms =
+            command_of(entry).map_or(0, |command| command.time_ms).max(applied_state.time_ms);
+        let moment =
+            Moment { index: entry.log_id.index, time_ms, revision: applied_state.revision };
         let (fuel, ends_leases) = (limits::MODULE_FUEL, false);
         EntryContext {
             base,
@@ -276,16 +278,16 @@ impl<'a> EntryContext<'a> {
     fn call(&mut self, call: &pb::CallModule) -> Result<Execution, Stop> {
         let modules = self.modules;
         let active = modules.0.iter().find(|it| it.slot.name == call.name);
-        let Some(active) = active else { return Err(Stop::Refused(self.absent(&call.name)?)) };
+        let Some(active) = active else { return Err(Stop::Rejected(self.absent(&call.name)?)) };
         if !active.module.description().serves.call {
             let message = format!("the module {:?} has no procedures to call", call.name);
-            return Err(Stop::Refused(refuse(FAILED_PRECONDITION, message)));
+            return Err(Stop::Rejected(reject(FAILED_PRECONDITION, message)));
         }
         let procedure = (call.procedure.clone(), &*call.argument);
         let (reply, written) = self.run(active, |module, access, moment, fuel| {
             module.call(access, procedure, moment, fuel)
         })?;
-        let body = reply.map_err(Stop::Refused)?;
+        let body = reply.map_err(Stop::Rejected)?;
         if written.rows.values().any(Option::is_some) {
             self.check_alarms()?;
         }
@@ -314,8 +316,8 @@ impl<'a> EntryContext<'a> {
         let key = (Bytes::from_static(b"any"), Some((Bytes::new(), 0)));
         let put = Written { keys: BTreeMap::from([key]), ..Written::default() };
         let probe = self.run_machine(kv_access::txn(&put))?;
-        let refusal = probe.applied.outcomes.into_iter().find_map(|it| it.response.err());
-        refusal.map_or(Ok(()), |refusal| Err(Stop::Refused(refusal)))
+        let rejection = probe.applied.outcomes.into_iter().find_map(|it| it.response.err());
+        rejection.map_or(Ok(()), |rejection| Err(Stop::Rejected(rejection)))
     }
 
     /// The rejection for a call of a module that is not enabled.
@@ -324,14 +326,14 @@ impl<'a> EntryContext<'a> {
         Ok(match slots.iter().find(|slot| slot.name == name) {
             None => module_commands::unknown(name),
             Some(slot) if !module_commands::is_disabled_by_failures(slot) => {
-                refuse(FAILED_PRECONDITION, format!("the module {name:?} is disabled"))
+                reject(FAILED_PRECONDITION, format!("the module {name:?} is disabled"))
             }
             Some(slot) => {
                 let (failures, reason) = (slot.failures, Fault::explain(&slot.last_failure));
                 let message = format!(
                     "the module {name:?} is disabled since it failed {failures} times in a row: {reason}"
                 );
-                refuse(FAILED_PRECONDITION, message)
+                reject(FAILED_PRECONDITION, message)
             }
         })
     }
@@ -347,11 +349,11 @@ impl<'a> EntryContext<'a> {
         }
         let execution = self.run_machine(request.clone())?;
         let events = match self.events(&execution) {
-            Err(Stop::Refused(refusal)) if self.ends_leases => {
+            Err(Stop::Rejected(rejection)) if self.ends_leases => {
                 let outcome = execution.applied.outcomes.first();
                 let fewer = |it| kv_access::with_fewer_leases(&request, it, is_retry);
                 let Some(fewer) = outcome.and_then(fewer) else {
-                    log_missed_reaction(&refusal);
+                    log_missed_reaction(&rejection);
                     return Ok(execution);
                 };
                 drop(execution);
@@ -364,9 +366,9 @@ impl<'a> EntryContext<'a> {
             return Ok(execution);
         }
         let with_added = self.run_machine(kv_access::with_also(&request, &added))?;
-        let refused = with_added.applied.outcomes.iter().find_map(|it| it.response.as_ref().err());
-        if let Some(refusal) = refused.filter(|_| self.ends_leases) {
-            log_missed_reaction(refusal);
+        let rejected = with_added.applied.outcomes.iter().find_map(|it| it.response.as_ref().err());
+        if let Some(rejection) = rejected.filter(|_| self.ends_leases) {
+            log_missed_reaction(rejection);
             self.effects.rows.clear();
             return Ok(execution);
         }
@@ -395,9 +397,9 @@ impl<'a> EntryContext<'a> {
                 module.admit(access, visible, moment, fuel)
             });
             match admitted {
-                Err(Stop::Refused(_)) if active.is_optional() => {}
+                Err(Stop::Rejected(_)) if active.is_optional() => {}
                 // A rejection by the module is not a failure: it holds under every policy.
-                admitted => admitted?.map_err(Stop::Refused)?,
+                admitted => admitted?.map_err(Stop::Rejected)?,
             }
         }
         Ok(())
@@ -422,7 +424,7 @@ impl<'a> EntryContext<'a> {
                 Err(CallError::Fault(fault)) => {
                     let message =
                         format!("instar: what modules are told of cannot be read: {fault}");
-                    return Err(Stop::Refused(Rejection { code: INTERNAL, message }));
+                    return Err(Stop::Rejected(Rejection { code: INTERNAL, message }));
                 }
                 Err(CallError::Local(failure)) => return Err(ApplyFailure::from(failure).into()),
             };
@@ -458,11 +460,11 @@ impl<'a> EntryContext<'a> {
                 }
             });
             let written = match reaction {
-                Err(Stop::Refused(refusal)) if self.ends_leases => {
-                    log_missed_reaction(&refusal);
+                Err(Stop::Rejected(rejection)) if self.ends_leases => {
+                    log_missed_reaction(&rejection);
                     continue;
                 }
-                Err(Stop::Refused(_)) if active.is_optional() => continue,
+                Err(Stop::Rejected(_)) if active.is_optional() => continue,
                 reaction => reaction?,
             };
             added.keys.extend(written.keys);
@@ -515,7 +517,7 @@ impl<'a> EntryContext<'a> {
                     index = self.moment.index,
                     "module failed: {fault}"
                 );
-                let stop = Stop::Refused(active.failed(&fault));
+                let stop = Stop::Rejected(active.failed(&fault));
                 (Some(fault), Err(stop))
             }
         };
@@ -541,7 +543,7 @@ impl<'a> EntryContext<'a> {
     fn finish(self, result: Result<Execution, Stop>) -> Result<Execution, ApplyFailure> {
         let mut execution = match result {
             Ok(execution) => execution,
-            Err(Stop::Refused(rejection)) => self.without_machine(Err(rejection)),
+            Err(Stop::Rejected(rejection)) => self.without_machine(Err(rejection)),
             Err(Stop::Failed(failure)) => return Err(failure),
         };
         let overlay = &mut execution.applied.overlay;

@@ -53,11 +53,11 @@ impl Keys for MachineKeys {
         };
         let request = etcd(InternalRaftRequest { range: Some(range), ..Default::default() });
         let result = self.reader.query_within(&self.view, &request, fuel);
-        let (answer, used) = result.map_err(|error| match error {
+        let (reply, used) = result.map_err(|error| match error {
             QueryError::Failed(error) => error,
             QueryError::Rejected(rejection) => Fault::new(rejection.message).into(),
         })?;
-        let response = pb::RangeResponse::decode(answer.body)
+        let response = pb::RangeResponse::decode(reply.body)
             .map_err(|_| Fault::new("the machine gave no keys for it to read"))?;
         Ok((response.kvs.into_iter().map(key_value).collect(), used))
     }
@@ -99,8 +99,8 @@ pub fn with_also(request: &Bytes, written: &Written) -> Bytes {
 pub fn with_fewer_leases(request: &Bytes, outcome: &Outcome, is_retry: bool) -> Option<Bytes> {
     let request = kv::Request::decode(request.clone()).ok()?;
     let Some(Kind::LeaseExpiry(mut expiry)) = request.kind else { return None };
-    let answer = outcome.response.as_ref().ok()?;
-    let ended = kv::LeaseExpiryProgress::decode(answer.clone()).ok()?.handled as usize;
+    let reply = outcome.response.as_ref().ok()?;
+    let ended = kv::LeaseExpiryProgress::decode(reply.clone()).ok()?.handled as usize;
     let ended = ended.min(expiry.leases.len());
     let fewer = if is_retry { ended / 2 } else { ended.saturating_sub(1) };
     expiry.leases.truncate(fewer);

@@ -16,7 +16,7 @@ use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 
 use super::commands::{module_slots, remove_slot, row_prefix, unknown, write_slot};
-use crate::apply::command::{FAILED_PRECONDITION, Failed, refuse};
+use crate::apply::command::{FAILED_PRECONDITION, Failed, reject};
 use crate::apply::host_table::{self, MachineDigest, after_prefix};
 
 /// The next step, if a module is being removed.
@@ -33,7 +33,7 @@ pub(crate) fn begin(remove: &pb::RemoveModule, overlay: &mut Overlay) -> Result<
             let message = format!(
                 "the module {name:?} is active; disable it first: `instarctl module disable {name}`"
             );
-            return Err(refuse(FAILED_PRECONDITION, message).into());
+            return Err(reject(FAILED_PRECONDITION, message).into());
         }
         Some(slot) => slot,
         // The module was uploaded but never activated.
@@ -54,7 +54,7 @@ pub(crate) fn execute_step(
     if module_slots(overlay)?.iter().any(|slot| slot.removing && slot.name == *name) {
         return Ok(remove_some(name, overlay)?);
     }
-    Err(refuse(FAILED_PRECONDITION, format!("the module {name:?} is not being removed")).into())
+    Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is not being removed")).into())
 }
 
 /// Removes as much as one entry may: part of a component, or some rows. The slot is removed with

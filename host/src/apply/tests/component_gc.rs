@@ -16,8 +16,8 @@ fn remaining(replica: &mut Replica, log: &mut Log) -> Vec<MachineDigest> {
         let index = log.remove_component_step(step.clone());
         let late = log.remove_component_step(step);
         replica.apply_to(log, late);
-        assert_eq!(replica.refusal(index), None);
-        assert!(replica.refusal(late).is_some(), "a duplicate step was accepted");
+        assert_eq!(replica.rejection(index), None);
+        assert!(replica.rejection(late).is_some(), "a duplicate step was accepted");
     }
     blobs(&*replica.view()).expect("components").into_keys().collect()
 }
@@ -68,15 +68,15 @@ fn old_schema_machines_are_removed_after_migration() {
     assert_eq!(replica.active(), new);
 
     put(&mut log, BUILT_IN);
-    let refused = log.activate(old, new);
-    replica.apply_to(&log, refused);
+    let rejected = log.activate(old, new);
+    replica.apply_to(&log, rejected);
     assert_eq!(
         remaining(&mut replica, &mut log),
         sorted([old, new]),
         "a later upload is kept, to explain its rejection"
     );
-    let refused = replica.refusal(refused).expect("its schema is outdated");
-    assert!(refused.contains("there is no way back"), "{refused}");
+    let rejected = replica.rejection(rejected).expect("its schema is outdated");
+    assert!(rejected.contains("there is no way back"), "{rejected}");
 }
 
 /// The hostile module with a custom section that gives each `number` its own digest.
@@ -94,7 +94,7 @@ fn module_versions_before_the_rollback_version_are_removed() {
     let mut activate = |digest: MachineDigest| {
         let index = log.activate_module("hostile", digest, "/hostile/");
         replica.apply_to(&log, index);
-        assert_eq!(replica.refusal(index), None);
+        assert_eq!(replica.rejection(index), None);
         remaining(&mut replica, &mut log)
     };
     let all = sorted([first, second, third, fourth]);

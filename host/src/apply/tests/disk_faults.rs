@@ -38,8 +38,8 @@ async fn member_stops_when_its_state_cannot_be_written() {
         disk.set_faults(Faults { operations_left: Some(0), ..Faults::default() });
         let status = applier.status().clone();
         let (apply, thread) = ApplyThread::start(applier).expect("a thread");
-        let applied = apply.apply(log.entries(1, last)).expect("it is handed over").await;
-        applied.expect("an answer").expect("it is applied, and not on disk yet");
+        let applied = apply.apply(log.entries(1, last)).expect("it is submitted").await;
+        applied.expect("a response").expect("it is applied, and not on disk yet");
         members.push((status, apply, thread));
     }
     for (status, apply, thread) in members {

@@ -1,4 +1,5 @@
-//! The switch from one execution environment to the next, and the digests that each one is pinned to.
+//! The switch from one execution environment to the next, and the digests that each one is pinned
+//! to.
 
 use instar_config::Environment::{V3, V4};
 use instar_config::limits::MODULE_FAILURES;
@@ -15,7 +16,8 @@ use crate::runtime::OUT_OF_FUEL;
 /// A copy of the example that is never rebuilt: its bytes are part of the digests.
 const JSON_SHAPE: &[u8] = include_bytes!("../../../../tests/modules/json-shape-pinned.wasm");
 
-/// Appends writes, rejections by the machine, the host and a module, and faults until the module is disabled.
+/// Appends writes, rejections by the machine, the host and a module, and faults until the module is
+/// disabled.
 fn append_history(log: &mut Log) {
     log.put("/plain", "value");
     log.put_all(&["/leased".to_owned()], "no such lease", 7);
@@ -33,7 +35,8 @@ fn append_history(log: &mut Log) {
     log.put("/config/wrong", r#"{"ports":1}"#);
 }
 
-/// The digest was recorded with the apply code of the release bc53c25. If it changes, upgraded members raise CORRUPT.
+/// The digest was recorded with the apply code of the release bc53c25. If it changes, upgraded
+/// members raise CORRUPT.
 #[test]
 fn version_3_matches_the_released_digests() {
     let cache = tempfile::tempdir().expect("a directory");
@@ -63,9 +66,9 @@ fn version_4_digests_ignore_rejection_texts() {
         let digest = log.put_module(::modules::HOSTILE, "hostile");
         log.activate_module("hostile", digest, "/hostile/");
         let by_machine = log.etcd(request.clone());
-        let refused = [by_machine, log.disable_module(module), log.call("hostile", fault, "")];
+        let rejected = [by_machine, log.disable_module(module), log.call("hostile", fault, "")];
         replica.apply_to(&log, log.last_index());
-        let texts = refused.map(|index| replica.refusal(index).expect("it is refused"));
+        let texts = rejected.map(|index| replica.rejection(index).expect("it is rejected"));
         (replica.view().applied_state().digest, texts)
     };
     // Both are OUT_OF_RANGE.
@@ -80,7 +83,8 @@ fn version_4_digests_ignore_rejection_texts() {
     assert_ne!(run(V3, one).0, run(V3, other).0);
 }
 
-/// One member applies the switch in a batch, one replays it after a crash, and one gets it in a snapshot.
+/// One member applies the switch in a batch, one replays it after a crash, and one gets it in a
+/// snapshot.
 #[test]
 fn members_switch_at_the_same_entry_and_never_back() {
     let cache = tempfile::tempdir().expect("a directory");
@@ -107,8 +111,8 @@ fn members_switch_at_the_same_entry_and_never_back() {
     }
     expect_equal(&replicas);
     let first = &replicas[0];
-    assert!(first.refusal(before).is_some(), "version 3 knows no failure policy");
-    assert!(first.refusal(back).is_some(), "a leader with the old binary undid the switch");
+    assert!(first.rejection(before).is_some(), "version 3 knows no failure policy");
+    assert!(first.rejection(back).is_some(), "a leader with the old binary undid the switch");
     assert_eq!(slots(&*first.view()).expect("slots").environment, V4.name());
     let slot = module_slots(&*first.view()).expect("slots").remove(0);
     assert!(!slot.enabled, "a module that was active keeps its behaviour");

@@ -33,7 +33,7 @@ impl Fixture {
     fn accepts(&mut self, append: impl FnOnce(&mut Log) -> u64) -> bool {
         let index = append(&mut self.log);
         self.replica.apply_to(&self.log, index);
-        self.replica.refusal(index).is_none()
+        self.replica.rejection(index).is_none()
     }
 
     fn activate(&mut self, policy: FailurePolicy) {
@@ -64,8 +64,8 @@ fn only_the_disable_policy_lets_failures_disable_a_module() {
                 "{case}"
             );
             assert_eq!(fixture.replica.keys().len(), usize::from(policy == Ignore), "{case}");
-            let refusable = |log: &mut Log| log.put(KEY, "admit:write-and-reject");
-            assert_eq!(fixture.accepts(refusable), policy == Disable, "{case}");
+            let rejectable = |log: &mut Log| log.put(KEY, "admit:write-and-reject");
+            assert_eq!(fixture.accepts(rejectable), policy == Disable, "{case}");
             assert!(!fixture.accepts(|log| log.call("hostile", "panic", "")), "{case}");
         }
     }

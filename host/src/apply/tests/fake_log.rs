@@ -175,11 +175,11 @@ impl Log {
     }
 
     pub fn ready(&mut self, digest: MachineDigest, member_id: u64) -> u64 {
-        self.ready_rehearsed(digest, member_id, None)
+        self.ready_after_dry_run(digest, member_id, None)
     }
 
     /// Like `ready`, with the result of a dry run.
-    pub fn ready_rehearsed(
+    pub fn ready_after_dry_run(
         &mut self,
         digest: MachineDigest,
         member_id: u64,

@@ -157,7 +157,7 @@ fn probation_fuel_scales_with_the_previous_machines_cost() {
     }
 }
 
-/// During probation, the previous machine answers a query that the new one faults on, and the fault
+/// During probation, the previous machine serves a query that the new one faults on, and the fault
 /// is reported.
 #[test]
 fn previous_machine_answers_a_faulting_query() {
@@ -179,8 +179,8 @@ fn previous_machine_answers_a_faulting_query() {
         let mut failing = shared.failing();
         let mut reader = shared.reader();
         let mut get = |key: &'static str| {
-            let answer = reader.query(&replica.view(), &range(key, "")).expect("an answer");
-            let response = RangeResponse::decode(answer.body).expect("a response");
+            let reply = reader.query(&replica.view(), &range(key, "")).expect("a response");
+            let response = RangeResponse::decode(reply.body).expect("a response");
             assert_eq!(response.kvs[0].value, mode, "{key}");
         };
         get("honest");
@@ -207,7 +207,7 @@ fn shadow_run_detects_hidden_state() {
         let mut replica = Replica::new(1, shared.clone());
         let machine = shared.compile(&::hostile::kv(mode)).expect("a machine");
         let shadows = replica.applier().outputs().shadows.clone();
-        let run = shadows.begin(machine, &replica.view()).expect("a rehearsal");
+        let run = shadows.begin(machine, &replica.view()).expect("a shadow run");
         let mut log = Log::new();
         log.put("honest", mode);
         let provocation = log.put("provoke", mode);

@@ -119,19 +119,24 @@ impl Replica {
         let state = State::open(&self.state(), &files(), &tables).expect("the state opens");
         let recovered = RecoveredState::new(state, self.machines.clone()).expect("it starts");
         let (view, slots) = (recovered.state.view(), &recovered.running.slots);
-        let mark = view.applied_state();
+        let applied_state = view.applied_state();
         if !slots.active.is_empty() {
-            assert_eq!(mark.machine.as_slice(), slots.active, "the mark and the slots disagree");
+            assert_eq!(
+                applied_state.machine.as_slice(),
+                slots.active,
+                "the applied state and the slots disagree"
+            );
         }
-        let status = Arc::new(MemberStatus::new(mark.applied_index()));
-        let membership = AppliedMembership::decode(&mark.membership).expect("a membership");
+        let status = Arc::new(MemberStatus::new(applied_state.applied_index()));
+        let membership =
+            AppliedMembership::decode(&applied_state.membership).expect("a membership");
         status.set_applied_membership(membership);
         let kept = self.kept.clone();
         let raft = RaftLinks {
             member_id: self.id,
             handles: Arc::new(Handles::new(1, &self.links(status.clone()))),
             status,
-            clock: Arc::new(ReplicatedClock::starting_at(mark.time_ms)),
+            clock: Arc::new(ReplicatedClock::starting_at(applied_state.time_ms)),
             durable_applied_index: Arc::default(),
             sync_scheduler: Arc::default(),
             read_log: Box::new(move |first, last| {
@@ -146,14 +151,14 @@ impl Replica {
     /// Channels that are never used, since these tests propose nothing.
     pub(crate) fn links(&self, status: Arc<MemberStatus>) -> RaftChannels {
         let (proposals, _) = mpsc::channel(1);
-        let (read_rounds, _) = mpsc::channel(1);
+        let (read_batches, _) = mpsc::channel(1);
         RaftChannels {
             member_id: self.id,
             incarnation: 1,
             request_timeout: Duration::from_secs(5),
             status,
             proposals,
-            read_rounds,
+            read_batches,
         }
     }
 
@@ -174,9 +179,9 @@ impl Replica {
     }
 
     /// The rejection message of an entry, or `None` if it succeeded.
-    pub(crate) fn refusal(&self, index: u64) -> Option<String> {
+    pub(crate) fn rejection(&self, index: u64) -> Option<String> {
         let responses = self.responses.0.lock().expect("not poisoned");
-        responses[&index].response.as_ref().err().map(|refusal| refusal.message.clone())
+        responses[&index].response.as_ref().err().map(|rejection| rejection.message.clone())
     }
 
     /// Checks the replica against a model: the active machine, the keys, and which entries
@@ -248,8 +253,8 @@ impl Replica {
     pub(crate) fn keys(&self) -> BTreeMap<Bytes, Bytes> {
         let query = range("\0", "\0");
         let reader = self.running.as_ref().expect("the replica is running").machine().reader();
-        let answer = { reader }.query(&self.view(), &query).expect("it answers");
-        let response = RangeResponse::decode(answer.body).expect("a response");
+        let reply = { reader }.query(&self.view(), &query).expect("a response");
+        let response = RangeResponse::decode(reply.body).expect("a response");
         response.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
     }
 }

@@ -28,15 +28,15 @@ fn alarm_that_blocks_puts_blocks_module_rows() {
         let fewer = log.call("hostile", "forget-row", "");
         let none = log.call("hostile", "echo", "");
         replica.apply_to(&log, none);
-        assert!(replica.refusal(key).is_some(), "{kind:?}: a client may put");
-        assert_eq!(replica.refusal(rows), replica.refusal(key), "{kind:?}");
-        assert_eq!((replica.refusal(fewer), replica.refusal(none)), (None, None), "{kind:?}");
+        assert!(replica.rejection(key).is_some(), "{kind:?}: a client may put");
+        assert_eq!(replica.rejection(rows), replica.rejection(key), "{kind:?}");
+        assert_eq!((replica.rejection(fewer), replica.rejection(none)), (None, None), "{kind:?}");
         assert_eq!(rows_of(&replica, "hostile"), ROWS - 1, "{kind:?}");
 
         log.alarm(AlarmAction::Deactivate, kind);
         let rows = log.call("hostile", "prepare-rows", "");
         replica.apply_to(&log, rows);
-        assert_eq!((replica.refusal(rows), rows_of(&replica, "hostile")), (None, ROWS));
+        assert_eq!((replica.rejection(rows), rows_of(&replica, "hostile")), (None, ROWS));
     }
     let mut other = Replica::new(2, shared);
     other.apply_to(&log, log.last_index());

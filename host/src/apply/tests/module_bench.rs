@@ -74,8 +74,8 @@ fn longest_apply_stalls() {
     let shown = time_max_events(&mut replica, &mut log);
     println!("{MODULE_EVENTS} keys deleted at once, and shown: {shown:?}");
     assert!(shown < STALL, "what a module is shown stalls apply for {shown:?}");
-    let works = replica.machines.telemetry().usage();
-    let calls = works.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
+    let usage = replica.machines.telemetry().usage();
+    let calls = usage.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
     println!("{:?}", calls.2);
     assert!(longest < STALL, "a module stalls apply for {longest:?}");
 }
@@ -91,7 +91,7 @@ fn time_max_events(replica: &mut Replica, log: &mut Log) -> Duration {
     replica.apply_to(log, log.last_index());
     let took = started.elapsed();
     let keys = replica.keys();
-    assert!(!keys.keys().any(|key| key.starts_with(b"/hostile/many/")), "they are refused");
+    assert!(!keys.keys().any(|key| key.starts_with(b"/hostile/many/")), "they are rejected");
     took
 }
 

@@ -35,9 +35,9 @@ fn removal_takes_steps_and_spares_a_later_module_of_the_same_name() {
     log.disable_module("hostile");
     let first = log.remove_module("hostile");
     replica.apply_to(&log, first);
-    let refused = replica.refusal(early).expect("it is active");
-    assert!(refused.contains("`instarctl module disable hostile`"), "{refused}");
-    assert_eq!((replica.refusal(first), rows_of(&replica, "hostile")), (None, ROWS));
+    let rejected = replica.rejection(early).expect("it is active");
+    assert!(rejected.contains("`instarctl module disable hostile`"), "{rejected}");
+    assert_eq!((replica.rejection(first), rows_of(&replica, "hostile")), (None, ROWS));
     assert!(blobs(&*replica.view()).expect("components").is_empty());
 
     let (mut steps, mut left) = (0, ROWS);
@@ -60,8 +60,8 @@ fn removal_takes_steps_and_spares_a_later_module_of_the_same_name() {
     let late = log.remove_module_step("hostile");
     let called = log.call("hostile", "echo", "");
     replica.apply_to(&log, called);
-    assert!(replica.refusal(late).is_some(), "a late step of the earlier removal was accepted");
-    assert_eq!((replica.refusal(called), rows_of(&replica, "hostile")), (None, ROWS));
+    assert!(replica.rejection(late).is_some(), "a late step of the earlier removal was accepted");
+    assert_eq!((replica.rejection(called), rows_of(&replica, "hostile")), (None, ROWS));
     let mut other = Replica::new(2, shared);
     other.apply_to(&log, called);
     expect_equal(&[replica, other]);
@@ -83,7 +83,7 @@ fn large_component_is_removed_in_steps_from_its_end() {
     log.module_ready("large", digest, 1);
     let removed = log.remove_module("large");
     replica.apply_to(&log, removed);
-    assert_eq!(replica.refusal(removed), None);
+    assert_eq!(replica.rejection(removed), None);
     let left = blobs(&*replica.view()).expect("components")[&digest].clone();
     assert_eq!((left.chunks, left.received_bytes), (4, 4 * MACHINE_CHUNK_BYTES as u64));
 
@@ -114,14 +114,14 @@ fn removal_frees_a_module_slot() {
     for number in 0..MODULES {
         activate(&mut log, &format!("module-{number}"));
     }
-    let refused = activate(&mut log, "another");
+    let rejected = activate(&mut log, "another");
     log.disable_module("module-0");
     let removed = log.remove_module("module-0");
     let taken = activate(&mut log, "another");
     replica.apply_to(&log, taken);
-    let refused = replica.refusal(refused).expect("there are as many as may be");
-    assert!(refused.contains("as many as may be"), "{refused}");
-    assert_eq!((replica.refusal(removed), replica.refusal(taken)), (None, None));
+    let rejected = replica.rejection(rejected).expect("the module limit is reached");
+    assert!(rejected.contains("as many as may be"), "{rejected}");
+    assert_eq!((replica.rejection(removed), replica.rejection(taken)), (None, None));
     let slots = module_slots(&*replica.view()).expect("slots");
     assert_eq!(slots.len(), MODULES);
     // The other modules still run the component.

@@ -345,16 +345,16 @@ fn new_member_gets_modules_from_a_snapshot() {
     first.apply_to(&log, log.last_index());
     new_member.install(&first);
     assert_eq!(module_slots(&*new_member.view()).expect("slots").len(), MODULES.len());
-    let refused = log.put("/tenants/a/two", "x");
+    let rejected = log.put("/tenants/a/two", "x");
     let taken = log.call("rate-limit", "take", r#"{"key":"api","n":2}"#);
     let failed = log.call("hostile", "panic", "");
     let mut both = [first, new_member];
     for replica in &mut both {
         replica.apply_to(&log, log.last_index());
         let responses = replica.responses.0.lock().expect("not poisoned");
-        let body = responses[&taken].response.as_ref().expect("it is answered");
+        let body = responses[&taken].response.as_ref().expect("a response");
         assert_eq!(**body, *br#"{"allowed":true,"left":0,"retry_after_ms":0}"#);
-        for index in [refused, failed] {
+        for index in [rejected, failed] {
             assert!(responses[&index].response.is_err(), "{index}: {:?}", responses[&index]);
         }
     }
@@ -375,7 +375,7 @@ fn lease_users(log: &mut Log, id: i64, count: usize) -> (i64, u64) {
 fn ended(replica: &Replica, index: u64) -> u32 {
     let responses = replica.responses.0.lock().expect("not poisoned");
     let body = responses[&index].response.clone().expect("an expiry cannot be rejected");
-    LeaseExpiryProgress::decode(body).expect("an answer").handled
+    LeaseExpiryProgress::decode(body).expect("a response").handled
 }
 
 /// Regression test: one expiry gave modules up to 10,000 events, and blocked applying for 200 ms.
@@ -466,7 +466,7 @@ fn modules_share_the_fuel_of_one_entry() {
         replica.apply_to(&log, index);
         let used = all_used(&replica) - before;
         assert!((MODULE_FUEL / 2..=MODULE_FUEL).contains(&used), "{value}: {used} units");
-        let refusal = replica.refusal(index).expect("it is too much");
-        assert!(refusal.contains(reason), "{value}: {refusal}");
+        let rejection = replica.rejection(index).expect("a limit is exceeded");
+        assert!(rejection.contains(reason), "{value}: {rejection}");
     }
 }

@@ -98,7 +98,7 @@ impl HashChecks {
         let mut checked = 0;
         loop {
             tokio::time::sleep(interval).await;
-            let progress = self.own.answer(kv_requests::compaction_progress(), 0).await;
+            let progress = self.own.query(kv_requests::compaction_progress(), 0).await;
             let finished = progress.and_then(|body| kv_requests::finished_compaction(&body));
             if let Some(finished) = finished.filter(|finished| *finished > checked)
                 && self.node.status.leads()
@@ -131,15 +131,15 @@ impl HashChecks {
     /// Returns `None` if this member has no hash because it is out of service.
     async fn compare(&self) -> Option<Comparison> {
         let started = Instant::now();
-        let own = self.own.answer(kv_requests::hash_kv(0), 0).await?;
+        let own = self.own.query(kv_requests::hash_kv(0), 0).await?;
         let own = HashKvResponse::decode(own).ok()?;
         let query = kv_requests::hash_kv(own.hash_revision);
         // Peers take about as long as this member did.
         let (raft, progress) = (&self.node.raft, &self.node.status);
         let responses = query_each_peer(raft, progress, &query, started.elapsed() * 2).await;
         let members = responses.len() + 1;
-        let comparable = responses.into_iter().filter_map(|(id, answer)| {
-            let other = HashKvResponse::decode(answer?).ok()?;
+        let comparable = responses.into_iter().filter_map(|(id, reply)| {
+            let other = HashKvResponse::decode(reply?).ok()?;
             (other.compact_revision == own.compact_revision).then_some((id, other.hash))
         });
         let hashes = [(self.node.member_id(), own.hash)].into_iter().chain(comparable).collect();

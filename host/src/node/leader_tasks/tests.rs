@@ -11,7 +11,7 @@ use proto::instar::kv;
 use tokio::sync::mpsc;
 
 use super::LeaderTasks;
-use crate::apply::command::{FAILED_PRECONDITION, refuse};
+use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::apply::handles::Handles;
 use crate::apply::tests::fake_log::Log;
 use crate::apply::tests::{Replica, machines};
@@ -42,25 +42,25 @@ async fn rejected_step_is_retried_only_after_a_backoff() {
     status.set_leader(1, Some(1), true);
     let (proposals, mut proposed) = mpsc::channel(1);
     let links = RaftChannels { proposals, ..replica.links(status.clone()) };
-    let shards = Handles::new(1, &links);
-    let (reader, shard) = (replica.machines.reader(), shards.own());
-    let tasks = LeaderTasks::new(reader, views, status, shard.clone());
+    let handles = Handles::new(1, &links);
+    let (reader, handle) = (replica.machines.reader(), handles.own());
+    let tasks = LeaderTasks::new(reader, views, status, handle.clone());
     let steps = Cell::new(0);
-    let refusing = async {
+    let rejecting = async {
         while let Some(batch) = proposed.recv().await {
             let is_step = |proposal: &&Proposal| !proposal.command.for_host;
             steps.set(steps.get() + batch.iter().filter(is_step).count());
-            let refused = |_: &_| {
-                let refusal = refuse(FAILED_PRECONDITION, "a test refuses it");
+            let rejected = |_: &_| {
+                let rejection = reject(FAILED_PRECONDITION, "rejected by the test");
                 Ok(Outcome::from_host(
-                    Err(refusal),
+                    Err(rejection),
                     &mut replica.applier().state().overlay(),
                     3,
                     Environment::NEWEST,
                 ))
             };
-            let outcomes: Vec<_> = batch.iter().map(refused).collect();
-            shards.complete(batch.iter().map(|proposal| proposal.command.origin).zip(outcomes));
+            let outcomes: Vec<_> = batch.iter().map(rejected).collect();
+            handles.complete(batch.iter().map(|proposal| proposal.command.origin).zip(outcomes));
         }
     };
     let long_enough = async {
@@ -70,7 +70,7 @@ async fn rejected_step_is_retried_only_after_a_backoff() {
         tokio::time::sleep(OBSERVATION_TIME).await;
     };
     tokio::select! {
-        _ = async { tokio::join!(shard.run(), tasks.run(), refusing) } => panic!("the tasks exited early"),
+        _ = async { tokio::join!(handle.run(), tasks.run(), rejecting) } => panic!("the tasks exited early"),
         () = long_enough => {}
     }
     assert_eq!(steps.get(), 1);

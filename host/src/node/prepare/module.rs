@@ -19,13 +19,13 @@ pub(crate) fn forget_removed(
     registry: &ComponentRegistry,
     views: &Views,
 ) -> Result<(), StorageError> {
-    let journal = registry.telemetry();
+    let telemetry = registry.telemetry();
     // List the modules before reading the state, so that each one that still exists has a slot
     // in the view.
-    let known = journal.modules();
+    let known = telemetry.modules();
     let slots = module_slots(&*views.latest())?;
     let is_gone = |name: &&String| slots.iter().all(|slot| slot.name != **name);
-    known.iter().filter(is_gone).for_each(|name| journal.forget(name));
+    known.iter().filter(is_gone).for_each(|name| telemetry.forget(name));
     metrics().modules.retain_states(|name| slots.iter().any(|slot| slot.name == name));
     Ok(())
 }

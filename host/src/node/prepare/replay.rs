@@ -3,7 +3,7 @@
 //! Every member does this in parallel with the apply thread, on the view at which the upload
 //! completed, and reports a digest of the results through the log. If two digests differ, the
 //! machine behaves differently across members, for example because one miscompiled it, and it
-//! cannot be activated (`schema::compare_rehearsals`).
+//! cannot be activated (`schema::compare_dry_runs`).
 //!
 //! - A member reports a digest only for the same entries on the same state. It has none if it has
 //!   restarted, installed a snapshot, purged those entries or timed out. An activation neither
@@ -12,7 +12,7 @@
 //!   first fault.
 //! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
 //!   between members. A different result means that the machine wrongly keeps state in memory, and
-//!   it is refused.
+//!   it is rejected.
 //! - Last, the machine rebuilds the derived tables, as it must at every startup.
 //!
 //! For a machine with another schema, members compare the writes of its migration instead. The
@@ -34,8 +34,8 @@ use crate::runtime::{self, Machine, StepError};
 
 /// The commands to replay on an upload view. Empty if the log cannot be read.
 pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
-    let (log, mark) = (log.clone(), upload_view.applied_state().clone());
-    let read = move || last_commands(|first, last| log.read_chunk(first, last), &mark);
+    let (log, applied_state) = (log.clone(), upload_view.applied_state().clone());
+    let read = move || last_commands(|first, last| log.read_chunk(first, last), &applied_state);
     match tokio::task::spawn_blocking(read).await {
         Ok(Ok(commands)) => commands,
         Ok(Err(error)) => {
@@ -46,30 +46,31 @@ pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<run
     }
 }
 
-/// The commands of the last entries up to `mark`, renumbered to follow it. Empty if the log lacks
-/// any of them. `log` reads a range of entries, and may return only a non-empty prefix of it.
+/// The commands of the last entries up to `applied_state`, renumbered to follow it. Empty if the
+/// log lacks any of them. `log` reads a range of entries, and may return only a non-empty prefix of
+/// it.
 pub fn last_commands(
     log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
-    mark: &AppliedState,
+    applied_state: &AppliedState,
 ) -> io::Result<Vec<runtime::Entry>> {
-    let last = mark.applied_index();
+    let last = applied_state.applied_index();
     // Entry 0 is the first membership.
     let mut next = (last + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1);
     let (mut commands, mut bytes) = (Vec::new(), 0);
     while next <= last {
-        let portion = log(next, last)?;
-        if portion.first().is_none_or(|first| first.log_id.index != next) {
+        let chunk = log(next, last)?;
+        if chunk.first().is_none_or(|first| first.log_id.index != next) {
             return Ok(Vec::new());
         }
-        next += portion.len() as u64;
-        for command in portion.iter().filter_map(command_of).filter(|command| !command.for_host) {
+        next += chunk.len() as u64;
+        for command in chunk.iter().filter_map(command_of).filter(|command| !command.for_host) {
             // The limit must not depend on chunk boundaries, which differ between members.
             if bytes >= limits::REPLAYED_BYTES {
                 return Ok(commands);
             }
             bytes += command.request.len();
             let index = last + 1 + commands.len() as u64;
-            let (time_ms, command) = (mark.time_ms, command.request.clone());
+            let (time_ms, command) = (applied_state.time_ms, command.request.clone());
             commands.push(runtime::Entry { index, time_ms, command });
         }
     }

@@ -18,18 +18,18 @@ use crate::runtime::{BUILT_IN, Description, Machine};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The replay result of a member whose log starts at `first` and is read in chunks of `portion`
+/// The replay result of a member whose log starts at `first` and is read in chunks of `chunk_len`
 /// entries.
-fn rehearsed(
+fn dry_run_of(
     replica: &Replica,
     machine: &Machine,
     log: &Log,
-    (first, portion): (u64, u64),
+    (first, chunk_len): (u64, u64),
 ) -> Option<pb::Rehearsal> {
     let view = replica.view();
-    let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + portion - 1)));
+    let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + chunk_len - 1)));
     let commands = last_commands(read, view.applied_state()).expect("a log");
-    replay(machine, view, &commands, TIMEOUT).expect("a rehearsal")
+    replay(machine, view, &commands, TIMEOUT).expect("a dry run")
 }
 
 /// A log with every kind of entry, which ends with the upload of `component`.
@@ -53,21 +53,21 @@ fn replay_digest_is_equal_or_absent() {
     let shared = machines(cache.path());
     let machine = shared.compile(&twin()).expect("a machine");
     let log = log_with(&twin());
-    let rehearsals = [(1, 1, 1), (2, 5, 3), (3, 1_000, 1_000)].map(|(id, batch, portion)| {
+    let dry_runs = [(1, 1, 1), (2, 5, 3), (3, 1_000, 1_000)].map(|(id, batch, chunk_len)| {
         let mut replica = Replica::new(id, shared.clone());
         while replica.applied_index() < log.last_index() {
             let index = replica.applied_index() + batch;
             replica.apply_to(&log, index);
         }
         let before = replica.keys();
-        let rehearsal = rehearsed(&replica, &machine, &log, (1, portion)).expect("a digest");
+        let rehearsal = dry_run_of(&replica, &machine, &log, (1, chunk_len)).expect("a digest");
         assert_eq!(replica.keys(), before, "it has written something");
-        assert_eq!(rehearsed(&replica, &machine, &log, (4, portion)), None, "its log is shortened");
+        assert_eq!(dry_run_of(&replica, &machine, &log, (4, chunk_len)), None, "its log is purged");
         pb::Rehearsal { took_us: 0, ..rehearsal }
     });
     // The membership entry and the two uploads are not replayed.
-    assert_eq!((rehearsals[0].index, rehearsals[0].entries), (log.last_index(), 24));
-    assert!(rehearsals.iter().all(|it| *it == rehearsals[0]), "{rehearsals:?}");
+    assert_eq!((dry_runs[0].index, dry_runs[0].entries), (log.last_index(), 24));
+    assert!(dry_runs.iter().all(|it| *it == dry_runs[0]), "{dry_runs:?}");
 }
 
 #[test]
@@ -82,14 +82,14 @@ fn differing_replay_blocks_activation() {
     let odd = ::hostile::kv("answer");
     let arrived = [(1, twin()), (2, twin()), (3, odd)].map(|(id, component)| {
         let machine = shared.compile(&component).expect("a machine");
-        (id, rehearsed(&replica, &machine, &log, (1, 10)))
+        (id, dry_run_of(&replica, &machine, &log, (1, 10)))
     });
     for (id, rehearsal) in arrived {
-        log.ready_rehearsed(digest, id, rehearsal);
+        log.ready_after_dry_run(digest, id, rehearsal);
     }
-    let refused = log.activate(digest, digest_of(BUILT_IN));
-    replica.apply_to(&log, refused);
-    let reason = replica.refusal(refused).expect("it is refused");
+    let rejected = log.activate(digest, digest_of(BUILT_IN));
+    replica.apply_to(&log, rejected);
+    let reason = replica.rejection(rejected).expect("it is rejected");
     assert!(reason.contains("members 1 and 3 came to different answers or rows"), "{reason}");
     assert_eq!(replica.active(), digest_of(BUILT_IN));
 
@@ -112,12 +112,13 @@ fn dry_run_uses_the_machine_of_the_upload_view() {
     log.put_component(BUILT_IN);
     log.put_component(::machines::KV_1_1);
     replica.apply_to(&log, log.last_index());
-    let arrival = replica.view();
+    let upload_view = replica.view();
     log.ready_as(next.digest(), next.description());
     log.activate(next.digest(), digest_of(BUILT_IN));
     replica.apply_to(&log, log.last_index());
     assert_eq!(shared.active().digest(), next.digest());
-    let (slots, machine) = slots_and_machine(&shared, &arrival).expect("it is here");
+    let (slots, machine) =
+        slots_and_machine(&shared, &upload_view).expect("the machine is uploaded");
     assert_eq!(machine.digest(), digest_of(BUILT_IN));
     let from_schema = schema::of_rows(&slots, machine.description());
     assert!(from_schema < next.description().schema_version, "{from_schema}");
@@ -127,7 +128,7 @@ fn dry_run_uses_the_machine_of_the_upload_view() {
 /// instance, so hidden state showed only after `finalise`. And `rebuild` was never run, so a
 /// machine that fails there stalled every restarted member for good.
 #[test]
-fn nondeterministic_machine_is_refused() {
+fn nondeterministic_machine_is_rejected() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let log = log_with(&twin());
@@ -136,20 +137,20 @@ fn nondeterministic_machine_is_refused() {
     let view = replica.view();
     let read = |first, last| Ok(log.entries(first, last));
     let commands = last_commands(read, view.applied_state()).expect("a log");
-    let (slots, active) = slots_and_machine(&shared, &view).expect("it is here");
-    let rehearsed = |component: &[u8]| {
+    let (slots, active) = slots_and_machine(&shared, &view).expect("the machine is uploaded");
+    let dry_run_of = |component: &[u8]| {
         let machine = shared.compile(component).expect("a machine");
         dry_run(&machine, (&slots, active.description()), view.clone(), &commands)
     };
     for honest in [&twin()[..], ::machines::KV_1_1] {
-        rehearsed(honest).expect("it is fit");
+        dry_run_of(honest).expect("the dry run succeeds");
     }
     for (mode, part) in [
         ("hidden", "it remembers entries"),
         ("rebuild", "makes other ones of table current"),
         ("rebuild-trap", "`rebuild` fails"),
     ] {
-        let reason = rehearsed(&::hostile::kv(mode)).expect_err(mode).to_string();
+        let reason = dry_run_of(&::hostile::kv(mode)).expect_err(mode).to_string();
         assert!(reason.contains(part), "{mode}: {reason}");
     }
 }
@@ -178,9 +179,9 @@ fn stale_dry_run_blocks_activation() {
         replica.apply_to(&log, log.last_index());
     }
     assert_eq!((slots(&replica).schema_version, slots(&replica).migration), (2, None));
-    let refused = log.activate(digest_of(&twin()), next.digest());
-    replica.apply_to(&log, refused);
-    let reason = replica.refusal(refused).expect("it is refused");
+    let rejected = log.activate(digest_of(&twin()), next.digest());
+    replica.apply_to(&log, rejected);
+    let reason = replica.rejection(rejected).expect("it is rejected");
     assert!(reason.contains("has not rehearsed this machine since"), "{reason}");
 }
 
@@ -193,10 +194,10 @@ fn replayed_commands_do_not_depend_on_read_size() {
         log.put("large", &value);
     }
     let applied = Some(AppliedId { term: 1, leader_id: 1, index: log.last_index() });
-    let mark = AppliedState { applied, ..AppliedState::default() };
-    let indices = |portion: u64| -> Vec<u64> {
-        let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + portion - 1)));
-        let commands = last_commands(read, &mark).expect("a log");
+    let applied_state = AppliedState { applied, ..AppliedState::default() };
+    let indices = |chunk_len: u64| -> Vec<u64> {
+        let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + chunk_len - 1)));
+        let commands = last_commands(read, &applied_state).expect("a log");
         commands.iter().map(|command| command.index).collect()
     };
     assert_eq!(indices(1), [10, 11, 12, 13], "they are renumbered to follow the state");

@@ -107,5 +107,5 @@ fn membership_change_survives_a_full_cluster_crash() {
         is_learner: true,
     };
     let rejected = running.runtime.block_on(node.raft.change_membership(again)).unwrap_err();
-    assert_eq!(rejected, ChangeError::Refused(ChangeRefused::MemberNotFound));
+    assert_eq!(rejected, ChangeError::Rejected(ChangeRejected::MemberNotFound));
 }

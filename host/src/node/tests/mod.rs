@@ -41,7 +41,7 @@ use crate::apply::digests::DigestComparison;
 use crate::apply::handles::Handle;
 use crate::raft::RaftOptions;
 use crate::raft::error::{ExitReason, ProposeError};
-use crate::raft::membership::{ChangePolicy, ChangeRefused, MemberRecord, MembershipChange};
+use crate::raft::membership::{ChangePolicy, ChangeRejected, MemberRecord, MembershipChange};
 use crate::raft::reconfigure::changer::ChangeError;
 use crate::raft::transport::client::LocalIdentity;
 use crate::raft::types::{Member, Membership};
@@ -89,7 +89,7 @@ struct Running {
 impl Running {
     /// The handle of the only client runtime.
     fn handle(&self) -> Arc<Handle> {
-        self.node.shard(0).expect("there is a client handle")
+        self.node.handle(0).expect("there is a client handle")
     }
 }
 
@@ -255,18 +255,22 @@ impl TestCluster {
     fn expect_equal_states(&self) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let marks: Vec<_> = self
+            let applied_states: Vec<_> = self
                 .members
                 .iter()
                 .filter_map(|member| member.running.as_ref())
                 .map(|running| running.views.latest().applied_state().clone())
                 .collect();
-            let converged = marks.windows(2).all(|pair| pair[0].applied == pair[1].applied);
+            let converged =
+                applied_states.windows(2).all(|pair| pair[0].applied == pair[1].applied);
             if converged {
-                assert!(marks.windows(2).all(|pair| pair[0].digest == pair[1].digest), "{marks:?}");
+                assert!(
+                    applied_states.windows(2).all(|pair| pair[0].digest == pair[1].digest),
+                    "{applied_states:?}"
+                );
                 return;
             }
-            assert!(Instant::now() < deadline, "the members did not converge: {marks:?}");
+            assert!(Instant::now() < deadline, "the members did not converge: {applied_states:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -301,7 +305,7 @@ fn run(
             vec![listener],
         ))
         .expect("the member starts");
-    let handle = node.shard(0).expect("there is a client handle");
+    let handle = node.handle(0).expect("there is a client handle");
     runtime.spawn(async move { handle.run().await });
     Running { node, views, machines, runtime, _data: data }
 }
@@ -333,7 +337,7 @@ fn change_when_healthy(running: &Running, change: MembershipChange) -> Vec<Membe
         match running.runtime.block_on(running.node.raft.change_membership(change.clone())) {
             Ok(members) => return members,
             Err(error) => {
-                let is_early = error == ChangeError::Refused(ChangeRefused::Unhealthy);
+                let is_early = error == ChangeError::Rejected(ChangeRejected::Unhealthy);
                 assert!(is_early && Instant::now() < deadline, "{error}");
             }
         }

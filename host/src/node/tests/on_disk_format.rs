@@ -108,8 +108,8 @@ fn check_chain(environment: Environment, hashed: &[&[u8]]) {
         payload: EntryPayload::Blank,
     });
     let command = |index| runtime::Entry { index, time_ms: 0, command: Bytes::new() };
-    let mut mark = AppliedState::default();
-    advance(&mut mark, &entries, &[command(6), command(8)], &[accepted, rejected]);
+    let mut applied_state = AppliedState::default();
+    advance(&mut applied_state, &entries, &[command(6), command(8)], &[accepted, rejected]);
 
     let sum = |parts: &[&[u8]]| xxh3_128(&parts.concat()).to_le_bytes();
     let field = |bytes: &[u8]| [&(bytes.len() as u64).to_le_bytes(), bytes].concat();
@@ -123,5 +123,5 @@ fn check_chain(environment: Environment, hashed: &[&[u8]]) {
     let rejected = sum(&[&sum(&[]), &hashed, &revision]);
     let after_6 = sum(&[&[0; 16], &6_u64.to_le_bytes(), &accepted]);
     let after_8 = sum(&[&after_6, &8_u64.to_le_bytes(), &rejected]);
-    assert_eq!(mark.encode()[42..58], after_8);
+    assert_eq!(applied_state.encode()[42..58], after_8);
 }

@@ -48,7 +48,8 @@ impl TestCluster {
         let sender = self.running(from);
         let node = sender.node.clone();
         let vote = node.raft.openraft().metrics().borrow_watched().vote;
-        let snapshot = snapshot_of(sender.views.latest()).expect("a mark").expect("a state");
+        let snapshot =
+            snapshot_of(sender.views.latest()).expect("an applied state").expect("a state");
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
             let member = node.status.membership().get_node(&id).expect("a member").clone();

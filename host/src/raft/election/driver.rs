@@ -165,7 +165,8 @@ impl Elections {
         Ok(response)
     }
 
-    /// When this member last voted in an election. openraft also stores votes that it only learns of from a rejection.
+    /// When this member last voted in an election. openraft also stores votes that it only learns
+    /// of from a rejection.
     fn voted_at(&self) -> Option<Instant> {
         let (own_id, granted) = (self.peers.own_id(), *lock(&self.granted_vote));
         self.log.voted_at(|vote| vote.leader_id.node_id == own_id || Some(vote) == granted)

@@ -2,13 +2,16 @@
 //! here waits.
 //!
 //! With T for `--election-timeout`:
-//! - A member that has heard from a leader within T rejects votes and pre-votes (Raft thesis, section 4.2.3).
-//! - A member campaigns between T and 1.5 T after it last heard from a leader or stored a vote, and then every 0.5 T to T.
-//! - The time that a vote takes to reach the disk does not count, and for T afterwards the member rejects pre-votes. A slow
-//!   disk therefore delays an election, but does not restart it.
+//! - A member that has heard from a leader within T rejects votes and pre-votes (Raft thesis,
+//!   section 4.2.3).
+//! - A member campaigns between T and 1.5 T after it last heard from a leader or stored a vote, and
+//!   then every 0.5 T to T.
+//! - The time that a vote takes to reach the disk does not count, and for T afterwards the member
+//!   rejects pre-votes. A slow disk therefore delays an election, but does not restart it.
 //! - Once the leader is known to have crashed, the first two rules do not wait for T.
 //!
-//! None of this is needed for safety: there are no lease reads, and every campaign begins with a pre-vote.
+//! None of this is needed for safety: there are no lease reads, and every campaign begins with a
+//! pre-vote.
 
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::raft::types::{DecodeError, LogId};
 
-/// A read that failed, or a write that was refused because it would damage the log.
+/// A read that failed, or a write that was rejected because it would damage the log.
 #[derive(Debug, Error)]
 pub enum LogError {
     #[error("entry {0} is missing from the raft log")]

@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_would_damage_the_log_are_refused() {
+    fn writes_that_would_damage_the_log_are_rejected() {
         let mut tail = filled_tail();
         let id = |index| blank(2, index).log_id;
         assert!(matches!(tail.append(blank(1, 10)), Err(LogError::TermRegression { .. })));

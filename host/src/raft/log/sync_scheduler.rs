@@ -7,7 +7,7 @@
 //! Invariant: a task is deferred for no longer than the writer's timeout, only while fewer than
 //! `limits::LOG_DEFERRED_APPENDS` are queued, and only until a later task is due.
 //!
-//! Its effect is measured together with `transport::lazy_replication`, which states the figure.
+//! Its effect is measured together with `transport::lazy_replication`, which gives the result.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -139,8 +139,8 @@ mod tests {
         }
     }
 
-    /// openraft answers a heartbeat only when all earlier entries are on disk, including those that
-    /// it had not yet passed to the log when the heartbeat arrived.
+    /// openraft responds to a heartbeat only when all earlier entries are on disk, including those
+    /// that it had not yet passed to the log when the heartbeat arrived.
     #[test]
     fn flush_request_also_covers_expected_appends() {
         let scheduler = SyncScheduler::default();

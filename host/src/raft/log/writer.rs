@@ -350,7 +350,7 @@ mod tests {
         let (flushed, on_disk) = TypeConfig::oneshot();
         let vote = LogTask::Vote { row: Bytes::new(), flushed: IOFlushed::signal(flushed) };
         thread.send(vote).expect("a thread");
-        on_disk.await.expect("an answer").expect("a write");
+        on_disk.await.expect("a response").expect("a write");
         while !thread.scheduler.is_idle() {
             std::thread::yield_now();
         }

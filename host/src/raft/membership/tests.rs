@@ -28,7 +28,7 @@ fn checked(
     members: &[MemberRecord],
     active: &[u64],
     change: &MembershipChange,
-) -> Result<(), ChangeRefused> {
+) -> Result<(), ChangeRejected> {
     let view = ClusterView {
         own_id: OWN,
         members,
@@ -45,17 +45,17 @@ fn cluster_grows_one_started_member_at_a_time() {
     assert_eq!(checked(&voters(1), &[], &add(2, false)), Ok(()));
     let mut two = voters(2);
     two[1].name.clear();
-    assert_eq!(checked(&two, &[], &add(3, false)), Err(ChangeRefused::NotEnoughStarted));
+    assert_eq!(checked(&two, &[], &add(3, false)), Err(ChangeRejected::NotEnoughStarted));
     assert_eq!(checked(&voters(2), &[2], &add(3, false)), Ok(()));
     assert_eq!(checked(&voters(3), &[2, 3], &add(4, false)), Ok(()));
 }
 
 #[test]
 fn addition_that_endangers_the_quorum_is_rejected() {
-    assert_eq!(checked(&voters(3), &[2], &add(4, false)), Err(ChangeRefused::Unhealthy));
-    assert_eq!(checked(&voters(3), &[2], &add(4, true)), Err(ChangeRefused::Unhealthy));
+    assert_eq!(checked(&voters(3), &[2], &add(4, false)), Err(ChangeRejected::Unhealthy));
+    assert_eq!(checked(&voters(3), &[2], &add(4, true)), Err(ChangeRejected::Unhealthy));
     assert_eq!(checked(&voters(5), &[2, 3, 4], &add(6, false)), Ok(()));
-    assert_eq!(checked(&voters(5), &[2, 3], &add(6, false)), Err(ChangeRefused::Unhealthy));
+    assert_eq!(checked(&voters(5), &[2, 3], &add(6, false)), Err(ChangeRejected::Unhealthy));
 }
 
 #[test]
@@ -74,26 +74,26 @@ fn non_strict_policy_skips_the_quorum_checks() {
     assert_eq!(view.check(&MembershipChange::Remove { id: 2 }, &policy), Ok(()));
     let alone = ClusterView { members: &voters(1), ..view };
     let last = alone.check(&MembershipChange::Remove { id: 1 }, &policy);
-    assert_eq!(last, Err(ChangeRefused::NotEnoughStarted));
+    assert_eq!(last, Err(ChangeRejected::NotEnoughStarted));
 }
 
 #[test]
 fn ids_and_urls_are_unique_and_removed_ids_are_not_reused() {
     let all = [2, 3];
-    assert_eq!(checked(&voters(3), &all, &add(2, false)), Err(ChangeRefused::MemberExists));
-    assert_eq!(checked(&voters(3), &all, &add(66, false)), Err(ChangeRefused::MemberNotFound));
+    assert_eq!(checked(&voters(3), &all, &add(2, false)), Err(ChangeRejected::MemberExists));
+    assert_eq!(checked(&voters(3), &all, &add(66, false)), Err(ChangeRejected::MemberNotFound));
     let taken = MembershipChange::Add {
         id: 9,
         peer_urls: vec!["http://new:1".into(), "http://peer:3".into()],
         is_learner: false,
     };
-    assert_eq!(checked(&voters(3), &all, &taken), Err(ChangeRefused::PeerUrlExists));
+    assert_eq!(checked(&voters(3), &all, &taken), Err(ChangeRejected::PeerUrlExists));
     let moved = |id, url: &str| MembershipChange::Update { id, peer_urls: vec![url.to_owned()] };
     assert_eq!(checked(&voters(3), &all, &moved(2, "http://peer:2")), Ok(()));
-    let refused = checked(&voters(3), &all, &moved(2, "http://peer:3"));
-    assert_eq!(refused, Err(ChangeRefused::PeerUrlExists));
-    let refused = checked(&voters(3), &all, &moved(9, "http://new:1"));
-    assert_eq!(refused, Err(ChangeRefused::MemberNotFound));
+    let rejected = checked(&voters(3), &all, &moved(2, "http://peer:3"));
+    assert_eq!(rejected, Err(ChangeRejected::PeerUrlExists));
+    let rejected = checked(&voters(3), &all, &moved(9, "http://new:1"));
+    assert_eq!(rejected, Err(ChangeRejected::MemberNotFound));
 }
 
 #[test]
@@ -101,12 +101,12 @@ fn learners_are_limited_and_promoted_when_in_sync() {
     let mut members = voters(3);
     assert_eq!(checked(&members, &[2, 3], &add(4, true)), Ok(()));
     members.push(record(4, "started", true));
-    assert_eq!(checked(&members, &[2, 3], &add(5, true)), Err(ChangeRefused::TooManyLearners));
+    assert_eq!(checked(&members, &[2, 3], &add(5, true)), Err(ChangeRejected::TooManyLearners));
 
     let promote = |id| MembershipChange::Promote { id };
     assert_eq!(checked(&members, &[2, 3], &promote(4)), Ok(()));
-    assert_eq!(checked(&members, &[2, 3], &promote(2)), Err(ChangeRefused::NotALearner));
-    assert_eq!(checked(&members, &[2, 3], &promote(9)), Err(ChangeRefused::MemberNotFound));
+    assert_eq!(checked(&members, &[2, 3], &promote(2)), Err(ChangeRejected::NotALearner));
+    assert_eq!(checked(&members, &[2, 3], &promote(9)), Err(ChangeRejected::MemberNotFound));
     let removed = BTreeSet::new();
     let late = ClusterView {
         own_id: OWN,
@@ -117,21 +117,21 @@ fn learners_are_limited_and_promoted_when_in_sync() {
         matched_index: 89,
     };
     let policy = ChangePolicy { strict: true, max_learners: 1 };
-    assert_eq!(late.check(&promote(4), &policy), Err(ChangeRefused::LearnerNotReady));
+    assert_eq!(late.check(&promote(4), &policy), Err(ChangeRejected::LearnerNotReady));
 }
 
 #[test]
 fn removal_must_leave_a_working_quorum() {
     let remove = |id| MembershipChange::Remove { id };
-    assert_eq!(checked(&voters(1), &[], &remove(1)), Err(ChangeRefused::NotEnoughStarted));
+    assert_eq!(checked(&voters(1), &[], &remove(1)), Err(ChangeRejected::NotEnoughStarted));
     assert_eq!(checked(&voters(3), &[2, 3], &remove(2)), Ok(()));
     assert_eq!(checked(&voters(3), &[2, 3], &remove(OWN)), Ok(()));
     assert_eq!(checked(&voters(3), &[2], &remove(3)), Ok(()), "member 3 is down");
-    assert_eq!(checked(&voters(3), &[2], &remove(2)), Err(ChangeRefused::Unhealthy));
-    assert_eq!(checked(&voters(3), &[2, 3], &remove(9)), Err(ChangeRefused::MemberNotFound));
+    assert_eq!(checked(&voters(3), &[2], &remove(2)), Err(ChangeRejected::Unhealthy));
+    assert_eq!(checked(&voters(3), &[2, 3], &remove(9)), Err(ChangeRejected::MemberNotFound));
     let mut half = voters(2);
     half[1].name.clear();
-    assert_eq!(checked(&half, &[], &remove(OWN)), Err(ChangeRefused::NotEnoughStarted));
+    assert_eq!(checked(&half, &[], &remove(OWN)), Err(ChangeRejected::NotEnoughStarted));
     half.push(record(3, "", true));
     assert_eq!(checked(&half, &[], &remove(3)), Ok(()), "a learner has no vote");
 }

@@ -102,7 +102,7 @@ impl AppendService {
         }))
     }
 
-    /// Feeds requests into openraft's pipeline, which answers each of them. The first rejected
+    /// Feeds requests into openraft's pipeline, which responds to each of them. The first rejected
     /// request ends the stream.
     fn append_entries(
         &self,
@@ -130,8 +130,8 @@ impl AppendService {
             match request.entries.last() {
                 Some(last) if is_deferrable => sync_scheduler.expect_deferrable(last.log_id.index),
                 Some(_) => {}
-                // An empty request is answered only when all earlier entries are on disk. Older
-                // leaders send their heartbeats this way.
+                // An empty request gets its response only when all earlier entries are on disk.
+                // Older leaders send their heartbeats this way.
                 None => sync_scheduler.flush_now(),
             }
             Ok(request)

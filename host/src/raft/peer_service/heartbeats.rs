@@ -37,7 +37,8 @@ impl Heartbeats {
         Self { latest }
     }
 
-    /// Takes a heartbeat that `Elections::heard_leader` has accepted, and returns the entry to acknowledge.
+    /// Takes a heartbeat that `Elections::heard_leader` has accepted, and returns the entry to
+    /// acknowledge.
     pub fn accept(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
         let heartbeat = Heartbeat {
             vote: request.vote,

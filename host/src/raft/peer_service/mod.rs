@@ -355,8 +355,8 @@ impl Peer for PeerService {
         );
         // The transferee waits until its log is on disk.
         self.sync_scheduler.flush_now();
-        let answer = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
-        let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
+        let result = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
+        let refusal = result.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refusal }))
     }
 

@@ -74,7 +74,8 @@ impl<R: Send + 'static> Proposer<R> {
         Self { raft, peers, status, clock, handles, leader_timeout }
     }
 
-    /// Runs until every sender of proposals is gone. A request on `drains` is answered once no proposal is held here.
+    /// Runs until every sender of proposals is gone. A request on `drains` completes once no
+    /// proposal is held here.
     pub async fn run(
         self,
         mut proposals: mpsc::Receiver<Vec<Proposal>>,

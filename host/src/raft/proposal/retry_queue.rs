@@ -11,7 +11,7 @@ use crate::raft::types::{Proposal, ProposalId};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A command this close to its deadline fails as not proposed, so that its client gets a definite
-/// answer instead of a timeout.
+/// response instead of a timeout.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 
 /// The commands that were not queued.

@@ -18,11 +18,11 @@ use crate::raft::handle::ReadIndexBatch;
 pub async fn serve_reads(
     leader: LeaderClient,
     request_timeout: Duration,
-    mut rounds: mpsc::Receiver<ReadIndexBatch>,
+    mut batches: mpsc::Receiver<ReadIndexBatch>,
 ) {
-    while let Some(first) = rounds.recv().await {
+    while let Some(first) = batches.recv().await {
         let mut waiting = vec![first];
-        while let Ok(more) = rounds.try_recv() {
+        while let Ok(more) = batches.try_recv() {
             waiting.push(more);
         }
         let round = async {
@@ -34,9 +34,9 @@ pub async fn serve_reads(
             .await
             .map_err(|_| ProposeError::TimedOut)
             .inspect_err(|_| metrics().operations.slow_read_indexes.inc());
-        for round in waiting {
+        for batch in waiting {
             // A handle whose runtime has stopped has no readers left.
-            drop(round.reply.send(result.clone()));
+            drop(batch.reply.send(result.clone()));
         }
     }
 }

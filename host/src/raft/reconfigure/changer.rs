@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 
 use crate::raft::error::ProposeError;
 use crate::raft::membership::{
-    ChangePolicy, ChangeRefused, ClusterView, MemberRecord, MembershipChange, records,
+    ChangePolicy, ChangeRejected, ClusterView, MemberRecord, MembershipChange, records,
 };
 use crate::raft::state_machine::Raft;
 use crate::raft::status::MemberStatus;
@@ -42,7 +42,7 @@ pub struct Changed {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ChangeError {
     #[error(transparent)]
-    Refused(#[from] ChangeRefused),
+    Rejected(#[from] ChangeRejected),
     #[error(transparent)]
     Request(#[from] ProposeError),
 }
@@ -51,7 +51,7 @@ pub enum ChangeError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attempt {
     Changed(Changed),
-    Refused(ChangeRefused),
+    Rejected(ChangeRejected),
     /// Nothing was proposed: this member is not the leader, or another change is in progress.
     NotNow,
     /// The change may or may not have been made.
@@ -89,8 +89,8 @@ impl MembershipChanger {
         let _guard = self.change_lock.lock().await;
         let metrics = self.raft.metrics().borrow_watched().clone();
         let Some(settled) = self.settled(&metrics) else { return Attempt::NotNow };
-        if let Err(refused) = self.check(change, &settled, &metrics) {
-            return Attempt::Refused(refused);
+        if let Err(rejected) = self.check(change, &settled, &metrics) {
+            return Attempt::Rejected(rejected);
         }
         if *change == (MembershipChange::Remove { id: self.own_id })
             && self.transfer_before_removal().await
@@ -98,7 +98,7 @@ impl MembershipChanger {
             return Attempt::NotNow;
         }
         let Some(changes) = to_openraft_changes(change, &settled) else {
-            return Attempt::Refused(ChangeRefused::MemberNotFound);
+            return Attempt::Rejected(ChangeRejected::MemberNotFound);
         };
         let attempt = self.propose(changes, &settled).await;
         if let Attempt::Changed(changed) = &attempt {
@@ -209,7 +209,7 @@ impl MembershipChanger {
         change: &MembershipChange,
         membership: &StoredMembership,
         metrics: &Metrics,
-    ) -> Result<(), ChangeRefused> {
+    ) -> Result<(), ChangeRejected> {
         let applied = self.status.applied_membership();
         let view = ClusterView {
             own_id: self.own_id,
@@ -222,8 +222,8 @@ impl MembershipChanger {
                 _ => 0,
             },
         };
-        view.check(change, &self.policy).inspect_err(|refused| {
-            tracing::warn!(change = ?change, reason = %refused, "rejected a membership change");
+        view.check(change, &self.policy).inspect_err(|rejected| {
+            tracing::warn!(change = ?change, reason = %rejected, "rejected a membership change");
         })
     }
 

@@ -6,7 +6,7 @@ use proto::instar::peer::change_membership_request::Change;
 use proto::instar::peer::change_membership_response::Outcome;
 
 use super::changer::{Attempt, Changed};
-use crate::raft::membership::{ChangeRefused, MemberRecord, MembershipChange};
+use crate::raft::membership::{ChangeRejected, MemberRecord, MembershipChange};
 
 pub fn change_to_pb(change: &MembershipChange) -> Change {
     match change.clone() {
@@ -34,15 +34,15 @@ pub fn change_from_pb(change: Change) -> MembershipChange {
     }
 }
 
-const REFUSALS: [(Outcome, ChangeRefused); 8] = [
-    (Outcome::MemberExists, ChangeRefused::MemberExists),
-    (Outcome::MemberNotFound, ChangeRefused::MemberNotFound),
-    (Outcome::PeerUrlExists, ChangeRefused::PeerUrlExists),
-    (Outcome::NotALearner, ChangeRefused::NotALearner),
-    (Outcome::LearnerNotReady, ChangeRefused::LearnerNotReady),
-    (Outcome::TooManyLearners, ChangeRefused::TooManyLearners),
-    (Outcome::NotEnoughStarted, ChangeRefused::NotEnoughStarted),
-    (Outcome::Unhealthy, ChangeRefused::Unhealthy),
+const REJECTIONS: [(Outcome, ChangeRejected); 8] = [
+    (Outcome::MemberExists, ChangeRejected::MemberExists),
+    (Outcome::MemberNotFound, ChangeRejected::MemberNotFound),
+    (Outcome::PeerUrlExists, ChangeRejected::PeerUrlExists),
+    (Outcome::NotALearner, ChangeRejected::NotALearner),
+    (Outcome::LearnerNotReady, ChangeRejected::LearnerNotReady),
+    (Outcome::TooManyLearners, ChangeRejected::TooManyLearners),
+    (Outcome::NotEnoughStarted, ChangeRejected::NotEnoughStarted),
+    (Outcome::Unhealthy, ChangeRejected::Unhealthy),
 ];
 
 pub fn attempt_to_pb(attempt: Attempt) -> pb::ChangeMembershipResponse {
@@ -53,8 +53,8 @@ pub fn attempt_to_pb(attempt: Attempt) -> pb::ChangeMembershipResponse {
     match attempt {
         Attempt::NotNow => response(Outcome::NotNow),
         Attempt::Unknown => response(Outcome::Unknown),
-        Attempt::Refused(refused) => {
-            let named = REFUSALS.iter().find(|(_, each)| *each == refused);
+        Attempt::Rejected(rejected) => {
+            let named = REJECTIONS.iter().find(|(_, each)| *each == rejected);
             response(named.map_or(Outcome::NotNow, |(outcome, _)| *outcome))
         }
         Attempt::Changed(Changed { members, log_index }) => pb::ChangeMembershipResponse {
@@ -73,9 +73,9 @@ pub fn attempt_from_pb(response: pb::ChangeMembershipResponse) -> Attempt {
             members: response.members.into_iter().map(record_from_pb).collect(),
             log_index: response.log_index,
         }),
-        refusal => {
-            let named = REFUSALS.iter().find(|(outcome, _)| *outcome == refusal);
-            named.map_or(Attempt::Unknown, |(_, refused)| Attempt::Refused(*refused))
+        rejection => {
+            let named = REJECTIONS.iter().find(|(outcome, _)| *outcome == rejection);
+            named.map_or(Attempt::Unknown, |(_, rejected)| Attempt::Rejected(*rejected))
         }
     }
 }
@@ -114,8 +114,8 @@ mod tests {
             is_learner: true,
         };
         let changed = Attempt::Changed(Changed { members: vec![record], log_index: 12 });
-        let refused = REFUSALS.iter().map(|(_, refused)| Attempt::Refused(*refused));
-        for attempt in refused.chain([Attempt::NotNow, Attempt::Unknown, changed]) {
+        let rejected = REJECTIONS.iter().map(|(_, rejected)| Attempt::Rejected(*rejected));
+        for attempt in rejected.chain([Attempt::NotNow, Attempt::Unknown, changed]) {
             assert_eq!(attempt_from_pb(attempt_to_pb(attempt.clone())), attempt);
         }
     }

@@ -259,7 +259,7 @@ impl Peers {
 
     /// Waits until a peer has not responded to probes for `limits::TRANSFER_STALL`.
     async fn wait_silent(&self, peer_id: u64) {
-        let answered = || async {
+        let probe = || async {
             loop {
                 tokio::time::sleep(self.election_timeout).await;
                 if self.digests(peer_id, &[]).await.is_ok() {
@@ -267,7 +267,7 @@ impl Peers {
                 }
             }
         };
-        while tokio::time::timeout(limits::TRANSFER_STALL, answered()).await.is_ok() {}
+        while tokio::time::timeout(limits::TRANSFER_STALL, probe()).await.is_ok() {}
     }
 
     /// Asks the leader to change the membership.
@@ -295,7 +295,8 @@ impl Peers {
         self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
     }
 
-    /// Makes the next request use a new connection. TCP may take minutes to recover the old one after an outage.
+    /// Makes the next request use a new connection. TCP may take minutes to recover the old one
+    /// after an outage.
     fn disconnect(&self, member_id: u64, purpose: Purpose) {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(member_id, purpose));
     }

@@ -33,7 +33,8 @@ pub enum PeerError {
     Stalled,
 }
 
-/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the whole chain.
+/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the
+/// whole chain.
 fn describe(status: &tonic::Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
     causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)

@@ -12,9 +12,9 @@
 //!               a write does not commit quickly without it, or after many writes
 //! ```
 //!
-//! "Quickly" means within `limits::LAZY_REPLICATION_TIMEOUT`, which is also the extra latency of the writes
-//! in flight when an eager follower stalls or dies. If disks, network or CPUs are slower than that,
-//! no follower is lazy.
+//! "Quickly" means within `limits::LAZY_REPLICATION_TIMEOUT`, which is also the extra latency of
+//! the writes in flight when an eager follower stalls or dies. If disks, network or CPUs are slower
+//! than that, no follower is lazy.
 //!
 //! Invariants:
 //! - Entries are only delayed, never reordered or dropped. To Raft this looks like a slow network.
@@ -63,10 +63,10 @@ impl LazyReplication {
 
     /// Yields each of openraft's requests when it is due.
     pub fn pace(self, requests: impl Stream<Item = Request> + Unpin) -> impl Stream<Item = Paced> {
-        stream::unfold((self, requests.fuse()), |(thrift, mut requests)| async move {
-            let paced = thrift.next(&mut requests).await?;
-            thrift.follower().sent_commit = paced.request.leader_commit;
-            Some((paced, (thrift, requests)))
+        stream::unfold((self, requests.fuse()), |(pacer, mut requests)| async move {
+            let paced = pacer.next(&mut requests).await?;
+            pacer.follower().sent_commit = paced.request.leader_commit;
+            Some((paced, (pacer, requests)))
         })
     }
 

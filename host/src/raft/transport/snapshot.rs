@@ -167,8 +167,8 @@ where
     };
     let ((), file) = tokio::try_join!(feeding, writing)?;
     let path = file.path().to_owned();
-    let mark = blocking(move || Ok(snapshot::verify(&path)?)).await?;
-    let (applied, last_membership) = applied_state(&mark)?;
+    let state = blocking(move || Ok(snapshot::verify(&path)?)).await?;
+    let (applied, last_membership) = applied_state(&state)?;
     if applied != last_log_id || applied.is_none() {
         return Err(SnapshotError::Mismatch);
     }

@@ -89,16 +89,16 @@ mod tests {
         let queued = compiler.run(|| Ok(2));
         assert!(matches!(queued, Err(RuntimeError::CompileTime { .. })), "{queued:?}");
         for _ in 0..2 * COMPILATIONS {
-            let refused = compiler.run(|| Ok(3));
-            assert!(matches!(refused, Err(RuntimeError::CompileTime { .. })), "{refused:?}");
+            let rejected = compiler.run(|| Ok(3));
+            assert!(matches!(rejected, Err(RuntimeError::CompileTime { .. })), "{rejected:?}");
         }
         drop(release);
-        let patient = Compiler { timeout: Duration::from_secs(20), ..compiler };
-        let deadline = Instant::now() + patient.timeout;
-        let mut after = patient.run(|| Ok(4)).ok();
+        let long_timeout = Compiler { timeout: Duration::from_secs(20), ..compiler };
+        let deadline = Instant::now() + long_timeout.timeout;
+        let mut after = long_timeout.run(|| Ok(4)).ok();
         while after.is_none() && Instant::now() < deadline {
             std::thread::yield_now();
-            after = patient.run(|| Ok(4)).ok();
+            after = long_timeout.run(|| Ok(4)).ok();
         }
         assert_eq!(after, Some(4));
     }
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn compiler_panic_rejects_the_component() {
         let compiler = Compiler::start(Duration::from_secs(20));
-        let refused = compiler.run(|| -> Result<(), RuntimeError> { panic!("compiler bug") });
-        assert!(matches!(refused, Err(RuntimeError::Invalid(_))), "{refused:?}");
+        let rejected = compiler.run(|| -> Result<(), RuntimeError> { panic!("compiler bug") });
+        assert!(matches!(rejected, Err(RuntimeError::Invalid(_))), "{rejected:?}");
         assert_eq!(compiler.run(|| Ok(5)).ok(), Some(5));
     }
 }

@@ -21,7 +21,7 @@ pub struct Applied {
     /// One per entry, in order.
     pub outcomes: Vec<Outcome>,
     /// The instance that applied the batch. Drop it only after the responses are sent.
-    pub spent: ReusableInstance,
+    pub used_instance: ReusableInstance,
     pub cost: Cost,
 }
 
@@ -131,9 +131,9 @@ impl Machine {
     /// Keeps the instance of the last batch for the next one, provided that batch starts from
     /// `state`. If it is not reusable, creates one in advance, which saves a lone client that
     /// latency. Call this when idle.
-    pub fn keep_warm(&self, spent: ReusableInstance, state: &View) {
+    pub fn keep_warm(&self, used_instance: ReusableInstance, state: &View) {
         let mut idle_instance = self.idle_instance();
-        if let Some(mut instance) = spent.instance.filter(ApplyInstance::is_reusable) {
+        if let Some(mut instance) = used_instance.instance.filter(ApplyInstance::is_reusable) {
             instance.state_digest = Some(state.applied_state().digest);
             *idle_instance = Some(instance);
         } else if idle_instance.is_none() {
@@ -174,7 +174,7 @@ struct BatchRunner<'a> {
     batch: ApplyBatch,
     /// Fuel used by all instances so far.
     fuel: u64,
-    spent: ReusableInstance,
+    used_instance: ReusableInstance,
 }
 
 impl<'a> BatchRunner<'a> {
@@ -187,7 +187,7 @@ impl<'a> BatchRunner<'a> {
             overlay: Some(Box::new(overlay)),
             batch: ApplyBatch { entries, outcomes, revision, ..ApplyBatch::default() },
             fuel: 0,
-            spent: ReusableInstance::default(),
+            used_instance: ReusableInstance::default(),
         }
     }
 
@@ -207,7 +207,7 @@ impl<'a> BatchRunner<'a> {
     }
 
     fn run_in(&mut self, instance: ApplyInstance, budget: Budget) -> Result<(), CallError> {
-        self.spent = ReusableInstance::default();
+        self.used_instance = ReusableInstance::default();
         let overlay = self.overlay.take().ok_or(LocalFailure::Broken)?;
         let mut state = self.machine.state(Source::Writable(Writable::All(overlay)), budget);
         state.batch = std::mem::take(&mut self.batch);
@@ -217,7 +217,7 @@ impl<'a> BatchRunner<'a> {
         self.overlay = state.take_overlay();
         self.batch = std::mem::take(&mut state.batch);
         match result {
-            Ok(instance) => self.spent.instance = Some(instance),
+            Ok(instance) => self.used_instance.instance = Some(instance),
             // A fault after the last entry has ended belongs to no entry.
             Err(CallError::Fault(_)) if self.batch.in_flight.is_empty() => {
                 self.overlay()?.discard_entry();
@@ -266,7 +266,12 @@ impl<'a> BatchRunner<'a> {
     fn finish(self) -> Result<Applied, ApplyError> {
         let cost = Cost { fuel: self.fuel, time: self.started.elapsed() };
         let Some(overlay) = self.overlay else { return Err(self.failed(LocalFailure::Broken)) };
-        Ok(Applied { overlay: *overlay, outcomes: self.batch.outcomes, spent: self.spent, cost })
+        Ok(Applied {
+            overlay: *overlay,
+            outcomes: self.batch.outcomes,
+            used_instance: self.used_instance,
+            cost,
+        })
     }
 }
 

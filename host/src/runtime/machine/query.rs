@@ -71,10 +71,10 @@ impl Querier {
     ///
     /// [`QueryError::Rejected`] if the state machine rejects it. Any partial response is discarded.
     pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
-        self.answer(view, request, self.machine.budgets().query)
+        self.query_with_budget(view, request, self.machine.budgets().query)
     }
 
-    fn answer(
+    fn query_with_budget(
         &mut self,
         view: &Arc<View>,
         request: &[u8],
@@ -101,9 +101,9 @@ impl Querier {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
         let full = self.machine.budgets().query;
         let budget = Budget { fuel: fuel.min(full.fuel), ..full };
-        let answer = self.answer(view, request, budget)?;
+        let response = self.query_with_budget(view, request, budget)?;
         let after = self.warm.as_mut().map_or(before, |warm| warm.instance.fuel_used());
-        Ok((answer, after - before))
+        Ok((response, after - before))
     }
 
     /// Returns the metrics that the state machine exports. Empty for version 1 of the WIT

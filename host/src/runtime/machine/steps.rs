@@ -42,8 +42,8 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// [`StepError::Refused`] if the state machine does not know that schema. Steps before an error
-    /// stay committed, so use a state that can be discarded, or that is published atomically
+    /// [`StepError::Rejected`] if the state machine does not know that schema. Steps before an
+    /// error stay committed, so use a state that can be discarded, or that is published atomically
     /// afterwards.
     pub fn migrate(
         &self,
@@ -65,7 +65,7 @@ impl Machine {
     }
 
     /// Runs one step of [`Self::migrate`] and returns its writes, or no writes if it failed. The
-    /// inner error, a refusal or a fault, is the same on every replica.
+    /// inner error, a rejection or a fault, is the same on every replica.
     ///
     /// # Errors
     ///
@@ -85,7 +85,7 @@ impl Machine {
                 let stored = fault.stored(self.environment()).to_owned();
                 Ok((Overlay::new(view.clone()), Err(stored)))
             }
-            Err(StepError::Refused(reason) | StepError::Nondeterministic(reason)) => {
+            Err(StepError::Rejected(reason) | StepError::Nondeterministic(reason)) => {
                 Ok((Overlay::new(view.clone()), Err(reason)))
             }
         }
@@ -205,7 +205,7 @@ impl Machine {
             let (export, parameters) = (&self.exports().check, (cursor.clone(),));
             let (reply, state) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
-            match reply.0.map_err(StepError::Refused)? {
+            match reply.0.map_err(StepError::Rejected)? {
                 abi::Progress::Done => break,
                 abi::Progress::More(next) => cursor = next_cursor(&cursor, next)?,
             }
@@ -224,7 +224,7 @@ impl Machine {
         let export = &self.exports().migrate;
         let (reply, state) =
             self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
-        let migrated = match reply.0.map_err(StepError::Refused)? {
+        let migrated = match reply.0.map_err(StepError::Rejected)? {
             abi::Progress::Done => Migrated::Done,
             abi::Progress::More(next) => Migrated::More(next_cursor(cursor, next)?.into()),
         };
@@ -235,7 +235,7 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// [`StepError::Refused`] with the first violated invariant.
+    /// [`StepError::Rejected`] with the first violated invariant.
     pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {
         let export = &self.exports().check;
         let mut cursor = Vec::new();
@@ -243,7 +243,7 @@ impl Machine {
             let state = self.state(Source::View(view.clone()), self.budgets().query);
             let (reply, _) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, (cursor.clone(),))?;
-            match reply.0.map_err(StepError::Refused)? {
+            match reply.0.map_err(StepError::Rejected)? {
                 abi::Progress::Done => return Ok(()),
                 abi::Progress::More(next) => cursor = next_cursor(&cursor, next)?,
             }

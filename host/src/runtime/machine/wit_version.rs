@@ -53,7 +53,7 @@ impl WitVersion {
                 return Err(unsupported_import(name));
             };
             if found.is_some_and(|found| found != wit_version) {
-                return Err(RuntimeError::MixedContracts);
+                return Err(RuntimeError::MixedWitVersions);
             }
             found = Some(wit_version);
         }

@@ -122,10 +122,10 @@ impl ModuleState {
         let mut rows = first_written(&self.written.keys, start, end, limit);
         let own_units = rows.len() as u64 * PER_ROW_READ;
         // Each buffered write may hide a stored key.
-        let asked = limit.saturating_add(rows.len() as u32);
-        let (found, used) = self.access()?.keys.range(start, Some(end), asked, fuel)?;
+        let fetch_limit = limit.saturating_add(rows.len() as u32);
+        let (found, used) = self.access()?.keys.range(start, Some(end), fetch_limit, fuel)?;
         let mut merged: Vec<KeyValue> = Vec::with_capacity(found.len());
-        let complete = found.len() < asked as usize;
+        let complete = found.len() < fetch_limit as usize;
         let last = found.last().map(|kv| kv.key.clone());
         for kv in found {
             if !rows.contains_key(&kv.key) {

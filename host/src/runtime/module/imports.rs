@@ -34,7 +34,7 @@ pub(in crate::runtime) fn add_to_linker(linker: &mut Linker<ModuleState>) -> was
     linker.instance(&interface("log"))?.func_wrap("write", write_log)
 }
 
-type Refused<T> = wasmtime::Result<(Result<T, KeyRefusal>,)>;
+type KeyResult<T> = wasmtime::Result<(Result<T, KeyRefusal>,)>;
 
 /// Charges up front for an import call with `bytes` of arguments, and returns the remaining fuel.
 fn begin(cx: &mut Cx, bytes: usize) -> wasmtime::Result<u64> {
@@ -42,7 +42,7 @@ fn begin(cx: &mut Cx, bytes: usize) -> wasmtime::Result<u64> {
     cx.get_fuel()
 }
 
-fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> Refused<Option<KeyRecord>> {
+fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> KeyResult<Option<KeyRecord>> {
     let fuel = begin(&mut cx, key.len())?;
     let got = cx.data_mut().get(&key, fuel);
     let (got, used) = or_abort(&mut cx, got)?;
@@ -50,7 +50,7 @@ fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> Refused<Option<KeyRecord>> {
     Ok((got.map(|kv| kv.map(KeyRecord::from)),))
 }
 
-fn range(mut cx: Cx, (start, end, limit): (Vec<u8>, Vec<u8>, u32)) -> Refused<Vec<KeyRecord>> {
+fn range(mut cx: Cx, (start, end, limit): (Vec<u8>, Vec<u8>, u32)) -> KeyResult<Vec<KeyRecord>> {
     let fuel = begin(&mut cx, start.len() + end.len())?;
     let got = cx.data_mut().range(&start, &end, limit, fuel);
     let (got, used) = or_abort(&mut cx, got)?;
@@ -58,7 +58,7 @@ fn range(mut cx: Cx, (start, end, limit): (Vec<u8>, Vec<u8>, u32)) -> Refused<Ve
     Ok((got.map(|found| found.into_iter().map(KeyRecord::from).collect()),))
 }
 
-fn write_key(mut cx: Cx, key: Vec<u8>, value: Option<(Vec<u8>, i64)>) -> Refused<()> {
+fn write_key(mut cx: Cx, key: Vec<u8>, value: Option<(Vec<u8>, i64)>) -> KeyResult<()> {
     let bytes = key.len() + value.as_ref().map_or(0, |(value, _)| value.len());
     charge(&mut cx, PER_ROW_WRITTEN + bytes as u64)?;
     let written = cx.data_mut().write_key(key, value);

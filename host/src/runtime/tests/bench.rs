@@ -178,7 +178,7 @@ fn compaction_steps() {
         replica.state.persist().expect("a disk");
         let (mut persisted, mut disk) = (Instant::now(), Duration::ZERO);
         let (mut reader, mut times) = (kv().reader(), Vec::new());
-        while let Some(task) = reader.next_task(&replica.view()).expect("an answer") {
+        while let Some(task) = reader.next_task(&replica.view()).expect("a response") {
             let mut step = Request::decode(task).expect("a request");
             if let Some(Kind::CompactionStep(step)) = &mut step.kind {
                 step.row_limit = row_limit;

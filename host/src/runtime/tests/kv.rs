@@ -105,23 +105,23 @@ impl Subject for Component {
 
     fn query(&mut self, request: &[u8]) -> Result<(Answered, Vec<u8>), Rejection> {
         let view = self.replica.view();
-        let answer = self.reader.query(&view, request);
+        let reply = self.reader.query(&view, request);
         if let Some(library) = &mut self.linked {
-            match (&answer, &library.reader.query(&view, request)) {
-                (Ok(answer), Ok(expected)) => assert_eq!(answer, expected),
-                (Err(answer), Err(expected)) => {
-                    assert_eq!(answer.to_string(), expected.to_string());
+            match (&reply, &library.reader.query(&view, request)) {
+                (Ok(reply), Ok(expected)) => assert_eq!(reply, expected),
+                (Err(reply), Err(expected)) => {
+                    assert_eq!(reply.to_string(), expected.to_string());
                 }
-                (_, expected) => panic!("the component says {answer:?}, the library {expected:?}"),
+                (_, expected) => panic!("the component says {reply:?}, the library {expected:?}"),
             }
         }
-        let answer = answer.map_err(rejection)?;
-        let next = answer.next.map(|next| next.to_vec());
-        Ok((Answered { revision: answer.revision, next }, answer.body.to_vec()))
+        let reply = reply.map_err(rejection)?;
+        let next = reply.next.map(|next| next.to_vec());
+        Ok((Answered { revision: reply.revision, next }, reply.body.to_vec()))
     }
 
     fn next_task(&mut self) -> Option<Vec<u8>> {
-        let task = self.reader.next_task(&self.replica.view()).expect("an answer");
+        let task = self.reader.next_task(&self.replica.view()).expect("a response");
         task.map(|task| task.to_vec())
     }
 
@@ -231,7 +231,7 @@ impl Schedule {
             if self.steps_before(from) {
                 let (overlay, migrated) =
                     next.migrate_step(1, &cursor, &replica.view()).expect("a step");
-                if let Migrated::More(more) = migrated.expect("no refusal") {
+                if let Migrated::More(more) = migrated.expect("no rejection") {
                     cursor = more.to_vec();
                 }
                 replica

@@ -25,8 +25,8 @@ fn patched(from: &str, to: &str) -> Vec<u8> {
     bytes
 }
 
-fn refusal(component: &[u8]) -> RuntimeError {
-    runtime().load(component).err().expect("a refusal")
+fn rejection(component: &[u8]) -> RuntimeError {
+    runtime().load(component).err().expect("a rejection")
 }
 
 #[test]
@@ -41,16 +41,16 @@ fn built_in_machine_is_kv() {
 
 #[test]
 fn invalid_component_is_rejected_with_a_reason() {
-    assert!(matches!(refusal(b"no component"), RuntimeError::Invalid(_)));
+    assert!(matches!(rejection(b"no component"), RuntimeError::Invalid(_)));
     let module = b"\0asm\x01\0\0\0";
-    assert!(matches!(refusal(module), RuntimeError::Invalid(_)));
+    assert!(matches!(rejection(module), RuntimeError::Invalid(_)));
     let empty = b"\0asm\x0d\0\x01\0";
-    assert!(matches!(refusal(empty), RuntimeError::Export { name: "describe", .. }));
+    assert!(matches!(rejection(empty), RuntimeError::Export { name: "describe", .. }));
     let huge = vec![0; COMPONENT_BYTES + 1];
-    assert!(matches!(refusal(&huge), RuntimeError::TooLarge { .. }));
+    assert!(matches!(rejection(&huge), RuntimeError::TooLarge { .. }));
     let mut cut = ::hostile::HOSTILE.to_vec();
     cut.truncate(cut.len() / 2);
-    assert!(matches!(refusal(&cut), RuntimeError::Invalid(_)));
+    assert!(matches!(rejection(&cut), RuntimeError::Invalid(_)));
 }
 
 /// Wasmtime's own error is a dozen lines long.
@@ -65,7 +65,7 @@ fn non_component_gets_a_short_error() {
         ),
     ] {
         let expected = format!("this is no component that this host can run: {reason}");
-        assert_eq!(refusal(component).to_string(), expected);
+        assert_eq!(rejection(component).to_string(), expected);
     }
 }
 
@@ -91,46 +91,46 @@ fn function_count_and_table_size_are_limited() {
         check_functions(&component_of(3, &content))
     };
     assert!(functions(COMPONENT_FUNCTIONS).is_ok());
-    let refused = functions(COMPONENT_FUNCTIONS + 1);
-    assert!(matches!(refused, Err(RuntimeError::TooManyFunctions { .. })), "{refused:?}");
+    let rejected = functions(COMPONENT_FUNCTIONS + 1);
+    assert!(matches!(rejected, Err(RuntimeError::TooManyFunctions { .. })), "{rejected:?}");
 
     let table = |elements: u64| {
         // One function table, with a minimum size and no maximum.
         let mut content = vec![1, 0x70, 0];
         put_varint(&mut content, elements);
-        refusal(&component_of(4, &content))
+        rejection(&component_of(4, &content))
     };
     let allowed = table(20_000);
     assert!(matches!(allowed, RuntimeError::Export { name: "describe", .. }), "{allowed}");
-    let refused = table(20_001).to_string();
-    assert!(refused.contains("exceeds the limit of 20000"), "{refused}");
+    let rejected = table(20_001).to_string();
+    assert!(rejected.contains("exceeds the limit of 20000"), "{rejected}");
 }
 
 #[test]
 fn unknown_imports_are_rejected() {
     let foreign = patched("instar:machine/log@2.0.0", "instar:machine/fly@2.0.0");
-    match refusal(&foreign) {
+    match rejection(&foreign) {
         RuntimeError::Import { name } => assert_eq!(name, "instar:machine/fly@2.0.0"),
         other => panic!("{other}"),
     }
     let newer = patched("instar:machine/log@2.0.0", "instar:machine/log@3.0.0");
-    match refusal(&newer) {
+    match rejection(&newer) {
         RuntimeError::UnsupportedVersion { found } => assert_eq!(found, "instar:machine@3.0.0"),
         other => panic!("{other}"),
     }
     let mixed = patched("instar:machine/log@2.0.0", "instar:machine/log@1.0.0");
-    assert!(matches!(refusal(&mixed), RuntimeError::MixedContracts));
+    assert!(matches!(rejection(&mixed), RuntimeError::MixedWitVersions));
 }
 
 #[test]
 fn wit_v1_machine_runs_without_metrics() {
-    let before = runtime().load(::machines::OF_CONTRACT_1).expect("a machine");
+    let before = runtime().load(::machines::KV_WIT_V1).expect("a machine");
     let today = super::kv();
     assert_eq!(before.description(), today.description());
     let replica = Replica::new(&before);
     let view = replica.view();
-    assert_eq!(before.reader().figures(&view).expect("an answer"), []);
-    let exported = today.reader().figures(&view).expect("an answer");
+    assert_eq!(before.reader().figures(&view).expect("a response"), []);
+    let exported = today.reader().figures(&view).expect("a response");
     assert_eq!(exported[0].name, "etcd_debugging_mvcc_keys_total");
 }
 
@@ -186,16 +186,16 @@ fn cache_is_reused_and_corrupt_file_is_recompiled() {
         let runtime = Runtime::with_budgets(Some(folder.path().join("machine")), Budgets::SMALL);
         runtime.expect("an engine").load(::hostile::HOSTILE).expect("a machine")
     };
-    let works = |machine: Machine| {
+    let assert_works = |machine: Machine| {
         assert!(Replica::new(&machine).apply(&[b"pkey"])[0].response.is_ok());
     };
-    works(load());
+    assert_works(load());
     let files: Vec<_> = fs::read_dir(folder.path().join("machine")).expect("a folder").collect();
     assert_eq!(files.len(), 1, "no temporary file is left");
     let path = files[0].as_ref().expect("a file").path();
     let good = fs::read(&path).expect("the file");
 
-    works(load());
+    assert_works(load());
     assert_eq!(fs::read(&path).expect("the file"), good, "the cached file was reused");
 
     let mut damaged = good.clone();
@@ -209,7 +209,7 @@ fn cache_is_reused_and_corrupt_file_is_recompiled() {
     };
     for useless in [&damaged[..], &good[..middle], &good[..3], &[], &foreign] {
         fs::write(&path, useless).expect("a file");
-        works(load());
+        assert_works(load());
         let now = fs::read(&path).expect("the file");
         assert_eq!(now.len(), good.len(), "the component was recompiled");
     }

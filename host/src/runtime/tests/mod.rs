@@ -78,9 +78,9 @@ impl<'a> Replica<'a> {
         let applied = machine.apply(overlay, self.revision, &entries).expect("no local failure");
         self.revision = applied.outcomes.last().map_or(self.revision, |outcome| outcome.revision);
         // A random digest, so that no other state is mistaken for this one.
-        let mark = AppliedState { digest: rand::random(), ..AppliedState::default() };
-        self.state.commit(applied.overlay.into_writes(), mark).expect("a commit");
-        machine.keep_warm(applied.spent, &self.view());
+        let applied_state = AppliedState { digest: rand::random(), ..AppliedState::default() };
+        self.state.commit(applied.overlay.into_writes(), applied_state).expect("a commit");
+        machine.keep_warm(applied.used_instance, &self.view());
         applied.outcomes
     }
 

@@ -11,8 +11,8 @@ fn filled() -> Replica<'static> {
     replica
 }
 
-fn body(answer: Result<QueryResponse, QueryError>) -> Vec<u8> {
-    answer.expect("an answer").body.to_vec()
+fn body(reply: Result<QueryResponse, QueryError>) -> Vec<u8> {
+    reply.expect("a response").body.to_vec()
 }
 
 #[test]
@@ -21,8 +21,8 @@ fn query_sees_only_its_view() {
     let mut reader = hostile().reader();
     let old = replica.view();
     replica.apply(&[b"dk2"]);
-    let answer = reader.query(&old, b"gk2").expect("an answer");
-    assert_eq!((answer.revision, &answer.body[..]), (3, &2u64.to_le_bytes()[..]));
+    let reply = reader.query(&old, b"gk2").expect("a response");
+    assert_eq!((reply.revision, &reply.body[..]), (3, &2u64.to_le_bytes()[..]));
     let gone = reader.query(&replica.view(), b"gk2");
     assert!(matches!(gone, Err(QueryError::Rejected(it)) if it.code == 5));
     assert_eq!(body(reader.query(&replica.view(), b"ck")), 2u64.to_le_bytes());
@@ -109,7 +109,7 @@ fn admit_faults_on_table_access_and_invalid_codes() {
 fn exported_metrics_are_validated() {
     let mut replica = filled();
     let mut reader = hostile().reader();
-    let figures = reader.figures(&replica.view()).expect("an answer");
+    let figures = reader.figures(&replica.view()).expect("a response");
     assert_eq!(
         figures.iter().map(|it| (&*it.name, it.value)).collect::<Vec<_>>(),
         [("rows_total", 3)]
@@ -123,8 +123,8 @@ fn exported_metrics_are_validated() {
 fn next_task_is_passed_through() {
     let mut replica = filled();
     let mut reader = hostile().reader();
-    assert_eq!(reader.next_task(&replica.view()).expect("an answer"), None);
+    assert_eq!(reader.next_task(&replica.view()).expect("a response"), None);
     replica.apply(&[b"ptask"]);
-    let task = reader.next_task(&replica.view()).expect("an answer").expect("a task");
+    let task = reader.next_task(&replica.view()).expect("a response").expect("a task");
     assert_eq!(task[..], 4u64.to_le_bytes());
 }

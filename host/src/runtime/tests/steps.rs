@@ -31,8 +31,8 @@ fn rebuild_derives_rows_from_durable_ones() {
     let mut rebuilt = unbuilt(&commands);
     assert_ne!(rebuilt.rows(), applied.rows());
 
-    let refused = hostile().check(&rebuilt.view());
-    assert!(matches!(refused, Err(StepError::Refused(why)) if why.contains("derived table")));
+    let rejected = hostile().check(&rebuilt.view());
+    assert!(matches!(rejected, Err(StepError::Rejected(why)) if why.contains("derived table")));
     rebuilt.rebuild().expect("a rebuild");
     assert_eq!(rebuilt.rows(), applied.rows());
     hostile().check(&rebuilt.view()).expect("no complaint");
@@ -72,8 +72,8 @@ fn migration_from_unknown_schema_returns_the_guest_error() {
         replica.state.commit(overlay.into_writes(), AppliedState::default())
     };
     hostile().migrate(1, view.clone(), &mut commit).expect("a migration");
-    let refused = hostile().migrate(7, view, &mut commit);
-    assert!(matches!(refused, Err(StepError::Refused(why)) if why == "schema 7 is unknown"));
+    let rejected = hostile().migrate(7, view, &mut commit);
+    assert!(matches!(rejected, Err(StepError::Rejected(why)) if why == "schema 7 is unknown"));
     assert_eq!(steps, 2);
     assert!(replica.rows().contains(&(7, b"schema".to_vec(), b"2".to_vec())));
 }
@@ -122,8 +122,8 @@ fn dry_run_leaves_the_state_unchanged() {
     let time_limit = Duration::from_secs(10);
     let report = hostile().dry_run(1, replica.view(), time_limit).expect("a dry run");
     assert_eq!((report.steps, report.is_whole), (2, true));
-    let refused = hostile().dry_run(7, replica.view(), time_limit);
-    assert!(matches!(refused, Err(StepError::Refused(why)) if why == "schema 7 is unknown"));
+    let rejected = hostile().dry_run(7, replica.view(), time_limit);
+    assert!(matches!(rejected, Err(StepError::Rejected(why)) if why == "schema 7 is unknown"));
     assert_eq!(replica.rows(), before);
 
     let replica = Replica::new(kv());

@@ -25,7 +25,7 @@ pub(super) const PERMISSION_DENIED: u32 = 7;
 pub(super) const FAILED_PRECONDITION: u32 = 9;
 pub(super) const INTERNAL: u32 = 13;
 
-pub(super) fn refuse(code: u32, message: impl std::fmt::Display) -> RequestError {
+pub(super) fn reject(code: u32, message: impl std::fmt::Display) -> RequestError {
     RequestError::Rejected(Rejection { code, message: format!("instar: {message}") })
 }
 
@@ -36,18 +36,18 @@ pub(super) fn unavailable(error: impl std::fmt::Display) -> RequestError {
 pub(super) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
     bytes
         .try_into()
-        .map_err(|_| refuse(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
+        .map_err(|_| reject(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
 }
 
-pub(super) async fn propose(shard: &Handle, kind: Kind) -> Result<(), RequestError> {
-    let outcome = shard.propose_for_host(kind).await?;
+pub(super) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestError> {
+    let outcome = handle.propose_for_host(kind).await?;
     outcome.response.map(drop).map_err(RequestError::Rejected)
 }
 
 /// Proposes the chunks of a component that are not in the state yet.
 pub(super) async fn upload(
     shared: &Shared,
-    shard: &Handle,
+    handle: &Handle,
     digest: MachineDigest,
     component: &Bytes,
     for_module: bool,
@@ -70,7 +70,7 @@ pub(super) async fn upload(
             data: component.slice(offset..end),
             for_module,
         };
-        propose(shard, Kind::PutChunk(chunk)).await?;
+        propose(handle, Kind::PutChunk(chunk)).await?;
         offset = end;
     }
     Ok(())

@@ -273,12 +273,12 @@ mod tests {
         let begun = initial_log(&cluster, 0);
         let mut membership = StoredMembership::decode(begun.membership).expect("a membership");
         membership.removed_member_ids = vec![0xac7c, 7];
-        let mark = AppliedState {
+        let applied_state = AppliedState {
             membership: membership.encode_to_vec().into(),
             ..AppliedState::default()
         };
         let mut state = State::open(directory.path(), &files(), &[]).expect("a state");
-        let view = state.commit(state.overlay().into_writes(), mark).expect("a commit");
+        let view = state.commit(state.overlay().into_writes(), applied_state).expect("a commit");
 
         let SnapshotFile { file, size_bytes } =
             write_backup(&view, None, directory.path()).expect("written");
@@ -304,8 +304,8 @@ mod tests {
         {
             overlay.put(2, key.as_bytes(), b"\x01").expect("a row");
         }
-        let mark = AppliedState { membership, ..AppliedState::default() };
-        let view = state.commit(overlay.into_writes(), mark).expect("a commit");
+        let applied_state = AppliedState { membership, ..AppliedState::default() };
+        let view = state.commit(overlay.into_writes(), applied_state).expect("a commit");
 
         let file = write_backup(&view, None, directory.path()).expect("written").file;
         let database = bolt::Database::open(file).expect("a database");
@@ -343,8 +343,9 @@ mod tests {
             overlay.put(table, key, b"kept").expect("a row");
         }
         overlay.put(HOST_TABLE, TOKEN_KEY_ROW, b"the secret").expect("a row");
-        let mark = AppliedState { membership, revision: 9, time_ms: 77, ..AppliedState::default() };
-        let view = state.commit(overlay.into_writes(), mark).expect("a commit");
+        let applied_state =
+            AppliedState { membership, revision: 9, time_ms: 77, ..AppliedState::default() };
+        let view = state.commit(overlay.into_writes(), applied_state).expect("a commit");
 
         let mut bytes = Vec::new();
         let mut file = write_backup(&view, None, directory.path()).expect("written").file;
@@ -370,8 +371,11 @@ mod tests {
     #[test]
     fn backup_fails_without_enough_free_space() {
         let file = tempfile::tempfile().expect("a file");
-        let refused = check_free_space(&file, u64::MAX).expect_err("no disk is that large");
-        assert!(refused.kind() == ErrorKind::StorageFull, "{refused}");
-        assert!(refused.to_string().contains("save the snapshot from another member"), "{refused}");
+        let rejected = check_free_space(&file, u64::MAX).expect_err("no disk is that large");
+        assert!(rejected.kind() == ErrorKind::StorageFull, "{rejected}");
+        assert!(
+            rejected.to_string().contains("save the snapshot from another member"),
+            "{rejected}"
+        );
     }
 }

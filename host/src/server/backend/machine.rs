@@ -12,7 +12,7 @@ use proto::instar::{log as log_pb, v1 as pb};
 
 use super::admin::{
     DEADLINE_EXCEEDED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
-    PREPARE_TIMEOUT, digest_of, propose, refuse, unavailable, upload,
+    PREPARE_TIMEOUT, digest_of, propose, reject, unavailable, upload,
 };
 use super::shared::Shared;
 use super::upgrade;
@@ -24,31 +24,31 @@ use crate::runtime::{ComponentRegistry, Fault};
 /// Serves one request. Every response lists the resulting state.
 pub async fn serve(
     shared: &Shared,
-    shard: &Handle,
+    handle: &Handle,
     request: MachineRequest,
 ) -> Result<pb::Machines, RequestError> {
     if matches!(request, MachineRequest::Put(_) | MachineRequest::Activate { .. }) {
         upgrade::check_upload(shared).await?;
     }
     match request {
-        MachineRequest::List => shard.read_index().await?,
-        MachineRequest::Put(component) => put(shared, shard, component).await?,
+        MachineRequest::List => handle.read_index().await?,
+        MachineRequest::Put(component) => put(shared, handle, component).await?,
         MachineRequest::Prepare(digest) => {
-            shard.read_index().await?;
+            handle.read_index().await?;
             prepare(shared, digest_of(&digest)?).await?;
         }
         MachineRequest::Activate { digest, expected_active } => {
             let digest = Bytes::copy_from_slice(&digest_of(&digest)?);
-            let expected_active = or_active(shared, shard, expected_active).await?;
-            propose(shard, Kind::Activate(log_pb::Activate { digest, expected_active })).await?;
+            let expected_active = or_active(shared, handle, expected_active).await?;
+            propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active })).await?;
         }
         MachineRequest::Rollback { expected_active } => {
-            let expected_active = or_active(shared, shard, expected_active).await?;
-            propose(shard, Kind::Rollback(log_pb::Rollback { expected_active })).await?;
+            let expected_active = or_active(shared, handle, expected_active).await?;
+            propose(handle, Kind::Rollback(log_pb::Rollback { expected_active })).await?;
         }
         MachineRequest::Finalise { expected_active } => {
-            let expected_active = or_active(shared, shard, expected_active).await?;
-            propose(shard, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
+            let expected_active = or_active(shared, handle, expected_active).await?;
+            propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
         }
     }
     let mut machines = list(shared)?;
@@ -60,10 +60,9 @@ pub async fn serve(
 async fn mark_unreachable(shared: &Shared, machines: &mut pb::Machines) {
     let active = machines.components.iter_mut().find(|it| it.digest == machines.active);
     let Some(active) = active else { return };
-    let answering =
-        active.voters.iter().map(|voter| shared.node.raft.is_responding(voter.member_id));
-    let answering = join_all(answering).await;
-    for (voter, _) in active.voters.iter_mut().zip(answering).filter(|(_, answers)| !answers) {
+    let probes = active.voters.iter().map(|voter| shared.node.raft.is_responding(voter.member_id));
+    let probes = join_all(probes).await;
+    for (voter, _) in active.voters.iter_mut().zip(probes).filter(|(_, responds)| !responds) {
         voter.ready = false;
         voter.refusal = "it does not answer".to_owned();
     }
@@ -71,11 +70,11 @@ async fn mark_unreachable(shared: &Shared, machines: &mut pb::Machines) {
 
 async fn or_active(
     shared: &Shared,
-    shard: &Handle,
+    handle: &Handle,
     expected: Bytes,
 ) -> Result<Bytes, RequestError> {
     if expected.is_empty() {
-        shard.read_index().await?;
+        handle.read_index().await?;
         return Ok(Bytes::copy_from_slice(&shared.machines.active().digest()));
     }
     Ok(expected)
@@ -83,22 +82,22 @@ async fn or_active(
 
 /// Validates and compiles the component locally before uploading it through the log. The active
 /// state machine's component is uploaded first if it is missing, so that rollback is possible.
-async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<(), RequestError> {
+async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), RequestError> {
     let machines = shared.machines.clone();
     check(machines, component.clone()).await?;
-    shard.read_index().await?;
+    handle.read_index().await?;
     let active = shared.machines.active().digest();
     if let Some(component) = shared.machines.component(&active) {
-        upload(shared, shard, active, &component, false).await?;
+        upload(shared, handle, active, &component, false).await?;
     }
-    upload(shared, shard, component_digest(&component), &component, false).await
+    upload(shared, handle, component_digest(&component), &component, false).await
 }
 
 async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(), RequestError> {
     let compiling = tokio::task::spawn_blocking(move || machines.compile_untrusted(component));
     match compiling.await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(refuse(INVALID_ARGUMENT, error)),
+        Ok(Err(error)) => Err(reject(INVALID_ARGUMENT, error)),
         Err(_) => Err(RequestError::Stopped),
     }
 }
@@ -111,7 +110,7 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
         let component = machines.components.iter().find(|it| it.digest == digest.as_slice());
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
             let name = instar_storage::host_table::digest_name(&digest);
-            return Err(refuse(
+            return Err(reject(
                 NOT_FOUND,
                 format!("{name} is missing or not fully uploaded: put it first"),
             ));
@@ -120,7 +119,7 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
         if let Some(voter) = component.voters.iter().find(|voter| !voter.refusal.is_empty()) {
             let (id, reason) = (voter.member_id, &voter.refusal);
             let message = format!("member {id:x} cannot run this machine: {reason}");
-            return Err(refuse(FAILED_PRECONDITION, message));
+            return Err(reject(FAILED_PRECONDITION, message));
         }
         let Some(late) = component.voters.iter().find(|voter| !voter.ready) else { return Ok(()) };
         if tokio::time::Instant::now() >= deadline {
@@ -129,7 +128,7 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
                  prepare again",
                 late.member_id
             );
-            return Err(refuse(DEADLINE_EXCEEDED, message));
+            return Err(reject(DEADLINE_EXCEEDED, message));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -148,7 +147,7 @@ pub(super) fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result
     let checked =
         ready.try_for_each(|ready| apply::check_successor(&slots, active.description(), ready));
     checked.map_err(|reason| {
-        refuse(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
+        reject(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
     })
 }
 
@@ -172,7 +171,7 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
             false => apply::readiness(&*view, &digest).map_err(unavailable)?,
         };
         let is_current = |ready: &log_pb::Ready| {
-            digest == active || apply::check_rehearsed(&slots, ready).is_ok()
+            digest == active || apply::check_dry_runs(&slots, ready).is_ok()
         };
         components.push(component(&digest, &blob, &readiness, &voters, is_current));
     }
@@ -236,8 +235,8 @@ fn active_readiness(
     voters: &[u64],
 ) -> BTreeMap<u64, log_pb::Ready> {
     // List the state machine even if it fails this query: that is when it needs replacing.
-    let answer = shared.machines.reader().query(view, &kv_requests::list_alarms());
-    let alarms = answer.map(|answer| kv_requests::alarms(&answer.body)).unwrap_or_default();
+    let reply = shared.machines.reader().query(view, &kv_requests::list_alarms());
+    let alarms = reply.map(|reply| kv_requests::alarms(&reply.body)).unwrap_or_default();
     let machine = shared.machines.active();
     let description = machine.description();
     let ready = |member_id: u64| {

@@ -50,7 +50,7 @@ const FIRST_REVISION: u64 = 1;
 /// The backend of one client worker thread.
 pub struct NodeBackend {
     shared: Shared,
-    shard: Arc<Handle>,
+    handle: Arc<Handle>,
     /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
     reader: Mutex<ActiveQuerier>,
     query_pool: QueryPool,
@@ -66,23 +66,23 @@ impl NodeBackend {
         shared: &Shared,
         leases: impl Fn() -> LeaseClient,
     ) -> std::io::Result<Vec<Arc<Self>>> {
-        let shards = shared.node.shard_count();
-        let query_pool = QueryPool::start(&shared.machines, shards)?;
+        let handle_count = shared.node.handle_count();
+        let query_pool = QueryPool::start(&shared.machines, handle_count)?;
         let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
         let history = Arc::<HistoryCache>::default();
-        let backend = |(number, shard)| {
+        let backend = |(number, handle)| {
             Arc::new(NodeBackend {
                 watches: Hub::new(shared.node.feed.clone(), number, history.clone()),
                 shared: shared.clone(),
-                shard,
+                handle,
                 reader: Mutex::new(shared.machines.reader()),
                 query_pool: query_pool.clone(),
                 leases: leases(),
                 snapshots: snapshots.clone(),
             })
         };
-        Ok((0..shards)
-            .filter_map(|number| Some((number, shared.node.shard(number)?)))
+        Ok((0..handle_count)
+            .filter_map(|number| Some((number, shared.node.handle(number)?)))
             .map(backend)
             .collect())
     }
@@ -93,7 +93,7 @@ impl NodeBackend {
 
     /// Converts a query error. After a storage error the member stops, or goes out of service until
     /// it is repaired.
-    fn refused(&self, error: QueryError) -> RequestError {
+    fn rejected(&self, error: QueryError) -> RequestError {
         match error {
             QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
             QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
@@ -121,9 +121,9 @@ impl NodeBackend {
     fn alarms(&self) -> Vec<Alarm> {
         let view = self.shared.views.latest();
         let query = kv_requests::list_alarms();
-        let answer = self.with_reader(|reader| reader.query(&view, &query));
-        let mut alarms = match answer.map_err(|error| self.refused(error)) {
-            Ok(answer) => kv_requests::alarms(&answer.body),
+        let reply = self.with_reader(|reader| reader.query(&view, &query));
+        let mut alarms = match reply.map_err(|error| self.rejected(error)) {
+            Ok(reply) => kv_requests::alarms(&reply.body),
             Err(error) => {
                 tracing::warn!(error = %error, "cannot read the alarms");
                 Vec::new()
@@ -144,8 +144,8 @@ impl NodeBackend {
     fn finished_compaction(&self) -> Result<i64, RequestError> {
         let view = self.shared.views.latest();
         let query = kv_requests::compaction_progress();
-        let answer = self.with_reader(|reader| reader.query(&view, &query));
-        let body = answer.map_err(|error| self.refused(error))?.body;
+        let reply = self.with_reader(|reader| reader.query(&view, &query));
+        let body = reply.map_err(|error| self.rejected(error))?.body;
         kv_requests::finished_compaction(&body).ok_or_else(|| {
             RequestError::Unavailable("the state machine does not support compaction".to_owned())
         })
@@ -189,8 +189,8 @@ impl Drop for FailedProposalGuard {
     }
 }
 
-fn read_response(answer: QueryResponse) -> ReadResponse {
-    ReadResponse { revision: answer.revision, body: answer.body, next: answer.next }
+fn read_response(reply: QueryResponse) -> ReadResponse {
+    ReadResponse { revision: reply.revision, body: reply.body, next: reply.next }
 }
 
 fn member_info(member: raft::MemberRecord) -> MemberInfo {
@@ -206,13 +206,13 @@ fn member_info(member: raft::MemberRecord) -> MemberInfo {
 impl Backend for NodeBackend {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
         self.with_reader(|reader| reader.admit(request, self.shared.max_txn_ops))
-            .map_err(|error| self.refused(error))
+            .map_err(|error| self.rejected(error))
     }
 
     async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
         let guard = FailedProposalGuard;
-        let outcome = self.shard.propose(request).await?;
+        let outcome = self.handle.propose(request).await?;
         std::mem::forget(guard);
         match outcome.response {
             Ok(body) => Ok(WriteResponse { revision: outcome.revision, body }),
@@ -223,19 +223,19 @@ impl Backend for NodeBackend {
     async fn query(&self, request: Bytes, heavy: bool) -> Result<ReadResponse, RequestError> {
         self.check_service()?;
         let view = self.shared.views.latest();
-        let answer = if heavy {
+        let reply = if heavy {
             self.query_pool.query(view, request.clone()).await?
         } else {
             self.with_reader(|reader| reader.query(&view, &request))
         };
-        let answer = answer.map_err(|error| self.refused(error))?;
-        apply::count_answered(&request, &answer.body);
-        Ok(read_response(answer))
+        let reply = reply.map_err(|error| self.rejected(error))?;
+        apply::count_query(&request, &reply.body);
+        Ok(read_response(reply))
     }
 
     async fn read_index(&self) -> Result<(), RequestError> {
         self.check_service()?;
-        let confirmed = self.shard.read_index().await;
+        let confirmed = self.handle.read_index().await;
         Ok(confirmed.inspect_err(|_| metrics().read_indexes_failed.inc())?)
     }
 
@@ -343,7 +343,7 @@ impl Backend for NodeBackend {
     fn machine_metrics(&self) -> Vec<MachineGauge> {
         let view = self.shared.views.latest();
         let figures = self.with_reader(|reader| reader.figures(&view));
-        figures.map_err(|error| self.refused(error)).unwrap_or_else(|error| {
+        figures.map_err(|error| self.rejected(error)).unwrap_or_else(|error| {
             tracing::warn!(error = %error, "cannot read the state machine's metrics");
             Vec::new()
         })
@@ -365,8 +365,8 @@ impl Backend for NodeBackend {
         let request = apply::internal_request(kv::request::Kind::Etcd(etcd));
         let view = self.shared.views.latest();
         match self.with_reader(|reader| reader.query(&view, &request)) {
-            Ok(answer) => {
-                let response = RangeResponse::decode(answer.body).ok()?;
+            Ok(reply) => {
+                let response = RangeResponse::decode(reply.body).ok()?;
                 Some(response.kvs.into_iter().next()?.encode_to_vec().into())
             }
             // The revision has been compacted.
@@ -383,10 +383,10 @@ impl Backend for NodeBackend {
         apply::is_authentication_enabled(&view).map_err(|error| self.storage_error(&error))
     }
 
-    fn ask(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+    fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {
         let view = self.shared.views.latest();
-        let answer = self.with_reader(|reader| reader.query(&view, request));
-        Ok(answer.map_err(|error| self.refused(error))?.body)
+        let reply = self.with_reader(|reader| reader.query(&view, request));
+        Ok(reply.map_err(|error| self.rejected(error))?.body)
     }
 
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
@@ -397,7 +397,7 @@ impl Backend for NodeBackend {
     async fn make_token_key(&self) -> Result<(), RequestError> {
         let key = Bytes::copy_from_slice(&rand::random::<TokenKey>());
         let command = log_pb::PutTokenKey { key };
-        admin::propose(&self.shard, Kind::PutTokenKey(command)).await
+        admin::propose(&self.handle, Kind::PutTokenKey(command)).await
     }
 
     fn time_ms(&self) -> u64 {
@@ -415,12 +415,12 @@ impl Backend for NodeBackend {
         let message = "cannot enable authentication while the cluster can roll back to a machine that does not \
          support it and would serve every client: finalise the active machine first (`instarctl \
          machine finalise`)";
-        Err(admin::refuse(admin::FAILED_PRECONDITION, message))
+        Err(admin::reject(admin::FAILED_PRECONDITION, message))
     }
 
     fn pending_proposals(&self) -> u64 {
-        let shards = (0..).map_while(|number| self.shared.node.shard(number));
-        shards.map(|shard| shard.pending() as u64).sum()
+        let handles = (0..).map_while(|number| self.shared.node.handle(number));
+        handles.map(|handle| handle.pending() as u64).sum()
     }
 
     fn members(&self) -> Vec<MemberInfo> {
@@ -433,14 +433,14 @@ impl Backend for NodeBackend {
     ) -> Result<Vec<MemberInfo>, RequestError> {
         match self.shared.node.raft.change_membership(change).await {
             Ok(members) => Ok(members.into_iter().map(member_info).collect()),
-            Err(ChangeError::Refused(refused)) => Err(refused.into()),
+            Err(ChangeError::Rejected(rejected)) => Err(rejected.into()),
             Err(ChangeError::Request(error)) => Err(error.into()),
         }
     }
 
     async fn machine(&self, request: MachineRequest) -> Result<Machines, RequestError> {
         self.check_service()?;
-        machine::serve(&self.shared, &self.shard, request).await
+        machine::serve(&self.shared, &self.handle, request).await
     }
 
     async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
@@ -458,7 +458,7 @@ impl Backend for NodeBackend {
 
     async fn finalise_upgrade(&self) -> Result<UpgradeStatus, RequestError> {
         self.read_index().await?;
-        upgrade::finalise(&self.shared, &self.shard).await
+        upgrade::finalise(&self.shared, &self.handle).await
     }
 
     async fn shadow(
@@ -466,12 +466,12 @@ impl Backend for NodeBackend {
         request: ShadowRequest,
     ) -> Result<mpsc::Receiver<ShadowReport>, RequestError> {
         self.check_service()?;
-        shadow::begin(&self.shared, &self.shard, request).await
+        shadow::begin(&self.shared, &self.handle, request).await
     }
 
     async fn module(&self, request: ModuleRequest) -> Result<Modules, RequestError> {
         self.check_service()?;
-        module::serve(&self.shared, &self.shard, request).await
+        module::serve(&self.shared, &self.handle, request).await
     }
 
     async fn call_module(
@@ -479,7 +479,7 @@ impl Backend for NodeBackend {
         call: CallModuleRequest,
     ) -> Result<CallModuleResponse, RequestError> {
         self.check_service()?;
-        module::call(&self.shared, &self.shard, call).await
+        module::call(&self.shared, &self.handle, call).await
     }
 
     fn module_telemetry(&self) -> Option<Arc<Telemetry>> {
@@ -499,15 +499,15 @@ impl Backend for NodeBackend {
         let (for_leases, for_watches) = (self.clone(), self.clone());
         tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
         tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));
-        self.shard.run().await;
+        self.handle.run().await;
     }
 }
 
 impl History for NodeBackend {
     async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
         self.check_service().map_err(|error| HistoryError(error.to_string()))?;
-        let answer = self.query_pool.query(self.shared.views.latest(), request).await;
-        let answer = answer.map_err(|error| HistoryError(error.to_string()))?;
-        Ok(answer.map_err(|error| HistoryError(error.to_string()))?.body)
+        let reply = self.query_pool.query(self.shared.views.latest(), request).await;
+        let reply = reply.map_err(|error| HistoryError(error.to_string()))?;
+        Ok(reply.map_err(|error| HistoryError(error.to_string()))?.body)
     }
 }

@@ -7,7 +7,7 @@ use proto::instar::{log as log_pb, v1 as pb};
 
 use super::admin::{
     DEADLINE_EXCEEDED, FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
-    PREPARE_TIMEOUT, digest_of, propose, refuse, unavailable, upload,
+    PREPARE_TIMEOUT, digest_of, propose, reject, unavailable, upload,
 };
 use super::shared::Shared;
 use super::upgrade;
@@ -19,20 +19,20 @@ use crate::runtime::{Fault, OUT_OF_FUEL, Rejection};
 /// Serves one request. Every response lists the resulting state.
 pub async fn serve(
     shared: &Shared,
-    shard: &Handle,
+    handle: &Handle,
     request: ModuleRequest,
 ) -> Result<pb::Modules, RequestError> {
-    shard.read_index().await?;
+    handle.read_index().await?;
     if matches!(request, ModuleRequest::Put { .. } | ModuleRequest::Activate { .. }) {
         upgrade::check_upload(shared).await?;
     }
     match request {
         ModuleRequest::List => {}
         ModuleRequest::Put { component, grants } => {
-            let digest = put(shared, shard, component).await?;
+            let digest = put(shared, handle, component).await?;
             if !grants.is_empty() {
                 let grant = log_pb::GrantModule { digest, prefixes: grants };
-                propose(shard, Kind::GrantModule(grant)).await?;
+                propose(handle, Kind::GrantModule(grant)).await?;
             }
         }
         ModuleRequest::Activate { name, digest, grants, policy } => {
@@ -48,15 +48,16 @@ pub async fn serve(
             };
             let activate =
                 log_pb::ActivateModule { name, digest, prefixes, failure_policy: policy.into() };
-            propose(shard, Kind::ActivateModule(activate)).await?;
+            propose(handle, Kind::ActivateModule(activate)).await?;
         }
         ModuleRequest::Disable { name } => {
-            propose(shard, Kind::DisableModule(log_pb::DisableModule { name })).await?;
+            propose(handle, Kind::DisableModule(log_pb::DisableModule { name })).await?;
         }
         ModuleRequest::Remove { name } => {
             // Wait until a component that was just uploaded has a name.
             wait_named(shared).await?;
-            propose(shard, Kind::RemoveModule(log_pb::RemoveModule { name: name.clone() })).await?;
+            propose(handle, Kind::RemoveModule(log_pb::RemoveModule { name: name.clone() }))
+                .await?;
             wait_removed(shared, &name).await?;
         }
     }
@@ -68,7 +69,7 @@ fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), Reques
     let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
     if is_new && !upgrade::environment(shared)?.has_failure_policies() {
         let message = "the failure policies `reject` and `ignore` need a finalised upgrade: run `instarctl upgrade finalise`";
-        return Err(refuse(FAILED_PRECONDITION, message));
+        return Err(reject(FAILED_PRECONDITION, message));
     }
     Ok(())
 }
@@ -76,12 +77,12 @@ fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), Reques
 /// Calls a procedure.
 pub async fn call(
     shared: &Shared,
-    shard: &Handle,
+    handle: &Handle,
     call: pb::CallModuleRequest,
 ) -> Result<pb::CallModuleResponse, RequestError> {
     let pb::CallModuleRequest { name, procedure, argument } = call;
     let call = log_pb::CallModule { name: name.clone(), procedure, argument };
-    let outcome = shard.propose_for_host(Kind::CallModule(call)).await?;
+    let outcome = handle.propose_for_host(Kind::CallModule(call)).await?;
     let result = outcome.response.map_err(|refusal| with_advice(shared, &name, refusal))?;
     Ok(pb::CallModuleResponse { result, revision: outcome.revision as i64 })
 }
@@ -106,8 +107,8 @@ fn with_advice(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestEr
              result in parts",
         );
     }
-    let is_refused = |slot: &&log_pb::ModuleSlot| slot.name == name && !slot.enabled;
-    match slots.iter().find(is_refused).filter(|_| refusal.code == FAILED_PRECONDITION) {
+    let is_rejected = |slot: &&log_pb::ModuleSlot| slot.name == name && !slot.enabled;
+    match slots.iter().find(is_rejected).filter(|_| refusal.code == FAILED_PRECONDITION) {
         Some(slot) if slot.removing => refusal.message.push_str("; it is being removed"),
         Some(_) => {
             let advice = format!("; run `instarctl module activate {name}` to enable it again");
@@ -131,7 +132,7 @@ async fn wait_removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
                 "the module {name:?} is still being removed: it has many rows, and removal \
                  continues in the background; `instarctl module list` shows it until it is gone"
             );
-            return Err(refuse(DEADLINE_EXCEEDED, message));
+            return Err(reject(DEADLINE_EXCEEDED, message));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -153,21 +154,21 @@ fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Byt
 
 /// Validates and compiles the component locally, uploads it through the log, and returns its
 /// digest.
-async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
+async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
     let machines = shared.machines.clone();
     let compiled = component.clone();
     let compiling =
         tokio::task::spawn_blocking(move || machines.compile_untrusted_module(compiled));
     let module = match compiling.await {
         Ok(Ok(module)) => module,
-        Ok(Err(error)) => return Err(refuse(INVALID_ARGUMENT, error)),
+        Ok(Err(error)) => return Err(reject(INVALID_ARGUMENT, error)),
         Err(_) => return Err(RequestError::Stopped),
     };
-    shard.read_index().await?;
+    handle.read_index().await?;
     // A removal in progress would delete the new component too.
     wait_removed(shared, &module.description().name).await?;
     let digest = component_digest(&component);
-    upload(shared, shard, digest, &component, true).await?;
+    upload(shared, handle, digest, &component, true).await?;
     Ok(Bytes::copy_from_slice(&digest))
 }
 
@@ -175,7 +176,7 @@ async fn put(shared: &Shared, shard: &Handle, component: Bytes) -> Result<Bytes,
 async fn newest(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
     let found = wait_named(shared).await?.into_iter().rfind(|it| it.name == name);
     let message = format!("no component has been uploaded for module {name:?}: put one first");
-    found.map(|it| it.digest).ok_or_else(|| refuse(NOT_FOUND, message))
+    found.map(|it| it.digest).ok_or_else(|| reject(NOT_FOUND, message))
 }
 
 /// Lists the components once all fully uploaded ones have been compiled by a voter. Before that,
@@ -204,10 +205,10 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
             let name = instar_storage::host_table::digest_name(digest);
             let message =
                 format!("the module {name} is missing or not fully uploaded: put it first");
-            return Err(refuse(NOT_FOUND, message));
+            return Err(reject(NOT_FOUND, message));
         };
         if !component.refusal.is_empty() {
-            return Err(refuse(FAILED_PRECONDITION, &component.refusal));
+            return Err(reject(FAILED_PRECONDITION, &component.refusal));
         }
         if component.ready_voters == component.voters {
             return Ok(());
@@ -219,7 +220,7 @@ async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
                 ),
                 None => "not all voters have compiled the module in time".to_owned(),
             };
-            return Err(refuse(DEADLINE_EXCEEDED, format!("{message}, and activate it again")));
+            return Err(reject(DEADLINE_EXCEEDED, format!("{message}, and activate it again")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -258,7 +259,7 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
             members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
         let reports = || voters.iter().filter_map(|id| readiness.get(id));
         let ready: Vec<_> = reports().filter(|ready| ready.refusal.is_empty()).collect();
-        let refused = reports().find(|ready| !ready.refusal.is_empty());
+        let rejected = reports().find(|ready| !ready.refusal.is_empty());
         components.push(pb::ModuleComponent {
             digest: Bytes::copy_from_slice(&digest),
             name: ready.first().map(|ready| ready.name.clone()).unwrap_or_default(),
@@ -267,7 +268,7 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
             received_bytes: blob.received_bytes,
             ready_voters: ready.len() as u32,
             voters: voters.len() as u32,
-            refusal: refused
+            refusal: rejected
                 .map(|it| {
                     format!("member {:x} cannot run this module: {}", it.member_id, it.refusal)
                 })

@@ -17,7 +17,7 @@ use crate::runtime::{ActiveQuerier, ComponentRegistry, QueryError, QueryResponse
 struct Job {
     view: Arc<View>,
     request: Bytes,
-    answer: oneshot::Sender<Result<QueryResponse, QueryError>>,
+    reply: oneshot::Sender<Result<QueryResponse, QueryError>>,
 }
 
 /// A handle to the pool. The threads exit when the last handle is dropped.
@@ -47,16 +47,16 @@ impl QueryPool {
         view: Arc<View>,
         request: Bytes,
     ) -> Result<Result<QueryResponse, QueryError>, ProposeError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         metrics().queued_queries.inc();
-        self.jobs.try_send(Job { view, request, answer }).map_err(|error| {
+        self.jobs.try_send(Job { view, request, reply }).map_err(|error| {
             metrics().queued_queries.dec();
             match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::TooManyRequests,
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
             }
         })?;
-        answered.await.map_err(|_| ProposeError::Stopped)
+        response.await.map_err(|_| ProposeError::Stopped)
     }
 }
 
@@ -65,14 +65,14 @@ fn work(mut reader: ActiveQuerier, queue: &Mutex<mpsc::Receiver<Job>>) {
     loop {
         // The thread that holds the lock waits for the next job; the others wait for the lock.
         let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
-        let Some(Job { view, request, answer }) = job else { return };
+        let Some(Job { view, request, reply }) = job else { return };
         metrics().queued_queries.dec();
-        if answer.is_closed() {
+        if reply.is_closed() {
             continue;
         }
         // Sending fails if the client has disconnected. If the query panics, the caller sees the
         // channel close.
-        let query = || drop(answer.send(reader.query(&view, &request)));
+        let query = || drop(reply.send(reader.query(&view, &request)));
         drop(catch_unwind(AssertUnwindSafe(query)));
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::admin::{
-    FAILED_PRECONDITION, INVALID_ARGUMENT, POLL_INTERVAL, digest_of, refuse, unavailable,
+    FAILED_PRECONDITION, INVALID_ARGUMENT, POLL_INTERVAL, digest_of, reject, unavailable,
 };
 use super::shared::Shared;
 use crate::api::RequestError;
@@ -21,7 +21,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Starts a shadow run. It ends after the requested duration, or when the receiver is dropped.
 pub async fn begin(
     shared: &Shared,
-    shard: &Handle,
+    handle: &Handle,
     request: pb::ShadowRequest,
 ) -> Result<mpsc::Receiver<pb::ShadowReport>, RequestError> {
     let digest = digest_of(&request.digest)?;
@@ -29,24 +29,24 @@ pub async fn begin(
     if duration.is_zero() || duration > limits::SHADOW_DURATION {
         let max_s = limits::SHADOW_DURATION.as_secs();
         let message = format!("the duration of a shadow run must be between 1 ms and {max_s} s");
-        return Err(refuse(INVALID_ARGUMENT, message));
+        return Err(reject(INVALID_ARGUMENT, message));
     }
-    shard.read_index().await?;
+    handle.read_index().await?;
     let name = instar_storage::host_table::digest_name(&digest);
     if shared.machines.active().digest() == digest {
         let message = format!("{name} is active already: there is nothing to compare it with");
-        return Err(refuse(FAILED_PRECONDITION, message));
+        return Err(reject(FAILED_PRECONDITION, message));
     }
     let view = shared.views.latest();
     let is_there = apply::blobs(&*view).map_err(unavailable)?.contains_key(&digest);
     let machine = shared.machines.compiled(&digest).filter(|_| is_there).ok_or_else(|| {
         let message = format!("{name} is not ready on this member: put and prepare it first");
-        refuse(FAILED_PRECONDITION, message)
+        reject(FAILED_PRECONDITION, message)
     })?;
     let slots = apply::slots(&*view).map_err(unavailable)?;
     let machine = apply::as_activated(&slots, shared.machines.active().description(), &machine);
     let run = shared.node.shadows.begin(machine, &view);
-    let run = run.map_err(|error| refuse(FAILED_PRECONDITION, error))?;
+    let run = run.map_err(|error| reject(FAILED_PRECONDITION, error))?;
     let (sender, reports) = mpsc::channel(limits::SHADOW_REPORTS);
     tokio::spawn(report_until_done(run, duration, sender));
     Ok(reports)

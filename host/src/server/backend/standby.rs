@@ -1,6 +1,6 @@
 //! Finds the inactive state machines that are consulted for permission checks ([`Standby`]).
 
-use super::admin::{FAILED_PRECONDITION, digest_of, refuse, unavailable};
+use super::admin::{FAILED_PRECONDITION, digest_of, reject, unavailable};
 use super::machine::check_successor;
 use super::shared::Shared;
 use crate::api::RequestError;
@@ -37,7 +37,7 @@ async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machi
     match tokio::task::spawn_blocking(move || machines.compile_untrusted(component.into())).await {
         Ok(Ok(machine)) => Ok(Some(machine)),
         Ok(Err(error)) if error.is_local() => Err(unavailable(error)),
-        Ok(Err(error)) => Err(refuse(FAILED_PRECONDITION, error)),
+        Ok(Err(error)) => Err(reject(FAILED_PRECONDITION, error)),
         Err(_) => Err(RequestError::Stopped),
     }
 }

@@ -5,7 +5,7 @@ use instar_config::Environment;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1 as pb;
 
-use super::admin::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, refuse, unavailable};
+use super::admin::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, reject, unavailable};
 use super::shared::Shared;
 use crate::api::RequestError;
 use crate::apply::{self, Handle};
@@ -29,7 +29,7 @@ pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> 
 }
 
 /// Moves the cluster to the newest environment, unless a member cannot follow.
-pub async fn finalise(shared: &Shared, shard: &Handle) -> Result<pb::UpgradeStatus, RequestError> {
+pub async fn finalise(shared: &Shared, handle: &Handle) -> Result<pb::UpgradeStatus, RequestError> {
     let before = status(shared).await?;
     if before.finalised {
         return Ok(before);
@@ -40,11 +40,11 @@ pub async fn finalise(shared: &Shared, shard: &Handle) -> Result<pb::UpgradeStat
         .collect();
     if !obstacles.is_empty() {
         let message = format!("the upgrade cannot be finalised: {}", obstacles.join("; "));
-        return Err(refuse(FAILED_PRECONDITION, message));
+        return Err(reject(FAILED_PRECONDITION, message));
     }
     let slots = apply::slots(&*shared.views.latest()).map_err(unavailable)?;
     let settle = apply::settle_command(&slots, Environment::NEWEST);
-    let proposed = propose(shard, Kind::Settle(settle)).await;
+    let proposed = propose(handle, Kind::Settle(settle)).await;
     // A failed proposal is fine if another operator finalised first.
     if environment(shared)? != Environment::NEWEST {
         proposed?;
@@ -63,5 +63,5 @@ pub async fn check_upload(shared: &Shared) -> Result<(), RequestError> {
         return Ok(());
     };
     let message = format!("{disagreement}; start the members with --machine-upgrades to allow it");
-    Err(refuse(PERMISSION_DENIED, message))
+    Err(reject(PERMISSION_DENIED, message))
 }

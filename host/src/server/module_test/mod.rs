@@ -60,31 +60,31 @@ pub enum ModuleTestError {
 pub fn test_module(
     component: &Path,
     requests: impl BufRead,
-    mut answers: impl Write,
+    mut responses: impl Write,
 ) -> Result<(), ModuleTestError> {
     let harness = Harness::new(component);
     let name = harness.as_ref().map(Harness::name).map_err(ToString::to_string);
-    write_line(&mut answers, &name)?;
+    write_line(&mut responses, &name)?;
     let harness = harness?;
     for request in requests.lines() {
         let request = serde_json::from_str(&request?)?;
-        write_line(&mut answers, &harness.run(request)?)?;
+        write_line(&mut responses, &harness.run(request)?)?;
     }
     Ok(())
 }
 
-fn write_line(answers: &mut impl Write, answer: &impl Serialize) -> io::Result<()> {
+fn write_line(responses: &mut impl Write, answer: &impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_vec(answer)?;
     line.push(b'\n');
-    answers.write_all(&line)?;
-    answers.flush()
+    responses.write_all(&line)?;
+    responses.flush()
 }
 
 /// A module, and the state machine that serves its key reads.
 struct Harness {
     machine: Machine,
     module: Module,
-    journal: Arc<Telemetry>,
+    telemetry: Arc<Telemetry>,
 }
 
 impl Harness {
@@ -96,11 +96,11 @@ impl Harness {
             let path = component.display().to_string();
             ModuleTestError::File { path, error }
         })?;
-        let journal = Arc::<Telemetry>::default();
-        let module = runtime.load_module(&component, &journal)?;
+        let telemetry = Arc::<Telemetry>::default();
+        let module = runtime.load_module(&component, &telemetry)?;
         let machine = runtime.load(BUILT_IN)?;
         runtime.sweep(|digest| [machine.digest(), module.digest()].contains(digest));
-        Ok(Self { machine, module, journal })
+        Ok(Self { machine, module, telemetry })
     }
 
     fn name(&self) -> &str {
@@ -118,7 +118,7 @@ impl Harness {
             row_prefix: row_prefix(self.name()),
         };
         let (module, moment, mut fuel) = (&self.module, moment.into(), MODULE_FUEL);
-        let first_line = self.journal.tail(self.name(), 0);
+        let first_line = self.telemetry.tail(self.name(), 0);
         let done = match export {
             Export::Call(procedure, argument) => {
                 module.call(access, (procedure, &*argument), moment, &mut fuel)
@@ -139,7 +139,7 @@ impl Harness {
             Err(CallError::Fault(fault)) => Err(fault.to_string()),
             Err(CallError::Local(failure)) => return Err(failure.into()),
         };
-        let logged = self.journal.lines(self.name(), first_line, LOG_LINES_PER_CALL as usize);
+        let logged = self.telemetry.lines(self.name(), first_line, LOG_LINES_PER_CALL as usize);
         let log = logged.lines.into_iter().map(|line| line.text).collect();
         Ok(Answer { ended, log, fuel: MODULE_FUEL - fuel })
     }
@@ -178,16 +178,16 @@ mod tests {
     use super::*;
 
     /// Sends the requests in order, and returns the responses without the initial name line.
-    fn answers(component: &[u8], requests: &[Value]) -> Vec<Value> {
+    fn responses(component: &[u8], requests: &[Value]) -> Vec<Value> {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("module.wasm");
         fs::write(&file, component).expect("a file");
         let requests: Vec<String> = requests.iter().map(ToString::to_string).collect();
-        let mut answers = Vec::new();
-        let ended = test_module(&file, requests.join("\n").as_bytes(), &mut answers);
+        let mut responses = Vec::new();
+        let ended = test_module(&file, requests.join("\n").as_bytes(), &mut responses);
         ended.expect("all requests are served");
-        let answers = String::from_utf8(answers).expect("text");
-        answers.lines().skip(1).map(|line| serde_json::from_str(line).expect("JSON")).collect()
+        let responses = String::from_utf8(responses).expect("text");
+        responses.lines().skip(1).map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
     fn call(procedure: &str, argument: &str) -> Value {
@@ -209,33 +209,33 @@ mod tests {
     /// As in a cluster, a `static` does not survive a call, and fuel and memory are limited.
     #[test]
     fn cluster_limits_and_isolation_apply() {
-        let asked = ["remember", "remember", "half", "write-and-reject"];
+        let methods = ["remember", "remember", "half", "write-and-reject"];
         let ended = ["loop", "memory", "huge-answer", "panic"];
-        let requests: Vec<Value> = asked.iter().chain(&ended).map(|it| call(it, "")).collect();
-        let answers = answers(::modules::HOSTILE, &requests);
-        let done = |at: usize| &answers[at]["ended"]["Ok"];
+        let requests: Vec<Value> = methods.iter().chain(&ended).map(|it| call(it, "")).collect();
+        let responses = responses(::modules::HOSTILE, &requests);
+        let done = |at: usize| &responses[at]["ended"]["Ok"];
         for (at, answer) in ["0", "0", "of it"].into_iter().enumerate() {
-            assert_eq!(done(at)["answer"]["Ok"], json!(answer.as_bytes()), "{}", asked[at]);
+            assert_eq!(done(at)["answer"]["Ok"], json!(answer.as_bytes()), "{}", methods[at]);
         }
         assert_eq!(done(3)["answer"]["Err"], json!([9, "after writing"]));
         let written = json!([["/hostile/half".as_bytes(), ["done".as_bytes(), 0]]]);
         assert_eq!(done(3)["keys"], written);
         assert_eq!(done(3)["rows"], json!([["half".as_bytes(), "done".as_bytes()]]));
-        for (answer, how) in answers[asked.len()..].iter().zip(ended) {
+        for (answer, how) in responses[methods.len()..].iter().zip(ended) {
             assert!(answer["ended"]["Err"].is_string(), "{how}: {answer}");
         }
-        assert_eq!(answers[asked.len()]["fuel"], MODULE_FUEL);
-        let panic = answers.last().expect("an answer")["log"].to_string();
+        assert_eq!(responses[methods.len()]["fuel"], MODULE_FUEL);
+        let panic = responses.last().expect("a response")["log"].to_string();
         assert!(panic.contains("on demand"), "{panic}");
     }
 
     #[test]
     fn module_reads_the_given_keys() {
         let take = call("take", r#"{"queue":"jobs","for_ms":1000}"#);
-        let answers = answers(::modules::FENCED_QUEUE, &[take]);
+        let responses = responses(::modules::FENCED_QUEUE, &[take]);
         let taken = r#"{"id":"1","item":"a","token":7}"#;
-        assert_eq!(answers[0]["ended"]["Ok"]["answer"]["Ok"], json!(taken.as_bytes()));
-        assert!(answers[0]["fuel"].as_u64().is_some_and(|fuel| fuel > 0));
+        assert_eq!(responses[0]["ended"]["Ok"]["answer"]["Ok"], json!(taken.as_bytes()));
+        assert!(responses[0]["fuel"].as_u64().is_some_and(|fuel| fuel > 0));
     }
 
     #[test]
@@ -243,9 +243,9 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("module.wasm");
         fs::write(&file, "no module").expect("a file");
-        let mut answers = Vec::new();
-        let error = test_module(&file, &b""[..], &mut answers).expect_err("an invalid module");
-        let reported: Result<String, String> = serde_json::from_slice(&answers).expect("JSON");
+        let mut responses = Vec::new();
+        let error = test_module(&file, &b""[..], &mut responses).expect_err("an invalid module");
+        let reported: Result<String, String> = serde_json::from_slice(&responses).expect("JSON");
         assert_eq!(reported, Err(error.to_string()));
     }
 }

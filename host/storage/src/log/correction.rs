@@ -1,4 +1,5 @@
-//! Corrects single flipped bits while the log is opened, by trying each bit until the checksum matches.
+//! Corrects single flipped bits while the log is opened, by trying each bit until the checksum
+//! matches.
 //!
 //! The checksums have 64 bits, so a match is the original. This also distinguishes a flipped bit in
 //! an unsealed last frame from a torn write. A torn frame that lacks just one bit is completed,

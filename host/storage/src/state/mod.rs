@@ -6,8 +6,8 @@
 //! the Raft log is replayed from there. The log must therefore not be purged past the entry that
 //! `persist` returned.
 //!
-//! `persist_in_background` only queues the buffered writes. A background thread writes and syncs them
-//! (`write_behind`), and only log purging waits for it.
+//! `persist_in_background` only queues the buffered writes. A background thread writes and syncs
+//! them (`write_behind`), and only log purging waits for it.
 //!
 //! Invariants:
 //! - A commit never decreases the applied index or the revision.
@@ -291,8 +291,8 @@ impl State {
         Ok(self.latest.applied_state().applied)
     }
 
-    /// Calls `notice` once all earlier `persist_in_background` calls have completed or failed. It must be
-    /// quick.
+    /// Calls `notice` once all earlier `persist_in_background` calls have completed or failed. It
+    /// must be quick.
     pub fn when_on_disk(&self, notice: impl FnOnce(Result<(), StorageError>) + Send + 'static) {
         self.database.file().when_done(|done| notice(done.map_err(failed)));
     }

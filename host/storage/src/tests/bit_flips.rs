@@ -215,7 +215,8 @@ fn flip_any(root: &Path, random: &mut StdRng) -> (String, u64, u8) {
     (path.file_name().unwrap().to_string_lossy().into_owned(), offset, bit)
 }
 
-/// Returns the file that was flipped, whether the member was running, and whether the flip was reported.
+/// Returns the file that was flipped, whether the member was running, and whether the flip was
+/// reported.
 fn trial(
     root: &Path,
     (mut model, sent): (Model, &Rows),

@@ -92,20 +92,20 @@ fn damaged_sector_is_rejected() {
     let whole = disk.current();
     let used = whole.len() - whole.iter().rev().take_while(|byte| **byte == 0).count();
     let seal = used.next_multiple_of(512) - 512;
-    let mut refused = 0;
+    let mut rejected = 0;
     for sector in (0..seal).step_by(512) {
         let mut damaged = whole.clone();
         damaged[sector..sector + 512].fill(0x55);
         match open(&Disk::holding(damaged)) {
             Err(error) => {
                 assert!(error.to_string().contains("is damaged"), "{error}");
-                refused += 1;
+                rejected += 1;
             }
             // The header's padding, or unused space at the end of a segment.
             Ok((_, state)) => assert_eq!(state.last_index, Some(59), "sector {sector}"),
         }
     }
-    assert!(refused > 100, "{refused} sectors were found damaged");
+    assert!(rejected > 100, "{rejected} sectors were found damaged");
     let mut torn = whole.clone();
     torn[seal - 512..].fill(0);
     let (_, state) = open(&Disk::holding(torn)).expect("the last frame may be torn");
@@ -149,7 +149,7 @@ fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
 fn uncorrectable_last_frame_is_rejected_unless_torn() {
     let assert_rejected = |file: Vec<u8>| {
         let disk = Disk::holding(file.clone());
-        let error = Log::open(Path::new(""), &disk.opener()).err().expect("it is refused");
+        let error = Log::open(Path::new(""), &disk.opener()).err().expect("it is rejected");
         assert!(error.to_string().contains("log.wal is damaged"), "{error}");
         assert!(disk.current() == file, "the file was modified");
     };

@@ -206,11 +206,11 @@ fn undeclared_table_is_rejected() {
     assert_eq!(overlay.put(3, b"a", b"b"), Err(StorageError::NoTable(3)));
     assert_eq!(overlay.get(3, b"a", &mut |_| ()), Err(StorageError::NoTable(3)));
     assert_eq!(overlay.kind(3), None);
-    let refused = state.rebuild(|mut tables| {
+    let rejected = state.rebuild(|mut tables| {
         tables.put(ROWS, b"durable", b"")?;
         Ok(tables)
     });
-    assert_eq!(refused, Err(StorageError::NoTable(ROWS)));
+    assert_eq!(rejected, Err(StorageError::NoTable(ROWS)));
 }
 
 /// Readers see either the complete new tables or the previous ones.

@@ -1,5 +1,6 @@
 //! Storage microbenchmarks. Run them manually:
-//! `cargo test --release -p instar-storage --lib -- tests::timing --ignored --nocapture --test-threads 1`
+//! `cargo test --release -p instar-storage --lib -- tests::timing --ignored --nocapture
+//! --test-threads 1`
 
 use std::time::{Duration, Instant};
 

@@ -240,11 +240,7 @@ async fn restore_keeps_active_and_previous_machine(ctx: TestContext) -> Result<V
         instar_storage::Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
     let identity = *instar_storage::DataDir::open(&member.data_directory, placeholder)?.identity();
     fs::remove_dir_all(&member.data_directory)?;
-    drop(instar_storage::DataDir::begin(
-        &member.data_directory,
-        identity,
-        machines::OF_CONTRACT_1,
-    )?);
+    drop(instar_storage::DataDir::begin(&member.data_directory, identity, machines::KV_WIT_V1)?);
     member.start().await?;
     original.client(0).put("key", "").await?;
     let first = machines(&original).await?.0;

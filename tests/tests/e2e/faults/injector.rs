@@ -13,7 +13,7 @@ use tests::cluster::{Cluster, Flip, Fsync, Member, Shape};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::journal::Journal;
+use super::fault_log::FaultLog;
 use super::schedule::{Fault, Kind};
 
 /// The timeout for asking members whether they lead. Faults do not wait for an election.
@@ -26,7 +26,7 @@ pub async fn inject(
     cluster: &mut Cluster,
     mut faults: Vec<Fault>,
     random: &mut StdRng,
-    journal: &Journal,
+    fault_log: &FaultLog,
 ) -> Result<Vec<bool>> {
     let size = cluster.members.len();
     let mut is_damaged = vec![false; size];
@@ -40,7 +40,7 @@ pub async fn inject(
         for (member, is_damaged) in cluster.members.iter_mut().zip(&is_damaged) {
             if let Some(status) = member.ended()? {
                 ensure!(*is_damaged, "{} exited although it is not damaged: {status}", member.name);
-                journal.note(format!("{} exited: {status}", member.name))?;
+                fault_log.note(format!("{} exited: {status}", member.name))?;
                 member.kill();
             }
         }
@@ -48,7 +48,7 @@ pub async fn inject(
             let first = if fault.from_leader { leader(cluster).await } else { 0 };
             fault.members.iter_mut().for_each(|at| *at = (first + *at) % size);
             let duration = fault.during.end - now;
-            journal.note(format!("{:?} of {:?} for {duration:?}", fault.kind, fault.members))?;
+            fault_log.note(format!("{:?} of {:?} for {duration:?}", fault.kind, fault.members))?;
             let Kind::Flip { bits, is_stopped } = fault.kind else { continue };
             for &at in &fault.members {
                 is_damaged[at] = true;
@@ -56,7 +56,7 @@ pub async fn inject(
                     cluster.members[at].kill();
                 }
                 for _ in 0..bits {
-                    journal.note(format!("{:?}", flip(&cluster.members[at], random)?))?;
+                    fault_log.note(format!("{:?}", flip(&cluster.members[at], random)?))?;
                 }
             }
         }

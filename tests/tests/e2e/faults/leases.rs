@@ -78,8 +78,8 @@ async fn keys_by_revision(address: &str, id: i64) -> Result<Vec<(i64, usize)>> {
         .wait("the deletion of a lease's keys", |log| log.events(0) >= 2 * KEYS_PER_LEASE)
         .await?;
     let (mut keys, mut count) = (Vec::new(), 0_usize);
-    for told in watching.log(|log| log.updates.remove(&0)).unwrap_or_default() {
-        let WatchUpdate::Event { event, .. } = told else { continue };
+    for update in watching.log(|log| log.updates.remove(&0)).unwrap_or_default() {
+        let WatchUpdate::Event { event, .. } = update else { continue };
         count = if event.r#type() == EventType::Put { count + 1 } else { count.saturating_sub(1) };
         let revision = event.kv.unwrap_or_default().mod_revision;
         keys.pop_if(|(last, _)| *last == revision);
@@ -121,7 +121,7 @@ impl Holder {
     }
 
     fn note(&mut self, sent: Duration, what: LeaseState) {
-        self.history.seen.push(LeaseObservation { sent, answered: self.epoch.elapsed(), what });
+        self.history.seen.push(LeaseObservation { sent, received: self.epoch.elapsed(), what });
     }
 
     /// Renews the lease or reads its keys through a random member. Returns true if the response

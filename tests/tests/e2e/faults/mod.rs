@@ -1,8 +1,8 @@
 //! Randomised runs with several faults at once; docs/testing.md describes them.
 
+mod fault_log;
 mod harness;
 mod injector;
-mod journal;
 mod leases;
 mod operator;
 mod run;

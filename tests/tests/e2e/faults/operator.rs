@@ -11,7 +11,7 @@ use proto::etcdserverpb as pb;
 use tests::client::within;
 use tests::cluster::{Cluster, Member};
 
-use super::journal::Journal;
+use super::fault_log::FaultLog;
 use crate::raw;
 
 /// The timeout for recovery, including member replacement.
@@ -29,7 +29,7 @@ const MAX_EXITS: usize = 3;
 
 pub struct Operator<'r> {
     cluster: &'r mut Cluster,
-    journal: &'r Journal,
+    fault_log: &'r FaultLog,
     members: Vec<Record>,
     pub replaced: usize,
 }
@@ -45,7 +45,7 @@ struct Record {
 impl<'r> Operator<'r> {
     pub fn new(
         cluster: &'r mut Cluster,
-        journal: &'r Journal,
+        fault_log: &'r FaultLog,
         ids: &[u64],
         is_damaged: &[bool],
     ) -> Self {
@@ -57,7 +57,7 @@ impl<'r> Operator<'r> {
             is_replaced: false,
         };
         let members = ids.iter().zip(is_damaged).map(record).collect();
-        Self { cluster, journal, members, replaced: 0 }
+        Self { cluster, fault_log, members, replaced: 0 }
     }
 
     /// Waits until every member is ready, has no alarm, and serves a write and a linearizable read.
@@ -122,7 +122,7 @@ impl<'r> Operator<'r> {
             record.exits += 1;
             let log = member.log();
             record.is_being_replaced = REPLACE_ADVICE.iter().any(|advice| log.contains(advice));
-            self.journal
+            self.fault_log
                 .note(format!("{name} exited; to replace: {}", record.is_being_replaced))?;
             if !record.is_being_replaced {
                 ensure!(record.exits <= MAX_EXITS, "{name} keeps exiting without recovery advice");
@@ -138,7 +138,7 @@ impl<'r> Operator<'r> {
         // The cluster rejects membership changes for a few seconds after a member reconnects.
         match self.readd(at).await {
             Ok(members) => self.start_empty(at, &members),
-            Err(status) => self.journal.note(format!("replacing m{at}: {}", status.message())),
+            Err(status) => self.fault_log.note(format!("replacing m{at}: {}", status.message())),
         }
     }
 
@@ -165,7 +165,7 @@ impl<'r> Operator<'r> {
         member.spawn()?;
         (self.members[at].is_replaced, self.members[at].is_being_replaced) = (true, false);
         self.replaced += 1;
-        self.journal.note(format!("{} was replaced", member.name))
+        self.fault_log.note(format!("{} was replaced", member.name))
     }
 
     /// Returns the index of a member whose files were never damaged.

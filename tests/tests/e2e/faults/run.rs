@@ -12,8 +12,8 @@ use tests::client::Client;
 use tests::cluster::{ClusterSpec, Program};
 use tests::load::Recorder;
 
+use super::fault_log::FaultLog;
 use super::injector::inject;
-use super::journal::Journal;
 use super::leases::Holders;
 use super::operator::Operator;
 use super::schedule;
@@ -52,7 +52,7 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
         .flag("snapshot-count", 100)
         .flag("snapshot-catchup-entries", 100);
     let mut cluster = plan.with_links().with_disks().start().await?;
-    let journal = Journal::create(&ctx.directory)?;
+    let fault_log = FaultLog::create(&ctx.directory)?;
     let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
     let mut ids = Vec::new();
     for at in 0..size {
@@ -62,17 +62,17 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
     let recorder = Recorder::start(&addresses, RECORDED_CLIENTS, ctx.seed).await?;
     let watches = WatchLoad::start(&addresses, WATCH_LOAD, ctx.seed);
     recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
-    let holders = Holders::start(&cluster, journal.epoch, length, &mut random).await?;
-    let is_damaged = inject(&mut cluster, faults, &mut random, &journal).await?;
+    let holders = Holders::start(&cluster, fault_log.epoch, length, &mut random).await?;
+    let is_damaged = inject(&mut cluster, faults, &mut random, &fault_log).await?;
 
-    journal.note("all faults have ended")?;
+    fault_log.note("all faults have ended")?;
     let healed = Instant::now();
-    let mut operator = Operator::new(&mut cluster, &journal, &ids, &is_damaged);
+    let mut operator = Operator::new(&mut cluster, &fault_log, &ids, &is_damaged);
     let intact = &addresses[operator.undamaged()];
     operator.wait_full_service().await?;
     let recovered_in = healed.elapsed();
-    journal.note("full service")?;
-    let in_service = journal.epoch.elapsed();
+    fault_log.note("full service")?;
+    let in_service = fault_log.epoch.elapsed();
 
     recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
     let client = Client::new(intact);

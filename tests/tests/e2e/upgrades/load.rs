@@ -38,7 +38,8 @@ enum Work {
     Faults,
 }
 
-const WORKS: [Work; 5] = [Work::Keys, Work::Leases, Work::Queue, Work::Rejections, Work::Faults];
+const WORKLOADS: [Work; 5] =
+    [Work::Keys, Work::Leases, Work::Queue, Work::Rejections, Work::Faults];
 
 struct Connection {
     client: Client,
@@ -56,7 +57,7 @@ struct Shared {
     connections: Vec<RwLock<Connection>>,
     alice_token: String,
     /// Completed rounds of each `Work`.
-    rounds: [AtomicU64; WORKS.len()],
+    rounds: [AtomicU64; WORKLOADS.len()],
     last_fencing_token: AtomicU64,
     stop: AtomicBool,
 }
@@ -80,7 +81,7 @@ impl Load {
             stop: AtomicBool::new(false),
         });
         let mut clients = JoinSet::new();
-        for work in WORKS {
+        for work in WORKLOADS {
             clients.spawn(run(shared.clone(), work));
         }
         Ok(Self { shared, clients })

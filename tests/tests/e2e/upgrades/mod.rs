@@ -136,8 +136,8 @@ async fn released_data_opens_without_loss(ctx: TestContext) -> Result<Verdict> {
     cluster.members[1].kill();
     cluster.members[0].terminate().await?;
     fs::copy(&earlier, state_file(&cluster.members[1]))?;
-    let applied = version::mark_on_disk(&cluster.members[0]).await?.applied_index();
-    let tail = applied - version::mark_on_disk(&cluster.members[1]).await?.applied_index();
+    let applied = version::applied_state_on_disk(&cluster.members[0]).await?.applied_index();
+    let tail = applied - version::applied_state_on_disk(&cluster.members[1]).await?.applied_index();
     ensure!(tail > 100, "only {tail} entries are left to apply");
     ctx.note(format!("{tail} entries to replay"));
     keep_compiled_with_data(&mut cluster.members[0]).await?;

@@ -139,12 +139,12 @@ pub async fn must_be_healthy(cluster: &Cluster) -> Result<()> {
 
 /// Reads the applied state of a stopped member from disk. It opens a copy, so that the current code
 /// cannot modify the original.
-pub async fn mark_on_disk(member: &Member) -> Result<AppliedState> {
+pub async fn applied_state_on_disk(member: &Member) -> Result<AppliedState> {
     let copy = member.data_directory.with_extension("copy");
     copy_directory(&member.data_directory, &copy).await?;
-    let mark = OfflineState::open(&copy, &[])?.view().applied_state().clone();
+    let applied_state = OfflineState::open(&copy, &[])?.view().applied_state().clone();
     fs::remove_dir_all(&copy)?;
-    Ok(mark)
+    Ok(applied_state)
 }
 
 pub async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
@@ -160,15 +160,24 @@ pub async fn must_end_equal(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_equal().await?;
     let leader = cluster.leader().await?;
     cluster.members.swap(0, leader);
-    let mut marks = Vec::new();
+    let mut applied_states = Vec::new();
     for member in cluster.members.iter_mut().rev() {
         member.terminate().await?;
         let log = fs::read_to_string(&member.log_path)?;
         ensure!(!log.contains("state differs"), "{} reported a diverged state", member.name);
-        let mark = mark_on_disk(member).await?;
-        marks.push((mark.revision, mark.digest, mark.applied_index()));
+        let applied_state = applied_state_on_disk(member).await?;
+        applied_states.push((
+            applied_state.revision,
+            applied_state.digest,
+            applied_state.applied_index(),
+        ));
     }
-    let is_equal = marks.iter().all(|mark| (mark.0, mark.1) == (marks[0].0, marks[0].1));
-    ensure!(is_equal && marks[0].1 != 0, "revision, digest and index of the members: {marks:x?}");
+    let is_equal = applied_states.iter().all(|applied_state| {
+        (applied_state.0, applied_state.1) == (applied_states[0].0, applied_states[0].1)
+    });
+    ensure!(
+        is_equal && applied_states[0].1 != 0,
+        "revision, digest and index of the members: {applied_states:x?}"
+    );
     Ok(())
 }

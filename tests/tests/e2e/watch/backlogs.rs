@@ -116,8 +116,8 @@ async fn check(
         let is_canceled =
             |log: &Log| matches!(log.updates[id].last(), Some(WatchUpdate::Canceled { .. }));
         stream.wait("the cancellation", is_canceled).await?;
-        let told = stream.log(|log| log.updates.remove(id)).unwrap_or_default();
-        let kvs = told.iter().filter_map(|told| match told {
+        let updates = stream.log(|log| log.updates.remove(id)).unwrap_or_default();
+        let kvs = updates.iter().filter_map(|update| match update {
             WatchUpdate::Event { event: Event { kv, .. }, .. } => kv.as_ref(),
             _ => None,
         });

@@ -282,7 +282,8 @@ impl Test {
             let past = self.events.iter().filter(|event| watcher.wants(event)).count();
             self.expected[at].insert(id, past);
             if watcher.is_compacted {
-                let predicate = |told: &WatchUpdate| matches!(told, WatchUpdate::Compacted { .. });
+                let predicate =
+                    |update: &WatchUpdate| matches!(update, WatchUpdate::Compacted { .. });
                 for side in &self.sides {
                     let stream = &side.streams[at];
                     stream
@@ -379,7 +380,7 @@ impl Test {
         self.compare_streams().await?;
         let exists = self.watchers[at].remove(&id).is_some();
         self.expected[at].remove(&id);
-        let predicate = |told: &WatchUpdate| matches!(told, WatchUpdate::Canceled { .. });
+        let predicate = |update: &WatchUpdate| matches!(update, WatchUpdate::Canceled { .. });
         for side in &self.sides {
             let stream = &side.streams[at];
             stream.cancel(id).await?;
@@ -462,9 +463,9 @@ impl Test {
                 let is_complete =
                     |log: &Log| expected.iter().all(|(id, count)| log.events(*id) >= *count);
                 side.streams[at].wait(&format!("all of {expected:?}"), is_complete).await?;
-                let told = side.streams[at].log(|log| std::mem::take(&mut log.updates));
-                let told = told.into_iter().filter(|(_, told)| !told.is_empty());
-                logs.push(told.collect::<BTreeMap<_, _>>());
+                let updates = side.streams[at].log(|log| std::mem::take(&mut log.updates));
+                let updates = updates.into_iter().filter(|(_, updates)| !updates.is_empty());
+                logs.push(updates.collect::<BTreeMap<_, _>>());
             }
             let [etcd, subject] = &logs[..] else { unreachable!("two sides") };
             ensure!(
@@ -472,8 +473,9 @@ impl Test {
                 "stream {at} differs\n  etcd: {etcd:#?}\n  here: {subject:#?}"
             );
             for (id, count) in expected {
-                let told = etcd.get(&id).into_iter().flatten();
-                let events = told.filter(|told| matches!(told, WatchUpdate::Event { .. })).count();
+                let updates = etcd.get(&id).into_iter().flatten();
+                let events =
+                    updates.filter(|update| matches!(update, WatchUpdate::Event { .. })).count();
                 ensure!(events == count, "watcher {id} received {events} events, expected {count}");
             }
         }

@@ -43,7 +43,7 @@ async fn compact(client: &Client, revision: i64) -> Result<()> {
 }
 
 fn revisions(log: &Log) -> Vec<i64> {
-    let revision = |told: &WatchUpdate| match told {
+    let revision = |update: &WatchUpdate| match update {
         WatchUpdate::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
         _ => None,
     };
@@ -119,7 +119,7 @@ async fn delete_at_compacted_revision_is_delivered_19179(
     compact(client, deleted).await?;
     let stream = WatchStream::open(channel.clone(), watch_request("d", deleted)).await?;
     stream.wait("the deletion", |log| log.events(0) == 1).await?;
-    let is_delete = |told: &WatchUpdate| match told {
+    let is_delete = |update: &WatchUpdate| match update {
         WatchUpdate::Event { event, .. } => event.r#type() == EventType::Delete,
         _ => false,
     };

@@ -48,14 +48,14 @@ pub(crate) async fn serve<C: Backend>(
     mut request: Request<RequestBody>,
 ) -> HttpResponse {
     let Some(route) = routes::find(path) else {
-        return refuse(&Status::new(Code::NotFound, "Not Found"));
+        return reject(&Status::new(Code::NotFound, "Not Found"));
     };
     let max_bytes = client.service.max_json_bytes();
     if websocket::is_upgrade(&request) {
         return websocket::serve(client.clone(), route, &mut request, max_bytes);
     }
     if method(&request) != Method::POST {
-        return refuse(&Status::new(Code::Unimplemented, "Method Not Allowed"));
+        return reject(&Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let served = async {
         let metadata = metadata(request.headers())?;
@@ -66,7 +66,7 @@ pub(crate) async fn serve<C: Backend>(
             false => call.unary(source).await.map(ok),
         }
     };
-    served.await.unwrap_or_else(|status| refuse(&status))
+    served.await.unwrap_or_else(|status| reject(&status))
 }
 
 /// The request's method. A form POST may override it with a header.
@@ -130,7 +130,7 @@ fn ok(body: Vec<u8>) -> HttpResponse {
 }
 
 /// An error response in grpc-gateway's format.
-pub(crate) fn refuse(status: &Status) -> HttpResponse {
+pub(crate) fn reject(status: &Status) -> HttpResponse {
     let mut reply = reply(http_status(status.code), JSON, json::status(status).to_string());
     add_challenge(&mut reply, status);
     reply

@@ -53,7 +53,7 @@ pub(crate) fn serve<C: Backend>(
     };
     let mut metadata = match super::metadata(request.headers()) {
         Ok(metadata) => metadata,
-        Err(status) => return super::refuse(&status),
+        Err(status) => return super::reject(&status),
     };
     let mut reply = HttpResponse::default();
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

@@ -85,16 +85,16 @@ fn new_tables_are_locked_until_the_schema_is_raised() {
 
 #[test]
 fn incompatible_successor_is_rejected() {
-    let refused = |slots: &pb::Slots, active: &Description, other: &Description, part: &str| {
+    let rejected = |slots: &pb::Slots, active: &Description, other: &Description, part: &str| {
         let reason = check_successor(slots, active, &ready(other)).expect_err(part).to_string();
         assert!(reason.contains(part), "{reason}");
     };
     let none = pb::Slots::default();
-    refused(&none, &old(), &Description { name: "queue".to_owned(), ..old() }, "is named");
-    refused(&none, &old(), &machine(2, &[INDEX, COUNTS]), "lacks table 1 (keys)");
-    refused(&none, &old(), &machine(1, &[KEYS, INDEX, COUNTS]), "schema 1 does not");
-    refused(&none, &old(), &machine(2, &[KEYS, COUNTS]), "other derived tables");
-    refused(
+    rejected(&none, &old(), &Description { name: "queue".to_owned(), ..old() }, "is named");
+    rejected(&none, &old(), &machine(2, &[INDEX, COUNTS]), "lacks table 1 (keys)");
+    rejected(&none, &old(), &machine(1, &[KEYS, INDEX, COUNTS]), "schema 1 does not");
+    rejected(&none, &old(), &machine(2, &[KEYS, COUNTS]), "other derived tables");
+    rejected(
         &none,
         &old(),
         &machine(2, &[KEYS, INDEX, (1, "counts", TableKind::Durable)]),
@@ -102,13 +102,13 @@ fn incompatible_successor_is_rejected() {
     );
     let tried = activated(&none, &old(), &new());
     let renamed = machine(3, &[KEYS, INDEX, (13, "ttl", TableKind::Durable)]);
-    refused(&tried, &new(), &renamed, "the state has table 13 (counts)");
+    rejected(&tried, &new(), &renamed, "the state has table 13 (counts)");
     let raised = finalised(&tried, &new());
-    refused(&raised, &new(), &old(), "no way back");
-    refused(&raised, &new(), &machine(3, &[KEYS, INDEX, COUNTS]), "still being brought");
+    rejected(&raised, &new(), &old(), "no way back");
+    rejected(&raised, &new(), &machine(3, &[KEYS, INDEX, COUNTS]), "still being brought");
     let over = after_step(&raised, Ok(Migrated::Done));
     assert_eq!(check_successor(&over, &new(), &ready(&machine(3, &[KEYS, INDEX, COUNTS]))), Ok(()));
-    refused(&over, &new(), &machine(3, &[KEYS, INDEX]), "lacks table 13");
+    rejected(&over, &new(), &machine(3, &[KEYS, INDEX]), "lacks table 13");
 }
 
 #[test]
@@ -134,16 +134,16 @@ fn dry_run_is_valid_only_for_its_source_schema() {
         rehearsal: from_schema.map(|it| pb::Rehearsal { from_schema: it, ..Default::default() }),
         ..Default::default()
     };
-    let holds = |rows, ready: &pb::Ready| check_rehearsed(&slots(rows), ready).is_ok();
+    let holds = |rows, ready: &pb::Ready| check_dry_runs(&slots(rows), ready).is_ok();
     let migrated = ready(3, Some(2));
     assert_eq!([0, 1, 2, 3].map(|rows| holds(rows, &migrated)), [true, false, true, false]);
     // No dry run was made, which is valid if the schema stays the same.
     assert_eq!([0, 1, 2, 3].map(|rows| holds(rows, &ready(3, None))), [true, false, false, true]);
-    let refused = pb::Ready { refusal: "for another reason".to_owned(), ..migrated };
-    assert!(holds(1, &refused));
+    let rejected = pb::Ready { refusal: "for another reason".to_owned(), ..migrated };
+    assert!(holds(1, &rejected));
     // A fixed machine resumes a failed migration.
     let stopped = pb::Slots { migration: Some(pb::Migration::default()), ..slots(3) };
-    assert_eq!(check_rehearsed(&stopped, &ready(3, Some(2))), Ok(()));
+    assert_eq!(check_dry_runs(&stopped, &ready(3, Some(2))), Ok(()));
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn dry_runs_on_the_same_state_must_match() {
         rehearsal: Some(pb::Rehearsal { is_whole: true, index, written, ..Default::default() }),
         ..Default::default()
     };
-    let compared = |ready: &[pb::Ready]| compare_rehearsals(ready.iter());
+    let compared = |ready: &[pb::Ready]| compare_dry_runs(ready.iter());
     assert_eq!(compared(&[ready(1, 7, 5), ready(2, 7, 5), pb::Ready::default()]), Ok(()));
     assert_eq!(compared(&[ready(1, 7, 5), ready(2, 8, 6)]), Ok(()), "from other states");
     let reason = compared(&[ready(1, 7, 5), ready(2, 8, 6), ready(3, 7, 6)]);

@@ -63,8 +63,8 @@ fn compared(view: &Arc<View>, shadow: Side) -> Differences {
         cost: Cost::default(),
     };
     let (overlay, outcomes) = (shadow.overlay(view), shadow.outcomes());
-    let (spent, cost) = (ReusableInstance::default(), Cost::default());
-    compare(&machine(), &batch, Applied { overlay, outcomes, spent, cost })
+    let (used_instance, cost) = (ReusableInstance::default(), Cost::default());
+    compare(&machine(), &batch, Applied { overlay, outcomes, used_instance, cost })
 }
 
 #[test]

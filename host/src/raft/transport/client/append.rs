@@ -47,7 +47,7 @@ impl<S> Drop for Owner<S> {
 }
 
 impl Connection {
-    /// Opens the stream. It ends with an error if the follower stops answering heartbeats, or
+    /// Opens the stream. It ends with an error if the follower stops responding to heartbeats, or
     /// `retention` resets it.
     pub(super) async fn append_stream<S>(&self, input: S) -> Result<Results, PeerError>
     where

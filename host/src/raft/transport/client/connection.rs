@@ -125,7 +125,7 @@ impl Connection {
         let to = [label.as_str()];
         let election_timeout = self.peers.election_timeout();
         let sent = Instant::now();
-        // openraft sends no further heartbeat until this one is answered, but the follower must
+        // openraft sends no further heartbeat until this one has a response, but the follower must
         // keep hearing from its leader however long the round trip is. So send copies. A copy is
         // newer than the original, so its response proves at least as much.
         let first_response = async {

@@ -1,9 +1,12 @@
-//! The part of redb's file format (version 3) that says where each page is and what its checksum must be.
+//! The part of redb's file format (version 3) that says where each page is and what its checksum
+//! must be.
 //!
-//! The header's commit slot holds the checksums of two root pages, and every page holds those of its children. redb writes
-//! them at each commit, but compares them only while it repairs a file. `docs/on-disk-format.md` has the layout.
+//! The header's commit slot holds the checksums of two root pages, and every page holds those of
+//! its children. redb writes them at each commit, but compares them only while it repairs a file.
+//! `docs/on-disk-format.md` has the layout.
 //!
-//! Nothing here trusts its input: every offset is checked, and a page is parsed for children only after its checksum matched.
+//! Nothing here trusts its input: every offset is checked, and a page is parsed for children only
+//! after its checksum matched.
 
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -1,12 +1,14 @@
 //! Verifies every page that redb reads from a file, so that redb never sees damaged bytes.
 //!
-//! A page that this process wrote is compared with a hash taken when it was written. An older page is compared with the
-//! checksum in its parent (`format`): redb reaches a page only through its parent, so the parent was read and verified
-//! first, and the header's checksum covers the roots. Nothing is added to the file, and opening it reads only the header.
+//! A page that this process wrote is compared with a hash taken when it was written. An older page
+//! is compared with the checksum in its parent (`format`): redb reaches a page only through its
+//! parent, so the parent was read and verified first, and the header's checksum covers the roots.
+//! Nothing is added to the file, and opening it reads only the header.
 //!
 //! Invariants:
 //! - A read returns the bytes that were written, or fails.
-//! - The first damage is remembered, and reported before the read that found it returns. A damaged file stays damaged.
+//! - The first damage is remembered, and reported before the read that found it returns. A damaged
+//!   file stays damaged.
 //! - The table of expected checksums takes 16 bytes for each 4 KiB of the file that is in use.
 
 pub(super) mod format;
@@ -111,7 +113,8 @@ impl VerifiedFile {
 
     /// Records damage, and notifies the listener of the first.
     pub(super) fn report(&self, offset: u64, problem: impl fmt::Display) -> StorageError {
-        // Under the lock, so that no reader returns with the damage before the listener has been called.
+        // Under the lock, so that no reader returns with the damage before the listener has been
+        // called.
         let mut listener = lock(&self.0.listener);
         let damage = self.0.damage.get_or_init(|| StorageError::Damaged {
             file: self.0.name.clone(),

@@ -186,27 +186,27 @@ fn pkcs1_public_key_is_accepted() {
 
 #[test]
 fn keys_must_match_the_method_and_each_other() {
-    let refusal = |files: Files| files.read().err().expect("an error");
+    let rejection = |files: Files| files.read().err().expect("an error");
     let missing = "auth: missing key data";
     for method in ["HS256", "RS256", "ES256", "EdDSA"] {
-        assert!(refusal(Files::new(method)).starts_with(missing), "{method}");
+        assert!(rejection(Files::new(method)).starts_with(missing), "{method}");
     }
-    assert!(refusal(Files::new("HS256").private(b"")).starts_with(missing));
+    assert!(rejection(Files::new("HS256").private(b"")).starts_with(missing));
     let two = Files::new("ES256").private(&private("ES256")).public(&public(&private("ES256")));
-    assert!(refusal(two).starts_with("auth: public and private keys don't match"));
+    assert!(rejection(two).starts_with("auth: public and private keys don't match"));
     for (method, key) in [("RS256", private("ES256")), ("ES256", private("ES384"))] {
-        let wrong = refusal(Files::new(method).private(&key));
+        let wrong = rejection(Files::new(method).private(&key));
         assert!(wrong.ends_with(&format!("no PEM key for {method}")), "{wrong}");
-        let wrong = refusal(Files::new(method).public(&public(&key)));
+        let wrong = rejection(Files::new(method).public(&public(&key)));
         assert!(wrong.ends_with(&format!("no PEM key for {method}")), "{wrong}");
     }
     for method in ["", "none", "ES512", "rs256"] {
-        let refused = refusal(Files::new(method).private(RSA));
-        assert!(refused.contains(&format!("unsupported sign-method={method};")), "{refused}");
+        let rejected = rejection(Files::new(method).private(RSA));
+        assert!(rejected.contains(&format!("unsupported sign-method={method};")), "{rejected}");
     }
     let mut absent = Files::new("RS256");
     absent.config.private_key = Some("nowhere.pem".into());
-    assert!(refusal(absent).contains("nowhere.pem cannot be read"));
+    assert!(rejection(absent).contains("nowhere.pem cannot be read"));
 }
 
 /// The output formats of `openssl rsa -traditional` and `openssl ecparam -genkey`.

@@ -7,13 +7,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 
-pub struct Journal {
+pub struct FaultLog {
     file: File,
-    /// The zero point for times in the journal and in the lease histories.
+    /// The zero point for times in the fault log and in the lease histories.
     pub epoch: Instant,
 }
 
-impl Journal {
+impl FaultLog {
     pub fn create(directory: &Path) -> Result<Self> {
         let file = File::create(directory.join("faults.log")).context("create faults.log")?;
         Ok(Self { file, epoch: Instant::now() })
