@@ -329,7 +329,7 @@ fn bindings_match_wit_files() {
             fs::read_to_string(&path).is_ok_and(|kept| kept == generated),
             "{} differs from {}: INSTAR_WRITE_DOCS=1 cargo test -p tests tidy",
             file.path,
-            file.contract
+            file.wit_path
         );
     }
 }
@@ -341,8 +341,8 @@ fn wit_files_state_the_limits() {
         ("wit/machine.wit", limits::of_machines()),
         ("wit/module/module.wit", limits::of_modules()),
     ] {
-        let contract = fs::read_to_string(root().join(path)).expect(path);
-        let preface = limits::preface(&contract);
+        let wit = fs::read_to_string(root().join(path)).expect(path);
+        let preface = limits::preface(&wit);
         let missing: Vec<String> =
             phrases.into_iter().filter(|phrase| !preface.contains(phrase.as_str())).collect();
         expect_none(&format!("{path} does not state the host's limits"), &missing);

@@ -51,8 +51,8 @@ pub fn text(machines: &Machines) -> String {
         }
         for voter in component.voters.iter().filter(|_| component.digest != machines.active) {
             // For a migration, show its cost to the operator who will start it.
-            if let Some(rehearsal) = voter.rehearsal.as_ref().filter(|it| it.entries == 0) {
-                lines.push(format!("  {:x}: {}", voter.member_id, dry_run_summary(rehearsal)));
+            if let Some(dry_run) = voter.rehearsal.as_ref().filter(|it| it.entries == 0) {
+                lines.push(format!("  {:x}: {}", voter.member_id, dry_run_summary(dry_run)));
             }
         }
     }
@@ -73,10 +73,10 @@ pub fn text(machines: &Machines) -> String {
     super::joined(&lines)
 }
 
-fn dry_run_summary(rehearsal: &Rehearsal) -> String {
+fn dry_run_summary(dry_run: &Rehearsal) -> String {
     let ms = |us: u64| us as f64 / 1e3;
-    let (steps, took, longest) = (rehearsal.steps, ms(rehearsal.took_us), ms(rehearsal.longest_us));
-    let end = if rehearsal.is_whole { "" } else { " (incomplete)" };
+    let (steps, took, longest) = (dry_run.steps, ms(dry_run.took_us), ms(dry_run.longest_us));
+    let end = if dry_run.is_whole { "" } else { " (incomplete)" };
     format!("migration dry run: {took:.1} ms, {steps} steps, longest {longest:.1} ms{end}")
 }
 
@@ -116,15 +116,15 @@ fn voter_json(voter: &Readiness) -> String {
         .end()
 }
 
-fn dry_run_json(rehearsal: &Rehearsal) -> String {
+fn dry_run_json(dry_run: &Rehearsal) -> String {
     Object::new()
-        .raw("steps", rehearsal.steps)
-        .raw("took_us", rehearsal.took_us)
-        .raw("longest_us", rehearsal.longest_us)
-        .raw("is_whole", rehearsal.is_whole)
-        .raw("index", rehearsal.index)
-        .quoted("written", &format!("{:016x}", rehearsal.written))
-        .raw("entries", rehearsal.entries)
+        .raw("steps", dry_run.steps)
+        .raw("took_us", dry_run.took_us)
+        .raw("longest_us", dry_run.longest_us)
+        .raw("is_whole", dry_run.is_whole)
+        .raw("index", dry_run.index)
+        .quoted("written", &format!("{:016x}", dry_run.written))
+        .raw("entries", dry_run.entries)
         .end()
 }
 

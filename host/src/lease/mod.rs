@@ -2,7 +2,8 @@
 //! tracks their remaining TTLs.
 //!
 //! ```text
-//! apply thread ──lease rows──> Lessor (timers) ──LeaseExpiry, LeaseCheckpoint, in this term only──> log
+//! apply thread ──lease rows──> Lessor (timers)
+//!                                └─LeaseExpiry, LeaseCheckpoint (in this term only)──> log
 //! worker thread ──LeaseClient──> TtlBatch ─┬─ on the leader: its Lessor
 //!                                          └─ on a follower: the leader's Lessor
 //! ```

@@ -248,10 +248,10 @@ impl Metrics {
         gauges.set(sample);
         self.calls.set(calls);
         // Sorted by name.
-        let mut gathered = self.registry.gather();
-        sample.machine.iter().for_each(|figure| figure.add_to(&mut gathered));
+        let mut families = self.registry.gather();
+        sample.machine.iter().for_each(|figure| figure.add_to(&mut families));
         let mut text = Vec::new();
-        TextEncoder::new().encode(&gathered, &mut text)?;
+        TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)
     }
 }

@@ -1,8 +1,10 @@
 //! Watches: delivers every change to its watchers, in order and exactly once.
 //!
 //! ```text
-//! apply thread ── EventFeed, woken for its keys ──> Hub (one per worker thread) ──> stream's outbox ──> api
-//!                                                    └ catch-up: recent batches, or pages from the storage (throttled) ──> Delivery
+//! apply thread ── EventFeed, woken for its keys ──> Hub ──> stream's outbox ──> api
+//!                                                    │ (one per worker thread)
+//!                                                    └ catch-up ──> Delivery
+//!                                                      (recent batches, or throttled page reads)
 //! ```
 //!
 //! A watcher is *synced* while the hub delivers each batch to it on arrival. A watcher that starts

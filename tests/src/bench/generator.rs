@@ -116,7 +116,7 @@ pub fn run(load: &Load) -> Result<Outcome, BenchError> {
         shared.phase.store(STOP, Ordering::Relaxed);
         window
     })
-    .map(|window| gather(&window, recorders))
+    .map(|window| merge_recorders(&window, recorders))
 }
 
 /// The readings at the start and end of the measurement window.
@@ -211,7 +211,7 @@ fn ended_early(result: Result<(), BenchError>) -> BenchError {
     result.err().unwrap_or_else(unexplained)
 }
 
-fn gather(window: &Window, recorders: Vec<Arc<Mutex<Recorder>>>) -> Outcome {
+fn merge_recorders(window: &Window, recorders: Vec<Arc<Mutex<Recorder>>>) -> Outcome {
     let Window { start, end, memory } = window;
     let servers_cpu = end.servers.saturating_sub(start.servers);
     let generator_cpu = end.generator.saturating_sub(start.generator);

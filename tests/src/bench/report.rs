@@ -133,12 +133,12 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 fn rows(comparison: &Comparison) -> Vec<Vec<String>> {
     let line = |label: &str, values: Vec<Option<String>>| {
         let mut row = vec![comparison.workload.to_owned(), label.to_owned()];
-        row.extend(values.into_iter().map(|figure| figure.unwrap_or_else(|| "-".into())));
+        row.extend(values.into_iter().map(|text| text.unwrap_or_else(|| "-".into())));
         row
     };
     let mut rows = Vec::new();
     for subject in &comparison.subjects {
-        let values = COLUMNS.iter().map(|&metric| subject.median(metric).map(figure));
+        let values = COLUMNS.iter().map(|&metric| subject.median(metric).map(format_value));
         rows.push(line(&subject.label, values.collect()));
     }
     if comparison.subjects.len() == 2 {
@@ -152,7 +152,7 @@ fn rows(comparison: &Comparison) -> Vec<Vec<String>> {
 }
 
 /// Formats a number with about three significant digits and thousands separators.
-fn figure(value: f64) -> String {
+fn format_value(value: f64) -> String {
     match value {
         value if value < 1.0 => format!("{value:.3}"),
         value if value < 10.0 => format!("{value:.2}"),
@@ -293,9 +293,9 @@ pub fn json(comparisons: &[Comparison], machine: &str) -> Value {
         run.insert("used by others".into(), json!(sample.others_share));
         Value::Object(run)
     };
-    let named = |figure: &dyn Fn(Metric) -> Option<f64>| {
+    let named = |value_of: &dyn Fn(Metric) -> Option<f64>| {
         let values =
-            COLUMNS.iter().map(|&metric| (metric.name().to_owned(), json!(figure(metric))));
+            COLUMNS.iter().map(|&metric| (metric.name().to_owned(), json!(value_of(metric))));
         Value::Object(values.collect())
     };
     let subject = |subject: &SubjectRuns| {
@@ -327,7 +327,7 @@ mod tests {
             label: label.into(),
             samples: values
                 .iter()
-                .map(|&figure| Sample { requests_per_s: figure, ..Default::default() })
+                .map(|&rate| Sample { requests_per_s: rate, ..Default::default() })
                 .collect(),
             failed_runs: vec![],
         };
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn numbers_are_rounded_and_grouped() {
-        let texts = [0.1234, 1.234, 12.34, 123.4, 1_234_567.8].map(figure);
+        let texts = [0.1234, 1.234, 12.34, 123.4, 1_234_567.8].map(format_value);
         assert_eq!(texts, ["0.123", "1.23", "12.3", "123", "1,234,568"]);
     }
 }

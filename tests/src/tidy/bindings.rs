@@ -12,7 +12,7 @@ pub struct Bindings {
     /// The file's path, relative to the workspace root.
     pub path: &'static str,
     /// The directory of the WIT interface, relative to the workspace root.
-    pub contract: &'static str,
+    pub wit_path: &'static str,
     world: &'static str,
     /// The parent module of `bindings` and of the `runtime` module that they call.
     owner: &'static str,
@@ -21,13 +21,13 @@ pub struct Bindings {
 pub const FILES: [Bindings; 2] = [
     Bindings {
         path: "guest-kv/src/component/bindings.rs",
-        contract: "wit",
+        wit_path: "wit",
         world: "machine",
         owner: "guest_kv::component",
     },
     Bindings {
         path: "sdk/src/component/bindings.rs",
-        contract: "wit/module",
+        wit_path: "wit/module",
         world: "module",
         owner: "instar_sdk::component",
     },
@@ -37,7 +37,7 @@ impl Bindings {
     /// The expected content of the file.
     pub fn generated(&self, root: &Path) -> String {
         let mut resolve = Resolve::default();
-        let (package, _) = resolve.push_path(root.join(self.contract)).expect("valid WIT");
+        let (package, _) = resolve.push_path(root.join(self.wit_path)).expect("valid WIT");
         let world = resolve.select_world(&[package], Some(self.world)).expect("the world");
         let options = Opts {
             format: true,

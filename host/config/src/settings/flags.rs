@@ -59,7 +59,7 @@ impl Section {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     /// As its help describes.
-    Works,
+    Supported,
     /// Only a warning, with this reason.
     None(&'static str),
 }
@@ -89,7 +89,7 @@ impl Flag {
     /// The help text.
     pub(super) fn documentation(&self) -> String {
         match self.effect {
-            Effect::Works => self.help.to_owned(),
+            Effect::Supported => self.help.to_owned(),
             Effect::None(reason) => format!("Ignored with a warning: {reason}."),
         }
     }
@@ -126,7 +126,7 @@ const fn flag(
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    Flag { name, section, kind, default, shown_default: "", help, effect: Effect::Works }
+    Flag { name, section, kind, default, shown_default: "", help, effect: Effect::Supported }
 }
 
 use Kind::{

@@ -89,7 +89,7 @@ impl FlagValues {
     pub(super) fn without_effect(&self) -> impl Iterator<Item = Notice> {
         let given = self.values.keys().filter_map(|name| flags::find(name));
         given.filter_map(|flag| match flag.effect {
-            Effect::Works => None,
+            Effect::Supported => None,
             Effect::None(reason) => Some(Notice::WithoutEffect { flag: flag.name, reason }),
         })
     }

@@ -6,8 +6,10 @@
 //! ```text
 //! loop {
 //!     tokio::select! {
-//!         room = responses.drive() => room?,                                   // sends; fails when the client is gone
-//!         request = requests.next(), if responses.has_room() => ...,           // None: the client has no more
+//!         // Sends. Fails if the client has disconnected.
+//!         room = responses.drive() => room?,
+//!         // `None` at the end of the request stream.
+//!         request = requests.next(), if responses.has_room() => ...,
 //!         event = events.next(), if responses.has_room() => responses.push(..),
 //!     }
 //! }

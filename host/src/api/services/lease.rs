@@ -65,10 +65,10 @@ async fn grant<C: Backend>(
     }
     grant.ttl = grant.ttl.max(service.settings.minimum_lease_ttl_s);
     let request = wire::etcd_request(EtcdRequest::LeaseGrant, &grant.encode_to_vec());
-    if let Err(refusal) = service.backend.admit(&request) {
+    if let Err(rejection) = service.backend.admit(&request) {
         // etcd reports an invalid grant only to authenticated clients.
         identity::require_authenticated(service, caller).await?;
-        return Err(refusal.into());
+        return Err(rejection.into());
     }
     let bytes = grant.encoded_len();
     kv::propose(service, caller, EtcdRequest::LeaseGrant, request, bytes).await

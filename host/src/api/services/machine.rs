@@ -92,12 +92,12 @@ async fn authorise<C: Backend>(
     identity::require_root(service, caller).await?;
     if let MachineRequest::Activate { digest, .. } = request
         && let Some(candidate) = backend.candidate_machine(digest).await?
-        && let Err(refusal) = identity::require_root_by(service, &candidate, caller).await
+        && let Err(rejection) = identity::require_root_by(service, &candidate, caller).await
     {
         let message = format!(
             "instar: this machine cannot take over: it would not let you administer the cluster ({}); fix its \
              permission rules, or first grant yourself the role that it requires",
-            refusal.message
+            rejection.message
         );
         return Err(Status::new(Code::FailedPrecondition, message));
     }

@@ -163,15 +163,15 @@ impl Fake {
 }
 
 fn parse(request: &[u8]) -> Result<kv::request::Kind, RequestError> {
-    let refusal =
+    let rejection =
         |code, message: &str| RequestError::Rejected(Rejection { code, message: message.into() });
-    let malformed = || refusal(13, "grpc: error unmarshalling request: malformed");
+    let malformed = || rejection(13, "grpc: error unmarshalling request: malformed");
     let kind = kv::Request::decode(request).map_err(|_| malformed())?.kind.ok_or_else(malformed)?;
     if let kv::request::Kind::Etcd(etcd) = &kind {
         let range = etcd.range.as_ref().map(|range| &range.key);
         let put = etcd.put.as_ref().map(|put| &put.key);
         if range.or(put).is_some_and(|key| key.is_empty()) {
-            return Err(refusal(3, "etcdserver: key is not provided"));
+            return Err(rejection(3, "etcdserver: key is not provided"));
         }
     }
     Ok(kind)

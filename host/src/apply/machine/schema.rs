@@ -172,7 +172,7 @@ pub fn check_dry_runs(slots: &pb::Slots, ready: &pb::Ready) -> Result<(), Incomp
     }
     let is_current = match &ready.rehearsal {
         None => own <= rows,
-        Some(rehearsal) => rehearsal.entries > 0 || rehearsal.from_schema == rows,
+        Some(dry_run) => dry_run.entries > 0 || dry_run.from_schema == rows,
     };
     if is_current {
         return Ok(());
@@ -187,10 +187,10 @@ pub fn compare_dry_runs<'a>(
 ) -> Result<(), Incompatible> {
     let mut first = BTreeMap::new();
     for ready in ready {
-        let Some(rehearsal) = ready.rehearsal.filter(|it| it.is_whole) else { continue };
-        let own = (ready.member_id, rehearsal.written);
-        let (other, written) = *first.entry(rehearsal.index).or_insert(own);
-        if written != rehearsal.written {
+        let Some(dry_run) = ready.rehearsal.filter(|it| it.is_whole) else { continue };
+        let own = (ready.member_id, dry_run.written);
+        let (other, written) = *first.entry(dry_run.index).or_insert(own);
+        if written != dry_run.written {
             let own = ready.member_id;
             return Err(Incompatible::DryRunsDiffer { other, own });
         }

@@ -2,7 +2,8 @@
 //! compared.
 //!
 //! ```text
-//! apply thread -- batches, never waiting --> shadow thread: the same entries, on the view before them -> report
+//! apply thread -- batches, non-blocking --> shadow thread --> report
+//!                                           (applies the same entries to the preceding view)
 //! ```
 //!
 //! - Each batch starts from the state that the active machine left, so a difference does not affect

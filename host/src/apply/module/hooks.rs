@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! call:  module -> its writes as one request --+
-//! others' requests ----------------------------+-> admit -> machine -> react -> (once more, with what they add)
+//! other requests ------------------------------+-> admit -> machine -> react
+//!                                                  (then again, with the writes that they add)
 //! ```
 //!
 //! Such an entry is applied alone. A module reads the view before the entry, through the machine's

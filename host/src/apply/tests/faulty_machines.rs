@@ -160,7 +160,7 @@ fn probation_fuel_scales_with_the_previous_machines_cost() {
 /// During probation, the previous machine serves a query that the new one faults on, and the fault
 /// is reported.
 #[test]
-fn previous_machine_answers_a_faulting_query() {
+fn previous_machine_serves_a_faulting_query() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     for mode in ["query", "query-loop"] {

@@ -23,7 +23,7 @@ pub fn rows_of(replica: &Replica, module: &str) -> usize {
 }
 
 #[test]
-fn removal_takes_steps_and_spares_a_later_module_of_the_same_name() {
+fn removal_takes_steps_and_keeps_a_later_module_of_the_same_name() {
     let cache = tempfile::tempdir().expect("a directory");
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());

@@ -83,40 +83,40 @@ pub async fn call(
     let pb::CallModuleRequest { name, procedure, argument } = call;
     let call = log_pb::CallModule { name: name.clone(), procedure, argument };
     let outcome = handle.propose_for_host(Kind::CallModule(call)).await?;
-    let result = outcome.response.map_err(|refusal| with_advice(shared, &name, refusal))?;
+    let result = outcome.response.map_err(|rejection| with_advice(shared, &name, rejection))?;
     Ok(pb::CallModuleResponse { result, revision: outcome.revision as i64 })
 }
 
 /// Appends advice to the rejection for a module that is inactive or ran out of fuel. The advice is
 /// not part of the applied result, because that is hashed into the state digest and must be
 /// identical across releases.
-fn with_advice(shared: &Shared, name: &str, mut refusal: Rejection) -> RequestError {
+fn with_advice(shared: &Shared, name: &str, mut rejection: Rejection) -> RequestError {
     let slots = apply::module_slots(&*shared.views.latest()).unwrap_or_default();
     let is_put = |modules: pb::Modules| modules.components.iter().any(|it| it.name == name);
-    if refusal.code == NOT_FOUND
+    if rejection.code == NOT_FOUND
         && slots.iter().all(|slot| slot.name != name)
         && list(shared).is_ok_and(is_put)
     {
         let advice =
             format!("; it is uploaded but not active: run `instarctl module activate {name}`");
-        refusal.message.push_str(&advice);
+        rejection.message.push_str(&advice);
     }
-    if refusal.code == INTERNAL && refusal.message.ends_with(OUT_OF_FUEL) {
-        refusal.message.push_str(
+    if rejection.code == INTERNAL && rejection.message.ends_with(OUT_OF_FUEL) {
+        rejection.message.push_str(
             "; parsing and writing JSON uses fuel too: process less per call, or return the \
              result in parts",
         );
     }
     let is_rejected = |slot: &&log_pb::ModuleSlot| slot.name == name && !slot.enabled;
-    match slots.iter().find(is_rejected).filter(|_| refusal.code == FAILED_PRECONDITION) {
-        Some(slot) if slot.removing => refusal.message.push_str("; it is being removed"),
+    match slots.iter().find(is_rejected).filter(|_| rejection.code == FAILED_PRECONDITION) {
+        Some(slot) if slot.removing => rejection.message.push_str("; it is being removed"),
         Some(_) => {
             let advice = format!("; run `instarctl module activate {name}` to enable it again");
-            refusal.message.push_str(&advice);
+            rejection.message.push_str(&advice);
         }
         None => {}
     }
-    RequestError::Rejected(refusal)
+    RequestError::Rejected(rejection)
 }
 
 /// If the module is being removed, waits until its name is free.

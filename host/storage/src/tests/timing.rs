@@ -1,6 +1,8 @@
 //! Storage microbenchmarks. Run them manually:
-//! `cargo test --release -p instar-storage --lib -- tests::timing --ignored --nocapture
-//! --test-threads 1`
+//! ```text
+//! cargo test --release -p instar-storage --lib -- tests::timing \
+//!     --ignored --nocapture --test-threads 1
+//! ```
 
 use std::time::{Duration, Instant};
 

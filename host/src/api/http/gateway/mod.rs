@@ -1,7 +1,8 @@
 //! The JSON gateway: serves the gRPC services over HTTP and JSON, as grpc-gateway does for etcd.
 //!
 //! ```text
-//! request ─> routes ─> json ─> loopback (HTTP/2 in memory) ─> grpc ─> … ─> lines ─> response, or websocket
+//! request ─> routes ─> json ─> loopback (HTTP/2 in memory) ─> grpc
+//!         ─> … ─> lines ─> response, or websocket
 //! ```
 //!
 //! The gateway has no service-specific code. Paths come from the HTTP annotations in etcd's .proto
