@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use instar_storage::NewMember;
 use proto::etcdserverpb as pb;
+use tempfile::TempPath;
 
 use self::leases::LeaseMirror;
 use self::replay::Replayer;
@@ -108,7 +109,10 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
         ));
     }
     let file = format!("{}.snapshot", pattern.replace("{name}", "migration"));
-    save_to(settings, None, &format!("{file}.part"), &file).await?;
+    let part = format!("{file}.part");
+    // Both files hold all keys, so they are deleted even if the migration fails.
+    let (_part, snapshot) = (TempPath::try_from_path(&part)?, TempPath::try_from_path(&file)?);
+    save_to(settings, None, &part, &file).await?;
     let without_authentication = invocation.flag("drop-auth");
     // A module could reject or add to the replayed writes, and the clusters would diverge.
     let extra_buckets = ExtraSelection::None;
@@ -123,7 +127,7 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
     for (member, data_dir) in members.iter().zip(&data_dirs) {
         line(format!("created {}: start {} with it now", data_dir.display(), member.name))?;
     }
-    Ok(std::fs::remove_file(&file)?)
+    Ok(snapshot.close()?)
 }
 
 /// Returns the settings for the new cluster. It uses TLS only if an endpoint's scheme says so,
