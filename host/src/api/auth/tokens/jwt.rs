@@ -77,7 +77,8 @@ impl Jwt {
     /// irrelevant here, such as a numeric `kid`, and accepts a token for a second after its `exp`.
     fn verified_claims(&self, token: &str) -> Option<Value> {
         let (signed, signature) = token.rsplit_once('.')?;
-        let header = BASE64_URL_SAFE_NO_PAD.decode(signed.split_once('.')?.0).ok()?;
+        let (header, _) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
+        let header = BASE64_URL_SAFE_NO_PAD.decode(header).ok()?;
         let header: Value = serde_json::from_slice(&header).ok()?;
         // The header must name the configured algorithm. It never selects one.
         if header.get("alg")?.as_str()?.parse::<Algorithm>().ok()? != self.algorithm {

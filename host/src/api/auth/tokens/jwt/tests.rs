@@ -240,3 +240,17 @@ fn tokens_of_other_issuers_may_have_extra_fields() {
         assert_eq!(accepts(json!({ "alg": "HS256" }), &claims), is_valid, "{claims}");
     }
 }
+
+#[test]
+fn token_must_have_exactly_three_segments() {
+    let jwt = Files::new("HS256").private(b"secret").read().expect("a key");
+    let [header, claims] = [json!({ "alg": "HS256" }), json!({ "username": "a", "revision": 7 })]
+        .map(|json| BASE64_URL_SAFE_NO_PAD.encode(json.to_string()));
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"secret");
+    for (signed, is_valid) in
+        [(format!("{header}.{claims}"), true), (format!("{header}.x.{claims}"), false)]
+    {
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+        assert_eq!(jwt.verify_at(&format!("{signed}.{signature}"), NOW).is_some(), is_valid);
+    }
+}
