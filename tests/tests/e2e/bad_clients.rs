@@ -122,7 +122,10 @@ async fn send_garbage(
             let path = format!("/{method}");
             let response = raw::grpc_status(address, &path, body.into());
             let response = response.await.with_context(|| format!("{path}, round {round}"))?;
-            ensure!(round != 2 || !response.starts_with("0 "), "{path} accepted a 4 GiB message");
+            ensure!(
+                round % 4 != 2 || !response.starts_with("0 "),
+                "{path} accepted a 4 GiB message"
+            );
         }
     }
     Ok(())

@@ -37,10 +37,7 @@ pub async fn unlisted_origins_and_hosts_are_rejected(ctx: TestContext) -> Result
                 ensure!(is_rejected, "{path} from {origin}: {response:?}");
             }
             let response = post(path, ("Host", "other")).await?;
-            ensure!(
-                response.status == "{path} with an unlisted host: {response:?}",
-                "{path} under another name: {response:?}"
-            );
+            ensure!(response.status == "421", "{path} with an unlisted host: {response:?}");
         }
         ensure!(cluster.client(0).get("a").await?.kvs.is_empty(), "a rejected put was applied");
         ensure!(websocket_status(address, "http://other:1").await? == "403");

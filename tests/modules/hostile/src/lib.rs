@@ -93,9 +93,7 @@ fn misbehave(how: &str, argument: &[u8]) -> Result<Vec<u8>, Rejection> {
             Ok(Vec::new())
         }
         "foreign-read" => Ok(kv::get("/foreign")?.map(|kv| kv.value).unwrap_or_default()),
-        "foreign-write" => {
-            kv::put("/foreign", "mine").map(|()| Vec::new()).map_err(Rejection::from)
-        }
+        "foreign-write" => Ok(kv::put("/foreign", "mine").map(|()| Vec::new())?),
         "foreign-range" => Ok(vec![kv::range("/", "0", 10)?.len() as u8]),
         "storm" => loop {
             store::get(b"nothing");
