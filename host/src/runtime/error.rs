@@ -224,6 +224,11 @@ pub enum RuntimeError {
     )]
     TooManyFunctions { functions: u64 },
     #[error(
+        "the component defines {memories} linear memories, but only 1 is allowed: build it from a \
+         single core module, without composing it with other components"
+    )]
+    TooManyMemories { memories: u64 },
+    #[error(
         "compiling the component, and those before it, takes more than the {seconds} s that are allowed: make it smaller, or try again later"
     )]
     CompileTime { seconds: u64 },

@@ -14,7 +14,7 @@ use instar_storage::{View, component_digest};
 use tokio::sync::watch;
 
 use super::engine::compiler::Compiler;
-use super::engine::validate::check_functions;
+use super::engine::validate::check_counts;
 use super::{
     Admission, BUILT_IN, CallError, Machine, Module, Querier, QueryError, QueryResponse, Runtime,
     RuntimeError, Telemetry,
@@ -115,7 +115,7 @@ impl ComponentRegistry {
 
     /// Validates and compiles an untrusted component within a time limit, and registers it.
     pub fn compile_untrusted(&self, component: Bytes) -> Result<Machine, RuntimeError> {
-        check_functions(&component)?;
+        check_counts(&component)?;
         let runtime = self.runtime.clone();
         let machine = self.compiler.run(move || runtime.load(&component))?;
         self.lock().insert(machine.digest(), machine.clone());
@@ -124,7 +124,7 @@ impl ComponentRegistry {
 
     /// Like [`Self::compile_untrusted`], for a module.
     pub fn compile_untrusted_module(&self, component: Bytes) -> Result<Module, RuntimeError> {
-        check_functions(&component)?;
+        check_counts(&component)?;
         let (runtime, telemetry) = (self.runtime.clone(), self.telemetry.clone());
         let module = self.compiler.run(move || runtime.load_module(&component, &telemetry))?;
         self.lock_modules().insert(module.digest(), module.clone());

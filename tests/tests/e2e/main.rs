@@ -192,6 +192,7 @@ const CASES: &[Case] = &tests::cases![
     modules::admit_hook_enforces_quota,
     modules::react_hook_maintains_index,
     modules::writes_reach_watchers,
+    modules::put_on_an_ending_lease_is_dropped_and_logged,
     modules::invalid_components_are_rejected,
     modules::removal_deletes_all_state,
     modules::failing_hooks_reject_requests,

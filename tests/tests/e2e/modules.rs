@@ -3,6 +3,7 @@
 
 mod activation;
 mod guide;
+mod leases;
 mod removal;
 mod validation;
 mod watches;
@@ -25,6 +26,7 @@ use tonic::{Code, Status};
 
 pub use activation::activation_waits_for_all_voters;
 pub use guide::{guide_works_in_c, guide_works_in_rust};
+pub use leases::put_on_an_ending_lease_is_dropped_and_logged;
 pub use removal::removal_deletes_all_state;
 pub use validation::invalid_components_are_rejected;
 pub use watches::writes_reach_watchers;

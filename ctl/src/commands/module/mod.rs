@@ -33,7 +33,7 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 
 pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     let component = read_component(&invocation)?;
-    let grants = grants(&invocation);
+    let grants = grants(&invocation)?;
     let is_granted = !grants.is_empty();
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     let response = with_progress(&output, send(&client, &component, grants), async || {
@@ -95,9 +95,15 @@ fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<
     })
 }
 
-/// The key prefixes of `--grant`.
-fn grants(invocation: &Invocation) -> Vec<Bytes> {
-    invocation.list("grant").into_iter().map(Bytes::from).collect()
+/// The key prefixes of `--grant`. An empty value is more likely an unset shell variable than a
+/// request to grant every key.
+fn grants(invocation: &Invocation) -> Result<Vec<Bytes>, Failure> {
+    let prefixes = invocation.list("grant");
+    if prefixes.is_empty() && invocation.is_given("grant") {
+        let hint = r#"name a prefix such as /config/, or use --grant '""' to grant all keys"#;
+        return Err(Failure::arguments("--grant is empty").with_hint(hint));
+    }
+    Ok(prefixes.into_iter().map(Bytes::from).collect())
 }
 
 /// Uploads a component.
@@ -125,7 +131,7 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
         text if text.is_empty() => Bytes::new(),
         text => parse_digest(&text, "module")?,
     };
-    let (grants, policy) = (grants(&invocation), policy(&invocation)?);
+    let (grants, policy) = (grants(&invocation)?, policy(&invocation)?);
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     if matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore) {
         // An older server would ignore the field and activate the module without the policy. This

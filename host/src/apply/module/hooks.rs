@@ -218,6 +218,22 @@ fn log_missed_reaction(rejection: &Rejection) {
     tracing::warn!(reason = rejection.message, "leases ended without a module's reaction");
 }
 
+/// Logs the puts that the machine skipped, because their lease ended in this very entry.
+fn log_dropped_puts(added: &Written, execution: &Execution) -> Result<(), StorageError> {
+    let Some(outcome) = execution.applied.outcomes.first() else { return Ok(()) };
+    let written = touched(&execution.applied.overlay, outcome)?;
+    let is_written = |key: &Bytes| written.get(key).is_some_and(Option::is_some);
+    let mut dropped = added.keys.iter().filter_map(|(key, put)| Some((key, put.as_ref()?.1)));
+    if let Some((key, lease)) = dropped.find(|(key, lease)| *lease != 0 && !is_written(key)) {
+        tracing::warn!(
+            key = %key.escape_ascii(),
+            lease = format!("{lease:016x}"),
+            "dropped a module's put, and any others with an expired or revoked lease"
+        );
+    }
+    Ok(())
+}
+
 /// The execution state of one entry that involves modules.
 struct EntryContext<'a> {
     base: MachineContext<'a>,
@@ -372,6 +388,9 @@ impl<'a> EntryContext<'a> {
             log_missed_reaction(rejection);
             self.effects.rows.clear();
             return Ok(execution);
+        }
+        if self.ends_leases {
+            log_dropped_puts(&added, &with_added)?;
         }
         Ok(with_added)
     }

@@ -17,19 +17,26 @@ pub(crate) fn check_preamble(component: &[u8]) -> Result<(), RuntimeError> {
     Err(RuntimeError::Invalid(reason.to_owned()))
 }
 
-/// Rejects a component with too many functions. Parse errors are left for the compiler to report.
-/// Call this only for new components: one that the cluster already runs must be compiled
-/// regardless.
-pub(crate) fn check_functions(component: &[u8]) -> Result<(), RuntimeError> {
-    let payloads = Parser::new(0).parse_all(component).map_while(Result::ok);
-    let functions = payloads.map(|payload| match payload {
-        Payload::FunctionSection(functions) => u64::from(functions.count()),
-        _ => 0,
-    });
-    match functions.sum() {
-        0..=COMPONENT_FUNCTIONS => Ok(()),
-        functions => Err(RuntimeError::TooManyFunctions { functions }),
+/// Rejects a component with too many functions or memories. Parse errors are left for the compiler
+/// to report. Call this only for new components: one that the cluster already runs must be
+/// compiled regardless.
+pub(crate) fn check_counts(component: &[u8]) -> Result<(), RuntimeError> {
+    let (mut functions, mut memories) = (0, 0);
+    for payload in Parser::new(0).parse_all(component).map_while(Result::ok) {
+        match payload {
+            Payload::FunctionSection(section) => functions += u64::from(section.count()),
+            Payload::MemorySection(section) => memories += u64::from(section.count()),
+            _ => {}
+        }
     }
+    // wasmtime panics when it links two memories while the multi-memory feature is off.
+    if memories > 1 {
+        return Err(RuntimeError::TooManyMemories { memories });
+    }
+    if functions > COMPONENT_FUNCTIONS {
+        return Err(RuntimeError::TooManyFunctions { functions });
+    }
+    Ok(())
 }
 
 /// Names appear in logs, metrics and terminals, so they must be short, printable ASCII without

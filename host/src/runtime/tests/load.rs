@@ -6,7 +6,7 @@ use instar_config::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
 
 use super::bench::put;
 use super::{Budgets, Replica, runtime};
-use crate::runtime::engine::validate::check_functions;
+use crate::runtime::engine::validate::check_counts;
 use crate::runtime::loader::Runtime;
 use crate::runtime::machine::Machine;
 use crate::runtime::machine::imports::put_varint;
@@ -88,7 +88,7 @@ fn function_count_and_table_size_are_limited() {
         let mut content = Vec::new();
         put_varint(&mut content, count);
         content.resize(content.len() + count as usize, 0);
-        check_functions(&component_of(3, &content))
+        check_counts(&component_of(3, &content))
     };
     assert!(functions(COMPONENT_FUNCTIONS).is_ok());
     let rejected = functions(COMPONENT_FUNCTIONS + 1);

@@ -12,11 +12,14 @@ use super::Modules;
 
 /// Invalid components, each with the part of the error that names the import, export or limit at
 /// fault.
-fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 6] {
+fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 7] {
     let with = |from: &str, to: &str| {
         hostile::replaced(::modules::HOSTILE, from.as_bytes(), to.as_bytes())
     };
+    let module_with_memory = b"\x01\x0d\0asm\x01\0\0\0\x05\x03\x01\0\x01";
+    let two_memories = [&b"\0asm\x0d\0\x01\0"[..], module_with_memory, module_with_memory].concat();
     [
+        ("two memories", two_memories, "defines 2 linear memories, but only 1 is allowed"),
         ("garbage", b"no component, but a text".to_vec(), "no component"),
         (
             "another import",

@@ -41,6 +41,7 @@ pub async fn failing_module_stays_active_and_is_reported(ctx: TestContext) -> Re
 
     let activate = |policy| ["module", "activate", "hostile", "--on-failure", policy];
     ctl.fails(&activate("never"), "expected reject, ignore or disable").await?;
+    ctl.fails(&["module", "activate", "hostile", "--grant", ""], "--grant is empty").await?;
     let listed = ctl.succeeds(&activate("ignore")).await?;
     ensure!(listed.contains("on failure: ignore"), "{listed}");
     client.put(KEY, "admit:panic").await?;

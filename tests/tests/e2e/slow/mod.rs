@@ -47,7 +47,7 @@ async fn roles(cluster: &Cluster) -> Result<[usize; 3]> {
     Ok([0, 1, 2].map(|offset| (leader + offset) % 3))
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     while !condition().await? {
         ensure!(Instant::now() < deadline, "timed out waiting until {what}");
