@@ -11,10 +11,11 @@ pub type Row = instar::machine::entries::Row;
 #[repr(u8)]
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub enum TableKind {
-    /// On disk, and in snapshots.
+    /// Stored on disk and included in snapshots.
     Durable,
-    /// In the host's memory. The machine makes it anew from the durable tables (`rebuild`) when a member starts or
-    /// has received a snapshot. The same durable rows must give the same derived rows, whatever led to them.
+    /// Held in host memory. The machine rebuilds it from the durable tables (`rebuild`) when a
+    /// member starts or installs a snapshot. The derived rows must depend only on the durable
+    /// rows, not on their history.
     Derived,
 }
 impl ::core::fmt::Debug for TableKind {
@@ -58,12 +59,12 @@ pub struct Description {
     pub name: _rt::String,
     /// Semantic version of the machine.
     pub version: _rt::String,
-    /// Of the durable rows. Whoever changes what they mean, or adds durable tables, counts it up, and brings rows of
-    /// the schemas before to its own with `migrate`. A table keeps its number and its name for ever, and every later
-    /// schema has it. Derived tables are those of the machine before: they are not made anew when another machine
-    /// takes over.
+    /// The version of the durable rows. Increment it when you change their meaning or add
+    /// durable tables, and convert older schemas in `migrate`. A table keeps its number and
+    /// name forever, and every later schema includes it. Derived tables are inherited from the
+    /// previous machine: they are not rebuilt on activation.
     pub schema_version: u32,
-    /// Each number and each name once; at most 64.
+    /// At most 64 tables, with unique numbers and names.
     pub tables: _rt::Vec<TableDescription>,
 }
 impl ::core::fmt::Debug for Description {
@@ -76,15 +77,16 @@ impl ::core::fmt::Debug for Description {
             .finish()
     }
 }
-/// How a request is to be served.
+/// How the host must serve a request.
 #[repr(u8)]
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Route {
     /// Through the log.
     Write,
-    /// By `query`, on a state at least as new as the cluster's when the request arrived.
+    /// By `query`, on a state at least as new as the cluster's when the request arrived
+    /// (linearizable).
     Read,
-    /// By `query`, on whatever state this member has.
+    /// By `query`, on this member's current state (serializable).
     LocalRead,
 }
 impl ::core::fmt::Debug for Route {
@@ -114,7 +116,8 @@ impl Route {
 #[derive(Clone, Copy)]
 pub struct Admission {
     pub route: Route,
-    /// Whether a query may touch many rows, and is therefore to be run where it holds up nobody.
+    /// Whether the query may touch many rows, and so must run where it does not block other
+    /// requests.
     pub heavy: bool,
 }
 impl ::core::fmt::Debug for Admission {
@@ -125,11 +128,11 @@ impl ::core::fmt::Debug for Admission {
             .finish()
     }
 }
-/// The operator's limits on one request.
+/// The operator's per-request limits.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct RequestLimits {
-    /// The most operations in one list of a transaction.
+    /// The maximum number of operations in one list of a transaction.
     pub operations: u32,
 }
 impl ::core::fmt::Debug for RequestLimits {
@@ -139,9 +142,10 @@ impl ::core::fmt::Debug for RequestLimits {
 }
 #[derive(Clone)]
 pub struct Answered {
-    /// The state's revision that the answer's header carries.
+    /// The revision for the response header.
     pub revision: u64,
-    /// The query that gives the next message of a stream; none after the last one.
+    /// The continuation: the query for the next message of a stream, or none after the last
+    /// message.
     pub next: Option<_rt::Vec<u8>>,
 }
 impl ::core::fmt::Debug for Answered {
@@ -152,7 +156,8 @@ impl ::core::fmt::Debug for Answered {
             .finish()
     }
 }
-/// Where a long piece of work stands: how to go on, or that it is over. An empty cursor begins.
+/// The state of a multi-step operation: a cursor to resume from, or done. The first step gets
+/// an empty cursor.
 #[derive(Clone)]
 pub enum Progress {
     More(_rt::Vec<u8>),
@@ -166,12 +171,13 @@ impl ::core::fmt::Debug for Progress {
         }
     }
 }
-/// A number for those who watch over the cluster.
+/// A metric for operators.
 #[derive(Clone)]
 pub struct Figure {
-    /// The name of a metric of Prometheus': letters, digits and underscores, no digit first, 64 bytes at most.
+    /// A Prometheus metric name: up to 64 letters, digits and underscores, not starting with a
+    /// digit.
     pub name: _rt::String,
-    /// What it is, in a line of 256 bytes at most.
+    /// A one-line description of at most 256 bytes.
     pub help: _rt::String,
     pub value: i64,
 }
@@ -823,56 +829,61 @@ pub unsafe fn __post_return_check<T_: Guest>(arg0: *mut u8) {
     }
 }
 pub trait Guest {
-    /// The machine's name, version and tables. It must be the same on every call, and reads no table.
+    /// Returns the machine's name, version and tables. It must return the same on every call, and
+    /// cannot read tables.
     #[allow(async_fn_in_trait)]
     fn describe() -> Description;
-    /// Says how a request is to be served, or refuses what needs no state to be refused. It reads no table.
-    /// It is asked by the member that a client talks to; `apply` must not rely on it having been asked.
+    /// Routes a request, or rejects it if it is invalid regardless of the state. It cannot read
+    /// tables. The member that receives the request calls it; `apply` must not assume that it was
+    /// called.
     #[allow(async_fn_in_trait)]
     fn admit(
         request: _rt::Vec<u8>,
         limits: RequestLimits,
     ) -> Result<Admission, Rejection>;
-    /// Applies committed commands in their order: the first is given, the others are what `entries` gives. It never
-    /// returns. (One call for many, because a call costs as much as a small write.) Bytes that are no valid command give a
-    /// rejection.
+    /// Applies committed commands in order: `first`, then those from `entries`. It never returns.
+    /// (One call handles many entries because a call costs as much as a small write.) An invalid
+    /// command must produce a rejection.
     ///
-    /// How many entries a call is for differs between replicas. So what one of them does must not depend on those before it,
-    /// but by what they wrote. Where it traps, those that have ended stand; each of the others that were given is applied again,
-    /// in a call of its own, and that decides.
+    /// The number of entries per call differs between members, so an entry may depend on earlier
+    /// entries only through the rows that they wrote. After a trap, completed entries stand. Each
+    /// incomplete entry is applied again in a call of its own, and that result is final.
     #[allow(async_fn_in_trait)]
     fn apply(first: Entry) -> ();
-    /// Answers a request that does not write. The body is what the call appended to `answer`.
+    /// Serves a read-only request. The response body is what the call appended to `answer`.
     #[allow(async_fn_in_trait)]
     fn query(request: _rt::Vec<u8>) -> Result<Answered, Rejection>;
-    /// What there is to tell of the state in numbers, 64 at most: the host shows them as gauges among its metrics, but those
-    /// whose name it has itself. It is asked again and again, and should take no longer than a short query. Rows are only
-    /// read.
+    /// Returns up to 64 metrics about the state. The host exports them as gauges, except those
+    /// whose name it already uses. It is called repeatedly, and should take no longer than a short
+    /// query. The state is read-only.
     #[allow(async_fn_in_trait)]
     fn figures() -> _rt::Vec<Figure>;
-    /// The command that the leader is to propose next for the machine's own upkeep, such as a step of a compaction;
-    /// none if there is nothing to do. It is asked after each outcome with `task-pending`, and when a leader begins.
+    /// Returns the next maintenance command for the leader to propose, such as a compaction step,
+    /// or none if there is no work. It is called after each outcome with `task-pending`, and when a
+    /// member becomes leader.
     #[allow(async_fn_in_trait)]
     fn next_task() -> Option<_rt::Vec<u8>>;
-    /// Makes the derived tables from the durable ones, which it only reads. They are empty before the first step.
-    /// A step should take some ten milliseconds.
+    /// Runs one step of rebuilding the derived tables, which are empty before the first step. The
+    /// durable tables are read-only. A step should take about ten milliseconds.
     #[allow(async_fn_in_trait)]
     fn rebuild(cursor: _rt::Vec<u8>) -> Progress;
-    /// Turns durable rows of an older schema into those of this one, under the rules of `apply`. An unknown schema is
-    /// an error, in words for the operator.
+    /// Runs one step of converting durable rows from an older schema to this one, under the rules
+    /// of `apply`. For an unknown schema, return an error message for the operator.
     ///
-    /// A machine takes over at an entry of the log, and works on the rows as they are, which are of the older schema.
-    /// Until the operators say that it is to stay, the machine before may take over again: so it writes only what that
-    /// one understands, and its own new tables are empty, and a call that writes to one traps. Then the host calls
-    /// `migrate` step by step, each an entry of the log, with other entries and queries in between: `apply` and `query`
-    /// must be right wherever it stands. Another machine of the same schema may go on with the cursor of this one.
+    /// A machine is activated at a log entry, and starts on rows in the older schema. Until the
+    /// operator finalises it, the cluster may roll back, so it must write only rows that the
+    /// previous machine understands. Its new tables are empty, and writing to one traps. After
+    /// finalisation the host calls `migrate` once per log entry, interleaved with other entries and
+    /// queries: `apply` and `query` must be correct at every stage of the migration. Another
+    /// machine with the same schema may resume from this machine's cursor.
     ///
-    /// A step holds up every client for as long as it takes. It should take some milliseconds, and traps after 150
-    /// million instructions, those of its reads and writes included. An error or a trap ends the migration; the rows
-    /// stay as they are until another machine of the schema takes over.
+    /// A step blocks all clients while it runs. It should take a few milliseconds, and traps after
+    /// 150 million instructions, including the cost of its reads and writes. An error or a trap
+    /// stops the migration, and the rows stay as they are until another machine with this schema is
+    /// activated.
     #[allow(async_fn_in_trait)]
     fn migrate(from_schema: u32, cursor: _rt::Vec<u8>) -> Result<Progress, _rt::String>;
-    /// Checks the machine's own invariants over all tables. An error names the first one that does not hold.
+    /// Checks the machine's invariants across all tables. An error names the first violation.
     #[allow(async_fn_in_trait)]
     fn check(cursor: _rt::Vec<u8>) -> Result<Progress, _rt::String>;
 }
@@ -937,25 +948,26 @@ static mut _RET_AREA: _RetArea = _RetArea(
 #[allow(dead_code, clippy::all)]
 pub mod instar {
     pub mod machine {
-        /// The machine's whole state: ordered rows of bytes in numbered tables, the ones that `describe` declares.
+        /// The machine's entire state: ordered byte rows in the numbered tables that `describe` declares.
         ///
-        /// One call sees one consistent state. In `apply`, `migrate` and `rebuild` a call sees its own writes at once. In
-        /// `query`, `check` and `next-task` the state is read-only, and the four writing functions trap.
+        /// Each call sees one consistent state. In `apply`, `migrate` and `rebuild`, a call sees its own
+        /// writes immediately. In `query`, `check` and `next-task` the state is read-only, and the four
+        /// write functions trap.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod tables {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
-            /// The number of a table, as declared by `describe`. Another number traps.
+            /// A table number declared by `describe`. Any other number traps.
             pub type Table = u32;
-            /// A part of a range.
+            /// One page of a range scan.
             #[derive(Clone)]
             pub struct Page {
-                /// The rows in the order asked for, packed: for each row the key's length (u32, little-endian), the key, the
-                /// value's length (u32, little-endian), the value.
+                /// The rows in the requested order, packed. Each row is the key length (u32,
+                /// little-endian), the key, the value length (u32, little-endian) and the value.
                 pub rows: _rt::Vec<u8>,
-                /// Whether the range has further rows after the last one.
+                /// Whether the range has more rows after this page.
                 pub more: bool,
             }
             impl ::core::fmt::Debug for Page {
@@ -970,7 +982,7 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// The value under a key; none if there is no such row. An empty key traps: no row has one.
+            /// Returns the value of a key, or none if the row does not exist. An empty key traps.
             #[allow(async_fn_in_trait)]
             pub fn get(table: Table, key: &[u8]) -> Option<_rt::Vec<u8>> {
                 unsafe {
@@ -1029,13 +1041,15 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// The rows from `start` (included) to `end` (excluded), in descending order if `reverse`.
+            /// Returns the rows from `start` (inclusive) to `end` (exclusive), in descending order if
+            /// `reverse`.
             ///
-            /// - An empty `start` is the first row of the table; an empty `end` is behind the last one.
-            /// - An inverted range (`start` not before a non-empty `end`) has no rows, and is no error.
-            /// - `limit` is the most rows that come back; 0 sets no limit.
-            /// - The host ends a page early once its rows exceed 1 MiB, but never before its first row. The caller goes on from
-            ///   the last key: with that key and a zero byte as the next `start`, or, in reverse, that key as the next `end`.
+            /// - An empty `start` means no lower bound; an empty `end` means no upper bound.
+            /// - An inverted range (`start` not less than a non-empty `end`) is empty, and is not an error.
+            /// - `limit` is the maximum number of rows; 0 means no limit.
+            /// - The host ends a page early once its rows exceed 1 MiB, but always includes the first row.
+            ///   To continue, pass the last key plus a zero byte as the next `start` or, in reverse, the
+            ///   last key as the next `end`.
             #[allow(async_fn_in_trait)]
             pub fn scan(
                 table: Table,
@@ -1122,7 +1136,7 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// How many rows `scan` over the same range would give without a limit.
+            /// Returns the number of rows in a range, defined as in `scan`.
             #[allow(async_fn_in_trait)]
             pub fn count(table: Table, start: &[u8], end: &[u8]) -> u64 {
                 unsafe {
@@ -1165,7 +1179,7 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Writes a row, over the one that was there. An empty key traps; an empty value is a value.
+            /// Inserts or overwrites a row. An empty key traps; an empty value is allowed.
             #[allow(async_fn_in_trait)]
             pub fn put(table: Table, key: &[u8], value: &[u8]) -> () {
                 unsafe {
@@ -1207,7 +1221,7 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Removes a row. Removing what is not there does nothing. An empty key traps.
+            /// Removes a row, if it exists. An empty key traps.
             #[allow(async_fn_in_trait)]
             pub fn delete(table: Table, key: &[u8]) -> () {
                 unsafe {
@@ -1228,7 +1242,7 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Removes the rows of a range, understood as in `scan`, and says how many there were.
+            /// Removes the rows in a range, defined as in `scan`, and returns their number.
             #[allow(async_fn_in_trait)]
             pub fn delete_range(table: Table, start: &[u8], end: &[u8]) -> u64 {
                 unsafe {
@@ -1271,12 +1285,12 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Does what calls of `put` and `delete` would do in the same order, for the price of one: most of what a small write
-            /// costs is the call.
+            /// Applies a sequence of `put` and `delete` operations, in order, in one call. Call overhead is
+            /// most of the cost of a small write.
             ///
-            /// `changes` is packed: for each row the table, the key's length, the value's length (each a u32, little-endian), the
-            /// key, and the value. A value's length of 0xffffffff, with no value behind the key, removes the row. What is no such
-            /// list traps.
+            /// `changes` is packed. Each change is the table, the key length and the value length (each a
+            /// little-endian u32), then the key and the value. A value length of 0xffffffff, with no value
+            /// after the key, removes the row. A malformed list traps.
             #[allow(async_fn_in_trait)]
             pub fn write(changes: &[u8]) -> () {
                 unsafe {
@@ -1297,8 +1311,9 @@ pub mod instar {
                 }
             }
         }
-        /// The body of a query's answer, built in the host's memory: a row that goes to the client as it is stored is never
-        /// copied into the machine. Only `query` may call it. What was appended is dropped if the query is rejected or traps.
+        /// Builds the body of a query's response in host memory, so that rows sent to the client as stored
+        /// are never copied into the machine. Only `query` may call it. The body is discarded if the query
+        /// is rejected or traps.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod answer {
             #[used]
@@ -1307,7 +1322,7 @@ pub mod instar {
             use super::super::super::_rt;
             pub type Table = super::super::super::instar::machine::tables::Table;
             #[allow(unused_unsafe, clippy::all)]
-            /// Appends bytes as they are.
+            /// Appends raw bytes.
             #[allow(async_fn_in_trait)]
             pub fn append(bytes: &[u8]) -> () {
                 unsafe {
@@ -1328,11 +1343,11 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Appends rows as length-delimited protobuf fields: for each key, in the order given, the tag of `field`, the
-            /// length of the row's value, and the value.
+            /// Appends rows as length-delimited protobuf fields: for each key, in the order given, the tag
+            /// of `field`, the length of the row's value, and the value.
             ///
-            /// `keys` is packed: all keys have the length `key-length`, and follow each other without a gap. A length of 0, a
-            /// list that is no multiple of it, and a key without a row trap.
+            /// `keys` is the concatenation of keys of `key-length` bytes each. The call traps if
+            /// `key-length` is 0, if the length of `keys` is not a multiple of it, or if a key has no row.
             #[allow(async_fn_in_trait)]
             pub fn append_rows(
                 table: Table,
@@ -1370,7 +1385,7 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// How many bytes have been appended so far.
+            /// Returns the number of bytes appended so far.
             #[allow(async_fn_in_trait)]
             pub fn length() -> u64 {
                 unsafe {
@@ -1389,7 +1404,7 @@ pub mod instar {
                 }
             }
         }
-        /// The commands that `apply` applies. Only `apply` may call it.
+        /// Supplies committed commands to `apply`. Only `apply` may call it.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod entries {
             #[used]
@@ -1400,9 +1415,10 @@ pub mod instar {
             /// One committed command.
             #[derive(Clone)]
             pub struct Entry {
-                /// Position in the log; higher than that of every entry before.
+                /// The log index, higher than that of every earlier entry.
                 pub index: u64,
-                /// Replicated time, in milliseconds; never lower than that of the entry before. Its zero means nothing.
+                /// Replicated time in milliseconds, never lower than the previous entry's. The epoch is
+                /// arbitrary.
                 pub time_ms: u64,
                 pub command: _rt::Vec<u8>,
             }
@@ -1418,7 +1434,7 @@ pub mod instar {
                         .finish()
                 }
             }
-            /// A refusal: an answer like any other, the same on every replica.
+            /// A rejected request. This is a normal result, and is the same on every member.
             #[derive(Clone)]
             pub struct Rejection {
                 /// A gRPC status code, never 0.
@@ -1445,7 +1461,7 @@ pub mod instar {
                 }
             }
             impl ::core::error::Error for Rejection {}
-            /// Names a row.
+            /// Identifies a row.
             #[derive(Clone)]
             pub struct Row {
                 pub table: Table,
@@ -1464,15 +1480,15 @@ pub mod instar {
             }
             #[derive(Clone)]
             pub struct Outcome {
-                /// The body of the response, without the header that the host puts before it. A rejected entry must not have
-                /// written anything: rows or events beside a rejection trap.
+                /// The response body, without the header that the host prepends. A rejected entry must not
+                /// write: a rejection with rows or events traps.
                 pub response: Result<_rt::Vec<u8>, Rejection>,
-                /// The state's revision after this entry; never lower than before.
+                /// The state's revision after this entry. It never decreases.
                 pub revision: u64,
-                /// What watchers and the host's timers are told, in order: durable rows that this entry wrote or removed. Any
-                /// other row traps.
+                /// The changes reported to watchers and to the host's timers, in order. Each must be a
+                /// durable row that this entry wrote or removed; any other row traps.
                 pub events: _rt::Vec<Row>,
-                /// Whether work is left that `next-task` names.
+                /// Whether `next-task` has work to return.
                 pub task_pending: bool,
             }
             impl ::core::fmt::Debug for Outcome {
@@ -1489,10 +1505,10 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Ends the entry in work with what came of it, and gives the next one, which has the means of a call of its own.
-            /// Where there is no other, it does not return until there is. That may be never: whatever the machine has in its memory
-            /// is lost then, and the next entry is another instance's. `changes` is written before the outcome is looked at, as by
-            /// `tables.write`.
+            /// Completes the current entry with `outcome` and returns the next one, which gets a fresh
+            /// budget. Blocks until an entry is available, and may never return: the host then drops the
+            /// instance and its memory, and gives the next entry to another instance. `changes` is written,
+            /// as by `tables.write`, before the outcome is checked.
             #[allow(async_fn_in_trait)]
             pub fn next(changes: &[u8], outcome: &Outcome) -> Entry {
                 unsafe {
@@ -1626,12 +1642,12 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Gives entries to work on, in their order, which have the means of one call together. All that were given before must
-            /// have ended. Where there is no other, it waits, as `next`.
+            /// Returns a batch of entries in log order, which share the budget of one call. All earlier
+            /// entries must be complete. Blocks like `next` until an entry is available.
             ///
-            /// With `end` it does what `next` does, for many at once: most of what a small entry costs is the calls. They are packed:
-            /// for each its index and its time (a u64 each; all numbers are little-endian), the command's length (a u32), and the
-            /// command.
+            /// `begin` and `end` are the batched form of `next`: call overhead is most of the cost of a
+            /// small entry. The batch is packed. Each entry is its index and its time (a u64 each), the
+            /// command length (a u32) and the command. All numbers are little-endian.
             #[allow(async_fn_in_trait)]
             pub fn begin() -> _rt::Vec<u8> {
                 unsafe {
@@ -1670,17 +1686,22 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Ends entries, in the order in which `begin` gave them. They need not be all: what `tables` is called to write belongs to
-            /// the first one that is left, and it shows what was written for those before. Where none is left, nothing may be written.
+            /// Completes entries in the order in which `begin` returned them. It may complete only part of
+            /// the batch: later writes through `tables` then belong to the first incomplete entry, and
+            /// reads see the writes of the completed ones. If no entry is incomplete, writing is not
+            /// allowed.
             ///
-            /// They are packed: for each, in this order and as a u32 what is not said to be something else,
-            /// - its index, a u64;
-            /// - the length of its changes, and those, as `tables.write` takes them: they are written before the rest is looked at;
-            /// - the revision, a u64, and 1 if a task is pending, otherwise 0;
-            /// - 0, the response's length and the response; or the rejection's code, the message's length and the message, in UTF-8;
-            /// - how many events there are, and for each the table, the key's length and the key.
+            /// `outcomes` is packed. Each outcome has these fields, in order; numbers are u32 unless
+            /// stated:
+            /// - the entry's index, a u64;
+            /// - the length of its changes, then the changes in the format of `tables.write`, which are
+            ///   written before the rest is checked;
+            /// - the revision, a u64, then 1 if a task is pending and 0 otherwise;
+            /// - 0, the response length and the response; or the rejection code, the message length and the
+            ///   UTF-8 message;
+            /// - the number of events, then for each the table, the key length and the key.
             ///
-            /// What is no such list traps, and what has another entry than the next one.
+            /// A malformed list traps, as does an outcome for any entry but the next one.
             #[allow(async_fn_in_trait)]
             pub fn end(outcomes: &[u8]) -> () {
                 unsafe {
@@ -1701,7 +1722,7 @@ pub mod instar {
                 }
             }
         }
-        /// What the machine tells its operators. It is no part of the replicated state, and may be dropped under load.
+        /// Log output for operators. It is not replicated, and lines may be dropped under load.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod log {
             #[used]

@@ -10,11 +10,11 @@ instar_sdk::component::runtime::bitflags::bitflags! {
 }
 #[derive(Clone)]
 pub struct Description {
-    /// What it is activated and called by.
+    /// The name under which the module is activated and called.
     pub name: _rt::String,
     /// Semantic version.
     pub version: _rt::String,
-    /// The exports that are to be called; the others never are.
+    /// The exports that the module implements. The host never calls the others.
     pub serves: Served,
 }
 impl ::core::fmt::Debug for Description {
@@ -26,15 +26,16 @@ impl ::core::fmt::Debug for Description {
             .finish()
     }
 }
-/// Where a call stands in the history of the cluster, the same on every member.
+/// A call's position in the cluster's history. It is the same on every member.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Moment {
-    /// Position in the log: higher than that of every call before.
+    /// The log index, higher than that of every earlier call.
     pub index: u64,
-    /// Replicated time in milliseconds; never lower than that of the entry before. Its zero means nothing.
+    /// Replicated time in milliseconds, never lower than the previous entry's. The epoch is
+    /// arbitrary.
     pub time_ms: u64,
-    /// Of the state that reads see.
+    /// The revision of the state that reads see.
     pub revision: u64,
 }
 impl ::core::fmt::Debug for Moment {
@@ -46,7 +47,8 @@ impl ::core::fmt::Debug for Moment {
             .finish()
     }
 }
-/// A refusal: an answer like any other, the same on every member. It is no failure of the module.
+/// A rejected request. This is a normal, deterministic result, and does not count as a module
+/// failure.
 #[derive(Clone)]
 pub struct Rejection {
     /// A gRPC status code, never 0.
@@ -85,7 +87,8 @@ impl ::core::fmt::Debug for PutOperation {
 #[derive(Clone)]
 pub struct DeleteOperation {
     pub key: _rt::Vec<u8>,
-    /// The first key that stays; none: only `key` is deleted. Empty: all keys from `key` on.
+    /// The exclusive range end. None deletes only `key`; an empty one deletes every key from
+    /// `key` on.
     pub range_end: Option<_rt::Vec<u8>>,
 }
 impl ::core::fmt::Debug for DeleteOperation {
@@ -96,7 +99,8 @@ impl ::core::fmt::Debug for DeleteOperation {
             .finish()
     }
 }
-/// What a client asks for. Of a transaction, the operations of both branches are shown, nested ones among them.
+/// A write that a client requests. For a transaction, the module receives the operations of
+/// both branches, including nested ones.
 #[derive(Clone)]
 pub enum Operation {
     Put(PutOperation),
@@ -110,13 +114,13 @@ impl ::core::fmt::Debug for Operation {
         }
     }
 }
-/// What happened to one key.
+/// A change to one key.
 #[derive(Clone)]
 pub struct Event {
     pub key: _rt::Vec<u8>,
-    /// None: it was deleted.
+    /// The new state, or none if the key was deleted.
     pub current: Option<KeyValue>,
-    /// As it was before the entry; none: it was not there.
+    /// The state before the entry, or none if the key did not exist.
     pub previous: Option<KeyValue>,
 }
 impl ::core::fmt::Debug for Event {
@@ -561,22 +565,24 @@ pub unsafe fn _export_react_cabi<T_: Guest>(
     }
 }
 pub trait Guest {
-    /// Says what the module is. It must be the same on every call, and reach for nothing.
+    /// Describes the module. It must return the same on every call, and must not use the imports.
     #[allow(async_fn_in_trait)]
     fn describe() -> Description;
-    /// Runs a named procedure for a client. What it writes is one revision, with the answer, or nothing at all.
+    /// Runs a named procedure for a client. The call is atomic: its writes form one revision if it
+    /// succeeds, and are discarded otherwise.
     #[allow(async_fn_in_trait)]
     fn call(
         procedure: _rt::String,
         argument: _rt::Vec<u8>,
         moment: Moment,
     ) -> Result<_rt::Vec<u8>, Rejection>;
-    /// Looks at operations of one request under the module's prefixes before any of them is done, and may refuse the
-    /// request. It writes nothing.
+    /// Inspects a request's operations under the module's prefixes before any is applied, and may
+    /// reject the request. It cannot write.
     #[allow(async_fn_in_trait)]
     fn admit(operations: _rt::Vec<Operation>, moment: Moment) -> Result<(), Rejection>;
-    /// Is told what an entry did under the module's prefixes. What it writes is in the same revision; it may not write
-    /// a key that the entry itself wrote. Of a lease that ends with too many keys it is told nothing.
+    /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
+    /// and must not touch a key that the entry wrote. It is not called for a lease that ends with
+    /// too many keys.
     #[allow(async_fn_in_trait)]
     fn react(events: _rt::Vec<Event>, moment: Moment) -> ();
 }
@@ -618,9 +624,10 @@ static mut _RET_AREA: _RetArea = _RetArea(
 #[allow(dead_code, clippy::all)]
 pub mod instar {
     pub mod module {
-        /// The keys that clients see. A module reaches those that begin with one of the prefixes that it was granted.
+        /// Access to the client-visible keys under the prefixes that the operator granted to the module.
         ///
-        /// Reads see the state before the entry, with what this call wrote. Writes become one revision when the call is over.
+        /// Reads see the state before the log entry, plus this call's own writes. When the call returns,
+        /// its writes are committed as one revision.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod kv {
             #[used]
@@ -634,7 +641,7 @@ pub mod instar {
                 pub create_revision: u64,
                 pub mod_revision: u64,
                 pub version: u64,
-                /// 0: none.
+                /// The lease ID, or 0 if the key has no lease.
                 pub lease: i64,
             }
             impl ::core::fmt::Debug for KeyValue {
@@ -655,13 +662,13 @@ pub mod instar {
             #[repr(u8)]
             #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
             pub enum Refusal {
-                /// The key, or a part of the range, is under none of the prefixes that the operator granted.
+                /// The key, or part of the range, is outside the granted prefixes.
                 NotGranted,
-                /// The call has written as many keys, or bytes, as one call may.
+                /// The call has reached its limit on written keys or bytes.
                 TooMuch,
-                /// `admit` only looks.
+                /// `admit` cannot write.
                 ReadOnly,
-                /// An empty key.
+                /// The key is empty.
                 NoKey,
             }
             impl Refusal {
@@ -676,13 +683,13 @@ pub mod instar {
                 pub fn message(&self) -> &'static str {
                     match self {
                         Refusal::NotGranted => {
-                            "The key, or a part of the range, is under none of the prefixes that the operator granted."
+                            "The key, or part of the range, is outside the granted prefixes."
                         }
                         Refusal::TooMuch => {
-                            "The call has written as many keys, or bytes, as one call may."
+                            "The call has reached its limit on written keys or bytes."
                         }
-                        Refusal::ReadOnly => "`admit` only looks.",
-                        Refusal::NoKey => "An empty key.",
+                        Refusal::ReadOnly => "`admit` cannot write.",
+                        Refusal::NoKey => "The key is empty.",
                     }
                 }
             }
@@ -817,11 +824,12 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Keys from `start` on and before `end`, in order; at most `limit` of them, and at most 1000. Of a key that this
-            /// call itself wrote, all revisions are 0.
+            /// Returns the keys from `start` (inclusive) to `end` (exclusive) in order, up to `limit` and
+            /// never more than 1000. For a key written by this call, all revisions are 0.
             ///
-            /// The whole range must be under one granted prefix; `end` may be the first key behind that. An empty `end` is behind
-            /// every key, and so `not-granted` but to a module that was granted all of them from `start` on.
+            /// The whole range must lie under one granted prefix; `end` may be the first key after that
+            /// prefix. An empty `end` means no upper bound, and fails with `not-granted` unless every key
+            /// from `start` on is granted.
             #[allow(async_fn_in_trait)]
             pub fn range(
                 start: &[u8],
@@ -961,8 +969,8 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Writes a key, attached to a lease if that is not 0. A lease that is not there refuses the whole call once it
-            /// is over.
+            /// Writes a key, attached to `lease` unless that is 0. If the lease does not exist, the whole
+            /// call is rejected after it returns.
             #[allow(async_fn_in_trait)]
             pub fn put(key: &[u8], value: &[u8], lease: i64) -> Result<(), Refusal> {
                 unsafe {
@@ -1067,8 +1075,8 @@ pub mod instar {
                 }
             }
         }
-        /// A table of the module's own: no client sees it. All members and backups have it. It stays when the module is
-        /// replaced by another version of the same name.
+        /// The module's private table, invisible to clients. It is replicated to all members and is part of
+        /// backups. It is kept when another version of the same name replaces the module.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod store {
             #[used]
@@ -1094,9 +1102,9 @@ pub mod instar {
             #[repr(u8)]
             #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
             pub enum Refusal {
-                /// The call has written as many rows, or bytes, as one call may.
+                /// The call has reached its limit on written rows or bytes.
                 TooMuch,
-                /// `admit` only looks.
+                /// `admit` cannot write.
                 ReadOnly,
             }
             impl Refusal {
@@ -1109,9 +1117,9 @@ pub mod instar {
                 pub fn message(&self) -> &'static str {
                     match self {
                         Refusal::TooMuch => {
-                            "The call has written as many rows, or bytes, as one call may."
+                            "The call has reached its limit on written rows or bytes."
                         }
-                        Refusal::ReadOnly => "`admit` only looks.",
+                        Refusal::ReadOnly => "`admit` cannot write.",
                     }
                 }
             }
@@ -1203,7 +1211,8 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Rows from `start` on and before `end` (empty: to the end), in order; at most `limit`, and at most 1000.
+            /// Returns the rows from `start` (inclusive) to `end` (exclusive) in order, up to `limit` and
+            /// never more than 1000. An empty `end` means no upper bound.
             #[allow(async_fn_in_trait)]
             pub fn scan(start: &[u8], end: &[u8], limit: u32) -> _rt::Vec<Row> {
                 unsafe {
@@ -1396,7 +1405,7 @@ pub mod instar {
                 }
             }
         }
-        /// What the module tells its operators. It is no part of the replicated state, and may be dropped under load.
+        /// Log output for operators. It is not replicated, and lines may be dropped under load.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod log {
             #[used]
