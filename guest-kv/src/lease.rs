@@ -10,14 +10,15 @@
 
 use std::ops::ControlFlow;
 
+use crate::applied::Applied;
 use crate::mvcc::attachments::{self, lease_exists, lease_key};
 use crate::mvcc::state::State;
 use crate::mvcc::write::Writer;
 use crate::rejection::Rejection;
 use crate::tables::{ATTACHED, LEASE, LEASE_GRANT, Tables, corrupt, scan_all};
+use crate::types::Row;
 use crate::wire::lease::{LeaseExpiry, LeaseGrant, LeaseTimeToLive};
 use crate::wire::{self, Content, Fields};
-use crate::{Applied, Row};
 
 /// Leases per scan when listing, and keys per scan when revoking.
 const PAGE_ROWS: u32 = 1000;

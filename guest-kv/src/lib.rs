@@ -28,6 +28,7 @@
 //! - Nothing depends on time, randomness, addresses or hash map order.
 
 mod admission;
+mod applied;
 #[cfg(any(test, all(target_arch = "wasm32", feature = "component")))]
 mod arena;
 mod auth;
@@ -37,6 +38,7 @@ mod module_writes;
 mod mvcc;
 mod rejection;
 pub mod tables;
+mod types;
 mod wire;
 
 #[cfg(target_arch = "wasm32")]
@@ -55,14 +57,16 @@ pub use maintenance::metrics::{Figure, figures};
 pub use maintenance::rebuild::rebuild;
 pub use mvcc::key_value::KeyValue;
 pub use rejection::Rejection;
+pub use types::{Progress, Row};
 
+use applied::Applied;
 use auth::permission;
 use maintenance::{alarm, hash};
 use module_writes::ModuleWrites;
 use mvcc::state::State;
 use mvcc::write::{Writer, check_put};
 use mvcc::{compaction, counters, range, range_stream, txn, watch};
-use tables::{Answer, DESCRIPTIONS, Table, TableDescription, Tables};
+use tables::{Answer, DESCRIPTIONS, TableDescription, Tables};
 use wire::auth::Caller;
 use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
@@ -88,13 +92,6 @@ pub struct Entry<'a> {
     pub command: &'a [u8],
 }
 
-/// Identifies a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row {
-    pub table: Table,
-    pub key: Vec<u8>,
-}
-
 /// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
@@ -116,13 +113,6 @@ pub struct Answered {
     pub revision: u64,
     /// The request for the next message of a stream, or `None` after the last message.
     pub next: Option<Vec<u8>>,
-}
-
-/// The status of an incremental task: a cursor to resume from, or done.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Progress {
-    More(Vec<u8>),
-    Done,
 }
 
 /// The per-request limits that the operator has configured.
@@ -240,13 +230,6 @@ pub fn migrate<T: Tables>(tables: &mut T, from_schema: u32) -> Result<Progress, 
     }
 }
 
-/// The effects of a successful command.
-struct Applied {
-    body: Vec<u8>,
-    state: State,
-    events: Vec<Row>,
-}
-
 fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Applied, Rejection> {
     let request = Request::parse(entry.command).map_err(|_| Rejection::malformed())?;
     // The configured operation limit is not enforced here, because it may differ between members.
@@ -339,11 +322,4 @@ fn apply_delete_range<T: Tables>(
     writer.delete_range(delete, &mut body);
     module_writes.write(&mut writer);
     Applied::new(body, writer)
-}
-
-impl Applied {
-    fn new<T: Tables>(body: Vec<u8>, writer: Writer<'_, T>) -> Self {
-        let (state, events) = writer.finish();
-        Applied { body, state, events }
-    }
 }

@@ -3,7 +3,7 @@
 //! They share the request's revision, do not appear in its response, and skip permission checks.
 //! Writes appended to a lease revoke or expiry get their own revision after it.
 
-use crate::Applied;
+use crate::applied::Applied;
 use crate::mvcc::state::State;
 use crate::mvcc::write::{Writer, check_put};
 use crate::rejection::Rejection;

@@ -299,7 +299,7 @@ fn no_file_has_a_host_specific_path() {
 fn manifests_name_existing_flags_and_metrics() {
     let text = |path: &str| fs::read_to_string(root().join(path)).expect(path);
     let (flags, metrics) = (text("docs/flags.md"), text("docs/metrics.md"));
-    let (metrics, _missing) = metrics.split_once("\n## ").expect("two lists");
+    let (metrics, _missing) = metrics.rsplit_once("\n## ").expect("two lists");
     for path in [
         "Dockerfile",
         "compose/compose.yaml",

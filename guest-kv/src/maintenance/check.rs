@@ -12,7 +12,6 @@
 
 use std::ops::ControlFlow;
 
-use crate::Progress;
 use crate::auth;
 use crate::lease;
 use crate::maintenance::rebuild::derive_state;
@@ -23,6 +22,7 @@ use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::state::State;
 use crate::tables::{ATTACHED, CURRENT, DIRECTORY, HISTORY, KEY, LEASE, META, Tables};
+use crate::types::Progress;
 
 /// Rows per step.
 const STEP_ROWS: u32 = 2000;

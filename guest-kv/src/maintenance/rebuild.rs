@@ -6,7 +6,6 @@
 
 use std::ops::ControlFlow;
 
-use crate::Progress;
 use crate::auth;
 use crate::maintenance::alarm;
 use crate::mvcc::attachments;
@@ -15,6 +14,7 @@ use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::state::{self, FIRST_REVISION, NEVER_COMPACTED, State};
 use crate::tables::{CURRENT, KEY, Tables, corrupt};
+use crate::types::Progress;
 
 /// Rows per step, which takes on the order of 10 ms.
 const STEP_ROWS: u32 = 2000;

@@ -15,9 +15,9 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use crate::Progress;
 use crate::mvcc::revision::number;
 use crate::tables::{CURRENT, DIRECTORY, Tables, corrupt};
+use crate::types::Progress;
 
 /// Whether this build keeps counts. The crate's unit tests always do.
 pub const ENABLED: bool = cfg!(any(test, feature = "counters"));

@@ -6,7 +6,6 @@
 
 use std::ops::ControlFlow;
 
-use crate::Row;
 use crate::mvcc::attachments;
 use crate::mvcc::counters::{self, Changes};
 use crate::mvcc::index::{self, Entry};
@@ -16,6 +15,7 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::state::State;
 use crate::rejection::Rejection;
 use crate::tables::{CURRENT, KEY, LEASE, Tables, corrupt};
+use crate::types::Row;
 use crate::wire;
 use crate::wire::request::{DeleteRange, Put, Span};
 
