@@ -124,7 +124,9 @@ pub(super) fn raw_public_key(algorithm: Algorithm, info: &[u8]) -> Option<Vec<u8
         _ if algorithm.family() == AlgorithmFamily::Rsa => (OID_PKCS1_RSAENCRYPTION, None),
         _ => return None,
     };
+    // Only an EC key has a curve here. The parameters of an RSA key are NULL.
     let curve = info.algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
-    let fits = info.algorithm.algorithm == expected.0 && curve == expected.1;
+    let fits =
+        info.algorithm.algorithm == expected.0 && (expected.1.is_none() || curve == expected.1);
     fits.then(|| info.subject_public_key.data.to_vec())
 }
