@@ -20,7 +20,11 @@ pub fn completions(root: &'static Command, shell: &str) -> Option<Vec<u8>> {
 
 /// Converts the command tree to clap's representation.
 fn to_clap(command: &'static Command) -> clap::Command {
-    let mut converted = clap::Command::new(command.name).about(command.about);
+    // The tree has its own `help`. clap would add a second one if its `help` feature is enabled.
+    let mut converted = clap::Command::new(command.name)
+        .about(command.about)
+        .disable_help_subcommand(true)
+        .disable_help_flag(true);
     for flag in command.flags {
         converted = converted.arg(argument(flag));
     }

@@ -64,7 +64,7 @@ pub async fn config_file_sets_listeners(ctx: TestContext) -> Result<Verdict> {
     ensure!(status(&member.address, "/health").await.is_err(), "the gRPC port served HTTP");
     let empty = raw::framed(&[]);
     let actual = raw::grpc_status(&http, "/etcdserverpb.KV/Range", empty).await?;
-    ensure!(actual.starts_with("broken off"), "the HTTP port served gRPC: {actual}");
+    ensure!(actual.starts_with("stream failed"), "the HTTP port served gRPC: {actual}");
     Ok(Verdict::Passed)
 }
 

@@ -31,7 +31,7 @@ fn rejected_at_upload() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             b"\0asm\x0d\0\x01\0".to_vec(),
             "does not export `describe`",
         ),
-        ("100 MB", vec![0; 100 * MIB], "more than the 16777216 bytes"),
+        ("100 MB", vec![0; 100 * MIB], "exceeds the limit of 16777216 bytes"),
         (
             "a foreign import",
             import("instar:machine/log@2.0.0", "wasi:cli/stderr-io@1.0.0"),

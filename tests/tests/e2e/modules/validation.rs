@@ -32,7 +32,7 @@ fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 7] {
             b"\0asm\x0d\0\x01\0".to_vec(),
             "does not export `describe`",
         ),
-        ("too large", vec![0; COMPONENT_BYTES + 1], "more than the 16777216 bytes"),
+        ("too large", vec![0; COMPONENT_BYTES + 1], "exceeds the limit of 16777216 bytes"),
         ("a name with a slash", with("hostile", "host/le"), "without blanks and slashes"),
     ]
 }
