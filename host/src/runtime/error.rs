@@ -148,7 +148,7 @@ impl Rejection {
 /// This member cannot continue: its storage failed, or it ran out of memory or instance slots.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalFailure {
-    #[error("the storage fails under the state machine: {0}")]
+    #[error("storage failed during a state machine call: {0}")]
     Storage(#[from] StorageError),
     #[error("this member lacks the resources to run the state machine: {0}")]
     Resources(String),
@@ -211,7 +211,7 @@ pub enum StepError {
 /// The reason why a component cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
-    #[error("the WebAssembly engine cannot be set up on this machine: {0}")]
+    #[error("cannot create the WebAssembly engine on this host: {0}")]
     Engine(String),
     #[error(
         "the component has {bytes} bytes, more than the {} that are allowed",
@@ -229,10 +229,10 @@ pub enum RuntimeError {
     )]
     TooManyMemories { memories: u64 },
     #[error(
-        "compiling the component, and those before it, takes more than the {seconds} s that are allowed: make it smaller, or try again later"
+        "compilation, including the time in the queue, timed out after {seconds} s: make the component smaller, or retry later"
     )]
     CompileTime { seconds: u64 },
-    #[error("this is no component that this host can run: {0}")]
+    #[error("invalid component: {0}")]
     Invalid(String),
     #[error(
         "the component imports `{name}`; a machine may import only tables, answer, entries and log of instar:machine"
@@ -243,18 +243,18 @@ pub enum RuntimeError {
     )]
     UnsupportedVersion { found: String },
     #[error(
-        "the component imports interfaces of two versions of instar:machine: build all of it for one"
+        "the component imports interfaces of two versions of instar:machine: build it for a single version"
     )]
     MixedWitVersions,
-    #[error("the component does not export `{name}` as instar:machine has it: {reason}")]
+    #[error("the component does not export `{name}` as instar:machine defines it: {reason}")]
     Export { name: &'static str, reason: String },
     #[error(
         "the component imports `{name}`; a module may import only kv, store and log of instar:module@1.0.0"
     )]
     ModuleImport { name: String },
-    #[error("the component does not export `{name}` as instar:module@1.0.0 has it: {reason}")]
+    #[error("the component does not export `{name}` as instar:module@1.0.0 defines it: {reason}")]
     ModuleExport { name: &'static str, reason: String },
-    #[error("the component's description of itself is not valid: {0}")]
+    #[error("the component's `describe` returned an invalid result: {0}")]
     Description(String),
     #[error(transparent)]
     Call(#[from] CallError),

@@ -22,10 +22,10 @@ fn rejected_at_upload() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let middle = damaged.len() / 2;
     damaged[middle..middle + 64].fill(0xff);
     vec![
-        ("garbage", b"no component, but a text".to_vec(), "no component"),
-        ("a truncated file", BUILT_IN[..BUILT_IN.len() / 2].to_vec(), "no component"),
-        ("a damaged file", damaged, "no component"),
-        ("a core module", b"\0asm\x01\0\0\0".to_vec(), "no component"),
+        ("garbage", b"no component, but a text".to_vec(), "invalid component"),
+        ("a truncated file", BUILT_IN[..BUILT_IN.len() / 2].to_vec(), "invalid component"),
+        ("a damaged file", damaged, "invalid component"),
+        ("a core module", b"\0asm\x01\0\0\0".to_vec(), "invalid component"),
         (
             "a component without exports",
             b"\0asm\x0d\0\x01\0".to_vec(),
@@ -57,7 +57,7 @@ fn rejected_at_prepare() -> [(&'static str, Vec<u8>, &'static str); 4] {
     [
         ("another name", hostile::kv("describe-name"), "impostor"),
         ("other tables", hostile::kv("describe-tables"), "lacks table"),
-        ("other derived rows", hostile::kv("rebuild"), "makes other ones of table current"),
+        ("other derived rows", hostile::kv("rebuild"), "produces different rows in table current"),
         ("no derived rows", hostile::kv("rebuild-trap"), "`rebuild` fails"),
     ]
 }

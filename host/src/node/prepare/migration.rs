@@ -85,13 +85,14 @@ pub(crate) async fn add_dry_run(
         }
         Ok(Err(StepError::Nondeterministic(reason))) => ready.refusal = reason,
         Ok(Err(error)) if schema_version == from_schema => {
-            ready.refusal = format!("it finds the rows in disorder: {error}");
+            ready.refusal = format!("its consistency check fails: {error}");
         }
         Ok(Err(error)) => {
             ready.refusal = format!("its migration from schema {from_schema} fails: {error}");
         }
         Err(error) => {
-            let reason = format!("its rehearsal ended: {error}; it tries again by itself");
+            let reason =
+                format!("its dry run was aborted: {error}; the member retries automatically");
             return Err(Refusal { reason, is_local: true });
         }
     }

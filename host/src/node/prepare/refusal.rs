@@ -4,9 +4,8 @@
 
 use crate::runtime::RuntimeError;
 
-pub(crate) const COMPILER_PANICKED: &str = "the compiler gave up";
-pub(crate) const DIGEST_MISMATCH: &str =
-    "the component is not the one that its digest names; put it again";
+pub(crate) const COMPILER_PANICKED: &str = "the compiler panicked";
+pub(crate) const DIGEST_MISMATCH: &str = "the component does not match its digest; upload it again";
 
 /// Why this member cannot run a component. The reason is replicated in its readiness report.
 pub(crate) struct Refusal {
@@ -19,7 +18,7 @@ impl From<RuntimeError> for Refusal {
     fn from(error: RuntimeError) -> Self {
         let is_local = error.is_local();
         let reason = match is_local {
-            true => format!("{error}; it tries again by itself"),
+            true => format!("{error}; the member retries automatically"),
             false => error.to_string(),
         };
         Self { reason, is_local }
@@ -42,7 +41,7 @@ mod tests {
     fn compile_timeout_is_local_and_retried() {
         let Refusal { reason, is_local } = RuntimeError::CompileTime { seconds: 30 }.into();
         assert!(is_local);
-        assert!(reason.contains("more than the 30 s that are allowed"), "{reason}");
-        assert!(reason.ends_with("it tries again by itself"), "{reason}");
+        assert!(reason.contains("timed out after 30 s"), "{reason}");
+        assert!(reason.ends_with("the member retries automatically"), "{reason}");
     }
 }

@@ -147,8 +147,7 @@ fn check_stateless(
     match together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
         true => Ok(()),
         false => Err(StepError::Nondeterministic(
-            "it remembers entries, and members would disagree: it makes something else of an entry that comes behind others"
-                .to_owned(),
+            "it keeps state in memory between entries, so members would diverge".to_owned(),
         )),
     }
 }

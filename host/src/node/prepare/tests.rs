@@ -146,8 +146,8 @@ fn nondeterministic_machine_is_rejected() {
         dry_run_of(honest).expect("the dry run succeeds");
     }
     for (mode, part) in [
-        ("hidden", "it remembers entries"),
-        ("rebuild", "makes other ones of table current"),
+        ("hidden", "it keeps state in memory between entries"),
+        ("rebuild", "produces different rows in table current"),
         ("rebuild-trap", "`rebuild` fails"),
     ] {
         let reason = dry_run_of(&::hostile::kv(mode)).expect_err(mode).to_string();

@@ -65,7 +65,7 @@ impl Compiler {
             Ok(result) => result,
             Err(RecvTimeoutError::Timeout) => Err(timed_out()),
             Err(RecvTimeoutError::Disconnected) => {
-                Err(RuntimeError::Invalid("the compiler gave up on it".to_owned()))
+                Err(RuntimeError::Invalid("the compiler panicked".to_owned()))
             }
         }
     }

@@ -8,9 +8,9 @@ use crate::runtime::RuntimeError;
 /// Rejects bytes that are not a component, with a shorter message than wasmtime's.
 pub(crate) fn check_preamble(component: &[u8]) -> Result<(), RuntimeError> {
     let reason = if !component.starts_with(b"\0asm") {
-        "it is no WebAssembly"
+        "not a WebAssembly binary"
     } else if Parser::is_core_wasm(component) {
-        "it is a core module, and `wasm-tools component new` makes a component of it"
+        "it is a core module; convert it with `wasm-tools component new`"
     } else {
         return Ok(());
     };

@@ -103,7 +103,10 @@ impl TryFrom<abi::Description> for Description {
                 return invalid(format!("a table's name is {:?}", table.name));
             }
             if table.table >= HOST_TABLES_FROM {
-                return invalid(format!("its table {} has an id of the host's", table.name));
+                return invalid(format!(
+                    "its table {} has an ID that is reserved for the host",
+                    table.name
+                ));
             }
             if !ids.insert(table.table) || !names.insert(&table.name) {
                 return invalid(format!(

@@ -163,7 +163,7 @@ impl Machine {
             if digest_of(&rebuilt, table.id)? != digest_of(overlay, table.id)? {
                 let name = &table.name;
                 return Err(StepError::Nondeterministic(format!(
-                    "a member that restarts would have other rows than the others: `rebuild` makes other ones of table {name}"
+                    "a restarted member would diverge: `rebuild` produces different rows in table {name}"
                 )));
             }
         }
@@ -273,7 +273,7 @@ fn rebuild_error(error: CallError) -> StepError {
     match error {
         CallError::Local(failure) => failure.into(),
         CallError::Fault(fault) => StepError::Nondeterministic(format!(
-            "a member that restarts could not go on with it: `rebuild` fails: {fault}"
+            "a restarted member could not run it: `rebuild` fails: {fault}"
         )),
     }
 }

@@ -245,7 +245,7 @@ fn describe(
         // Names are used in paths.
         if !is_name(text) || text.contains('/') {
             let reason = format!(
-                "its {what} is {text:?}, and not 1 to {MACHINE_NAME_BYTES} printable ASCII characters without blanks and slashes"
+                "its {what} is {text:?}, and not 1 to {MACHINE_NAME_BYTES} printable ASCII characters without spaces or slashes"
             );
             return Err(RuntimeError::Description(reason));
         }

@@ -57,14 +57,11 @@ fn invalid_component_is_rejected_with_a_reason() {
 #[test]
 fn non_component_gets_a_short_error() {
     for (component, reason) in [
-        (&b"no component"[..], "it is no WebAssembly"),
-        (b"", "it is no WebAssembly"),
-        (
-            b"\0asm\x01\0\0\0",
-            "it is a core module, and `wasm-tools component new` makes a component of it",
-        ),
+        (&b"no component"[..], "not a WebAssembly binary"),
+        (b"", "not a WebAssembly binary"),
+        (b"\0asm\x01\0\0\0", "it is a core module; convert it with `wasm-tools component new`"),
     ] {
-        let expected = format!("this is no component that this host can run: {reason}");
+        let expected = format!("invalid component: {reason}");
         assert_eq!(rejection(component).to_string(), expected);
     }
 }

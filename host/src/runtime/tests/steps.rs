@@ -59,7 +59,7 @@ fn rebuild_dry_run_starts_empty_and_compares_rows() {
     let reason = dry_run_of(&replica).expect_err("it writes a durable row").to_string();
     assert!(reason.ends_with("it wrote a durable table while it rebuilt derived ones"), "{reason}");
     let reason = dry_run_of(&unbuilt(&[b"pa"])).expect_err("none are there").to_string();
-    assert!(reason.ends_with("`rebuild` makes other ones of table backwards"), "{reason}");
+    assert!(reason.ends_with("`rebuild` produces different rows in table backwards"), "{reason}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 7] {
     let two_memories = [&b"\0asm\x0d\0\x01\0"[..], module_with_memory, module_with_memory].concat();
     [
         ("two memories", two_memories, "defines 2 linear memories, but only 1 is allowed"),
-        ("garbage", b"no component, but a text".to_vec(), "no component"),
+        ("garbage", b"no component, but a text".to_vec(), "invalid component"),
         (
             "another import",
             with("instar:module/log@1.0.0", "wasi:cli/stderr-i@1.0.0"),
@@ -33,7 +33,7 @@ fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 7] {
             "does not export `describe`",
         ),
         ("too large", vec![0; COMPONENT_BYTES + 1], "exceeds the limit of 16777216 bytes"),
-        ("a name with a slash", with("hostile", "host/le"), "without blanks and slashes"),
+        ("a name with a slash", with("hostile", "host/le"), "without spaces or slashes"),
     ]
 }
 
