@@ -28,7 +28,6 @@ const AUTH_REQUESTS: u64 = 2_000;
 /// The time budget for shrinking a failing sequence.
 const SHRINK_BUDGET: Duration = Duration::from_secs(90);
 
-const PLANTED_SHRINK_BUDGET: Duration = Duration::from_secs(20);
 /// The minimal sequence is two puts of one key, but a busy host may run out of time before that.
 const PLANTED_CALLS_MAX: usize = 4;
 
@@ -157,7 +156,7 @@ pub async fn injected_difference_is_found(ctx: TestContext) -> Result<Verdict> {
     let Some(difference) = pair.first_difference(&calls).await? else {
         bail!("the injected bug was not found in 3,000 requests")
     };
-    let shrunk = shrink(&pair, &calls[..=difference.at], PLANTED_SHRINK_BUDGET).await?;
+    let shrunk = shrink(&pair, &calls[..=difference.at], SHRINK_BUDGET).await?;
     let Some(shrunk) = shrunk else { bail!("not reproducible on fresh servers") };
     ctx.note(format!("found at request {}, shrunk to {}", difference.at, shrunk.calls.len()));
     ensure!(

@@ -370,7 +370,7 @@ const MANY: i64 = 100_000;
 const LEASES_PER_KEY: i64 = 10;
 const GRANTERS: i64 = 500;
 /// Longer than it takes to grant all leases.
-const MANY_TTL_S: u64 = 30;
+const MANY_TTL_S: u64 = 60;
 /// The latency limit for a put during the mass expiry: many times the latency on a busy host, but
 /// far below a stall.
 const MAX_PUT_LATENCY: Duration = Duration::from_millis(1_000);

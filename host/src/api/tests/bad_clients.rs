@@ -18,6 +18,20 @@ async fn assert_alive(address: SocketAddr) {
     }
 }
 
+/// Returns true in a process that runs only this test. Otherwise starts such a process, checks that
+/// the test passes there, and returns false. Other tests would distort [`resident_kib`].
+fn is_own_process(test: &str) -> bool {
+    const VARIABLE: &str = "INSTAR_OWN_PROCESS";
+    if std::env::var_os(VARIABLE).is_some() {
+        return true;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    child.args(["--exact", &format!("api::tests::bad_clients::{test}")]).env(VARIABLE, "1");
+    let printed = String::from_utf8(child.output().unwrap().stdout).unwrap();
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
+    false
+}
+
 fn resident_kib() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -151,6 +165,9 @@ async fn oversized_headers_are_rejected() {
 /// calls.
 #[tokio::test]
 async fn idle_connections_use_little_memory() {
+    if !is_own_process("idle_connections_use_little_memory") {
+        return;
+    }
     let running = start();
     let before = resident_kib();
     const EACH: usize = 300;
@@ -215,6 +232,9 @@ async fn client_that_does_not_read_gets_backpressure() {
 /// Messages that are announced but never sent use no memory and block no other call.
 #[tokio::test]
 async fn announced_messages_allocate_nothing() {
+    if !is_own_process("announced_messages_allocate_nothing") {
+        return;
+    }
     let running = start();
     let before = resident_kib();
     let sender = connect(running.address).await;
