@@ -25,11 +25,13 @@ const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 const ENVELOPE_BYTES_MAX: usize = 64;
 
 /// Starts a single-member etcd and a single-member cluster of the server under test, in that order.
-async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
+pub async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
     let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
     let (etcd, subject) =
         tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
-    Ok([etcd, subject])
+    let clusters = [etcd, subject];
+    wait_cluster_version(&clusters).await?;
+    Ok(clusters)
 }
 
 /// Requests at and beyond each limit get the same responses as from etcd.
@@ -160,7 +162,6 @@ pub async fn status_and_members_match_etcd(ctx: TestContext) -> Result<Verdict> 
         return Ok(Verdict::Skipped(reason));
     }
     let clusters = start_both(&ctx).await?;
-    wait_cluster_version(&clusters).await?;
     let etcd = cluster_view(&clusters[0].client(0)).await.context("etcd")?;
     let subject = cluster_view(&clusters[1].client(0)).await.context("the subject")?;
     ensure!(etcd == subject, "\n  etcd: {etcd:#?}\n  here: {subject:#?}");
@@ -199,7 +200,6 @@ pub async fn http_endpoints_match_etcd(ctx: TestContext) -> Result<Verdict> {
         return Ok(Verdict::Skipped(reason));
     }
     let clusters = start_both(&ctx).await?;
-    wait_cluster_version(&clusters).await?;
     let paths = [
         "/version",
         "/health",

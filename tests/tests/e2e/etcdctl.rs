@@ -8,6 +8,7 @@ use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
+use crate::api_compat::wait_cluster_version;
 use crate::ctl::runner::prepared;
 use crate::ctl::scenarios::{interrupt, next_lines, printed};
 
@@ -111,6 +112,7 @@ pub async fn output_matches_etcd(ctx: TestContext) -> Result<Verdict> {
             "etcdctl {command}\n  etcd: {expected:#?}\n  here: {printed:#?}"
         );
     }
+    wait_cluster_version(std::slice::from_ref(&etcd)).await?;
     for command in LOOSE_COMMANDS {
         let expected = run(&etcdctl, &etcd, command, "").await?;
         let printed = run(&etcdctl, &subject, command, "").await?;

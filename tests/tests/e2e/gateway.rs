@@ -11,7 +11,8 @@ use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{api_compat, raw};
+use crate::api_compat::start_both;
+use crate::raw;
 
 const MESSAGES_TIMEOUT: Duration = Duration::from_secs(20);
 const SNAPSHOT: &str = "/v3/maintenance/snapshot";
@@ -309,13 +310,6 @@ fn is_json_error(message: &str) -> bool {
     message.starts_with("proto:") || message.starts_with("invalid character")
 }
 
-async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
-    let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
-    let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
-    Ok([etcd, subject])
-}
-
 /// Returns the responses of etcd and of the server under test.
 async fn send_to_both(
     clusters: &[Cluster; 2],
@@ -400,8 +394,6 @@ pub async fn every_path_matches_etcd(ctx: TestContext) -> Result<Verdict> {
         return Ok(Verdict::Skipped(reason));
     }
     let clusters = start_both(&ctx).await?;
-    // etcd responds differently to downgrade requests until it has a cluster version.
-    api_compat::wait_cluster_version(&clusters).await?;
     compare(&clusters, MORE_REQUESTS).await?;
     for path in paths {
         let path = path.replace("/v3/", "/v3beta/");

@@ -8,9 +8,10 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::grpc::health::v1::HealthCheckRequest;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::cluster::{Cluster, etcd_programs};
 
-use crate::{api_compat, raw};
+use crate::api_compat::start_both;
+use crate::raw;
 
 /// The methods that return when they are sent an empty message.
 const METHODS: [&str; 30] = [
@@ -70,13 +71,6 @@ const MALFORMED: [&[u8]; 8] = [
     b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
     b"\x0b",
 ];
-
-async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
-    let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
-    let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
-    Ok([etcd, subject])
-}
 
 /// Sends requests to both servers, and collects the responses that differ.
 struct Comparison {
@@ -308,8 +302,6 @@ pub async fn invalid_arguments_match_etcd(ctx: TestContext) -> Result<Verdict> {
         return Ok(Verdict::Skipped(reason));
     }
     let mut comparison = Comparison::start(&ctx).await?;
-    // etcd responds differently to downgrades until it has a cluster version.
-    api_compat::wait_cluster_version(&comparison.clusters).await?;
     for cluster in &comparison.clusters {
         cluster.client(0).put("a", "1").await?;
         cluster.client(0).grant(7, 1_000).await?;

@@ -15,6 +15,7 @@ use tests::watching::{WatchStream, channel};
 use tokio::process::Command;
 use tonic::Status;
 
+use crate::api_compat::wait_cluster_version;
 use crate::locks::Services;
 
 /// Long enough that no lease expires during a test.
@@ -152,7 +153,9 @@ async fn start_both(ctx: &TestContext, flag: &str, value: &str) -> Result<[Clust
     };
     let (etcd, subject) =
         tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
-    Ok([etcd, subject])
+    let clusters = [etcd, subject];
+    wait_cluster_version(&clusters).await?;
+    Ok(clusters)
 }
 
 /// Alarm requests, requests rejected under an alarm, and downgrades get the same responses as from
