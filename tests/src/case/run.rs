@@ -204,7 +204,7 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
     if verdict.is_err() {
         // Print in one write, because other cases are still printing.
         print_line(&format!(
-            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test --release -p tests --test e2e -- {}",
+            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test --release --workspace --test e2e -- {}",
             logs::tails(scratch.path()),
             scratch.keep().display(),
             case.name

@@ -6,12 +6,13 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{ClusterSpec, Program};
+use tests::cluster::{ClusterSpec, Member, Program};
 use tests::load::Ledger;
 use tests::watching::{WatchStream, WatchUpdate, channel};
 use tonic::Code;
 
 use crate::membership::got_snapshot;
+use crate::slow::until;
 
 /// The number of log entries that members keep, the puts that a paused member misses in the first
 /// round, and the limit on rounds. Each round doubles the missed puts.
@@ -37,6 +38,15 @@ pub async fn watch_continues_across_snapshot_15271(ctx: TestContext) -> Result<V
     let watcher = WatchStream::open(channel(&cluster.members[behind].address), request).await?;
     let mut expected = put_some(&writer).await?;
     watcher.wait("the initial events", |log| log.events(0) == expected.len()).await?;
+
+    // A snapshot that starts before the leader notices the pause holds only entries that are in the
+    // member's socket buffers too. The member would never install it.
+    cluster.members[behind].pause()?;
+    if ctx.is_instar() {
+        let is_noticed = |member: &Member| member.log().contains("the peer does not answer");
+        let noticed = async || Ok(cluster.members.iter().any(is_noticed));
+        until("the leader notices the pause", noticed).await?;
+    }
 
     // The test cannot see whether the others have purged the missed entries: the leader keeps them
     // while it considers the member reachable. So miss more in each round, until a snapshot is

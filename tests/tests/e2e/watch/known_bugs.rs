@@ -104,9 +104,12 @@ async fn no_progress_before_start_revision_20221(client: &Client, channel: &Chan
         stream.log(|log| revisions(log)) == [revision + 3, revision + 4],
         "unexpected revisions"
     );
-    ensure!(stream.log(|log| log.progress.is_empty()), "progress before the start revision");
     stream.request_progress().await?;
-    stream.wait("progress", |log| log.progress == [revision + 4]).await
+    stream.wait("progress", |log| log.progress.last() == Some(&(revision + 4))).await?;
+    // The server may have read the first request only after the puts, and then rightly answered it.
+    let progress = stream.log(|log| log.progress.clone());
+    ensure!(progress.iter().all(|at| *at >= revision + 3), "progress too early: {progress:?}");
+    Ok(())
 }
 
 /// A watch that starts at the compacted revision receives a deletion at that revision.
