@@ -1,8 +1,8 @@
 //! Resource usage and recent log lines of the modules on this member, since it started.
 //!
 //! - The data is local and not replicated. It differs between members and is lost on restart.
-//! - Running a module never waits for a reader. A slow reader loses the oldest lines, and is told
-//!   how many.
+//! - Running a module never waits for a reader. A slow reader loses the oldest lines, and
+//!   receives their count.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
