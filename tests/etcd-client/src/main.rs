@@ -30,9 +30,9 @@ async fn main() -> CheckResult {
     leases(&mut client).await?;
     locks(&mut client).await?;
     elections(&mut client).await?;
-    members(&mut client).await?;
+    members(&endpoints).await?;
     maintenance(&endpoints).await?;
-    users(&mut client, &endpoints).await
+    users(&endpoints[..1]).await
 }
 
 async fn keys(client: &mut Client) -> CheckResult {
@@ -108,7 +108,10 @@ async fn elections(client: &mut Client) -> CheckResult {
     expect("resigned", client.leader("election").await.is_err(), true)
 }
 
-async fn members(client: &mut Client) -> CheckResult {
+/// Connects to a single member, because this client's member list is not linearizable: another
+/// member may not have applied a change yet.
+async fn members(endpoints: &[String]) -> CheckResult {
+    let mut client = Client::connect(&endpoints[..1], None).await?;
     let before = client.member_list().await?.members().len();
     let learner = MemberAddOptions::new().with_is_learner();
     let added = client.member_add(["http://127.0.0.1:1"], Some(learner)).await?;
@@ -134,7 +137,10 @@ async fn maintenance(endpoints: &[String]) -> CheckResult {
     expect("snapshot size (whole pages plus a hash)", (bytes % 4_096, bytes > 4_096), (32, true))
 }
 
-async fn users(client: &mut Client, endpoints: &[String]) -> CheckResult {
+/// Connects to a single member, because each member checks tokens against the users that it has
+/// applied.
+async fn users(endpoints: &[String]) -> CheckResult {
+    let mut client = Client::connect(endpoints, None).await?;
     client.user_add("root", "secret", None).await?;
     client.user_grant_role("root", "root").await?;
     client.role_add("own").await?;

@@ -49,11 +49,10 @@ impl RevisionState {
             Call::Txn(txn) => self.txn(txn),
             Call::Compact(compact) => {
                 self.absolute(&mut compact.revision);
-                // A compaction at 0 would make etcd cache a hash for revision 0 (see below), but
-                // HashKV uses 0 to mean the latest revision.
-                compact.revision -= i64::from(compact.revision == 0);
-                // Compacting at such a revision would remove a live key in etcd (see below).
-                while self.recreations.contains(&compact.revision) {
+                // A compaction at 0 would make etcd cache a hash for revision 0, which HashKV uses
+                // to mean the latest revision. One at a recreation would remove a live key in etcd
+                // (see below for both).
+                while compact.revision == 0 || self.recreations.contains(&compact.revision) {
                     compact.revision -= 1;
                 }
             }
@@ -123,6 +122,17 @@ impl RevisionState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Stepping back from a recreation at revision 1 must not end at 0.
+    #[test]
+    fn compaction_is_never_at_revision_zero() {
+        let known = RevisionState { latest: 1, recreations: [1].into(), ..Default::default() };
+        for revision in [0, 1] {
+            let call = Call::Compact(pb::CompactionRequest { revision, physical: false });
+            let Call::Compact(sent) = known.resolve(&call) else { panic!("expected Compact") };
+            assert_eq!(sent.revision, -1);
+        }
+    }
 
     #[test]
     fn only_relative_revisions_are_resolved() {

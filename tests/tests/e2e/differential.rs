@@ -125,7 +125,7 @@ async fn compare(
                     ctx.note(shrunk.difference.to_string());
                 }
             }
-            bail!("responses differ (seed {seed})");
+            bail!("seed {seed}: {difference}");
         }
     }
     let [etcd, subject] = running.clients();
