@@ -20,11 +20,12 @@ pub const ARCHITECTURE: &str = std::env::consts::ARCH;
 pub enum Environment {
     V3,
     V4,
+    V5,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 2] = [Self::V3, Self::V4];
+    pub const ALL: [Self; 3] = [Self::V3, Self::V4, Self::V5];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
@@ -34,6 +35,7 @@ impl Environment {
         match self {
             Self::V3 => "wasmtime-48/3",
             Self::V4 => "wasmtime-48/4",
+            Self::V5 => "wasmtime-48/5",
         }
     }
 
@@ -66,6 +68,12 @@ impl Environment {
     /// that deny them.
     pub fn shares_upload_denial(self) -> bool {
         self >= Self::V4
+    }
+
+    /// Whether there are modules of interface version 2, module settings and timers. A module of
+    /// any version then also sees revision 1, not 0, in a store that was never written to.
+    pub fn has_module_settings(self) -> bool {
+        self >= Self::V5
     }
 }
 

@@ -1,7 +1,5 @@
 //! Limits of state machines and modules.
 
-use std::time::Duration;
-
 // Limits of a state machine. They determine the results of entries, so a change needs a new
 // `Environment`. A test in the server's `runtime/engine` pins each.
 
@@ -44,13 +42,13 @@ pub const PAGE_BYTES: usize = 1 << 20;
 
 // Limits of modules. They also determine the results of entries.
 
-/// The fuel that all modules share for one entry, including the cost of their reads. A unit takes
+/// The fuel that all modules of interface version 1 share for one entry, including the cost of their reads. A unit takes
 /// 0.01 to 1 ns, so modules block the apply thread for at most 40 ms (`runtime/engine/fuel.rs`;
 /// measured by `apply/tests/module_bench.rs`).
 pub const MODULE_FUEL: u64 = 40_000_000;
-/// The linear memory of one module instance.
+/// The linear memory of one such module's instance.
 pub const MODULE_MEMORY_BYTES: usize = 8 << 20;
-/// The number of keys, and separately of private rows, that one call writes.
+/// The number of keys, and separately of private rows, that one of its calls writes.
 pub const MODULE_WRITES: usize = 1_000;
 /// The total size of those writes.
 pub const MODULE_WRITE_BYTES: usize = 4 << 20;
@@ -80,6 +78,46 @@ pub const MODULE_REMOVED_BYTES: usize = 4 << 20;
 /// Consecutive failures that disable a module whose failure policy is `disable`.
 pub const MODULE_FAILURES: u32 = 10;
 
+// Limits of modules of interface version 2. They also determine the results of entries.
+
+/// The fuel of one module for one entry, unless the operator sets another. It is enough to check a
+/// 200 KB document against a JSON Schema and a CEL rule, and blocks the apply thread for at most
+/// a second.
+pub const MODULE_DEFAULT_FUEL: u64 = 1_000_000_000;
+pub const MODULE_MAX_FUEL: u64 = 20_000_000_000;
+/// The fuel for one page of a query, unless the operator sets another.
+pub const MODULE_DEFAULT_QUERY_FUEL: u64 = 10_000_000_000;
+pub const MODULE_MAX_QUERY_FUEL: u64 = 200_000_000_000;
+/// The fuel for the start function, `_initialize` and `init` together.
+pub const MODULE_INIT_FUEL: u64 = 20_000_000_000;
+/// A module's linear memory, unless the operator sets another size.
+pub const MODULE_DEFAULT_MEMORY_BYTES: usize = 64 << 20;
+pub const MODULE_MAX_MEMORY_BYTES: usize = 512 << 20;
+/// The size of one function. With the size of the module, it bounds the time to compile.
+pub const MODULE_FUNCTION_BYTES: usize = 2 << 20;
+/// Mutable globals of a module. Each is reset after every call.
+pub const MODULE_GLOBALS: usize = 256;
+/// Elements of a module's function tables, all together.
+pub const MODULE_TABLE_ELEMENTS: u64 = 100_000;
+/// A module's configuration.
+pub const MODULE_CONFIG_BYTES: usize = 256 << 10;
+/// The role and procedure names in a module's permissions, all together.
+pub const MODULE_PERMISSION_BYTES: usize = 16 << 10;
+/// The number of keys, and separately of private rows and timers, that one call writes.
+pub const MODULE_V2_WRITES: usize = 10_000;
+/// The total size of those writes.
+pub const MODULE_V2_WRITE_BYTES: usize = 8 << 20;
+/// Leases that one call grants or revokes.
+pub const MODULE_LEASES: usize = 100;
+/// The name of a timer, and separately its payload.
+pub const MODULE_TIMER_BYTES: usize = 4 << 10;
+/// The shortest interval of a repeating timer, in milliseconds.
+pub const MODULE_TIMER_INTERVAL_MS: u64 = 10;
+/// Random bytes that one import call returns.
+pub const MODULE_RANDOM_BYTES: u32 = 64 << 10;
+/// The cursor of a query.
+pub const MODULE_CURSOR_BYTES: usize = 64 << 10;
+
 // Limits of local resources and diagnostics. They do not affect the results of entries.
 
 /// The size of one chunk of a component upload in the log.
@@ -97,7 +135,20 @@ pub const MODULE_LOG_PAGE_LINES: usize = 64;
 /// The size of the entries that are passed to a state machine at once, excluding the last entry. It
 /// is only a few pages, because the instance's memory is reset after each batch.
 pub const ENTRIES_AT_ONCE_BYTES: usize = 4 << 10;
-/// Concurrent module instances: one for applying, and the rest for reading metadata.
+/// Module queries that run at once on a member, each on its own thread.
+pub const MODULE_QUERIES: usize = 4;
+/// Module queries that wait for a thread. Further ones are rejected.
+pub const MODULE_WAITING_QUERIES: usize = 1_024;
+/// Idle instances that are kept per module: one for applying, and one per query thread.
+pub const MODULE_IDLE_INSTANCES: usize = MODULE_QUERIES + 1;
+/// An instance is dropped, not reset, after a call that wrote more of its memory than this.
+pub const MODULE_RESET_BYTES: usize = 16 << 20;
+/// A batch is committed once its modules have used this much fuel, so that a slow entry does not
+/// delay the responses to earlier ones.
+pub const MODULE_BATCH_FUEL: u64 = 100_000_000;
+/// Timers of one module that the leader proposes at once.
+pub const MODULE_TIMERS_AT_ONCE: usize = 100;
+/// Concurrent instances of version 1 modules: one for applying, and the rest for reading metadata.
 pub const MODULE_INSTANCES: u32 = 8;
 /// Concurrent state machine instances: one for applying, one per query thread, and the rest for
 /// checks and migrations.
@@ -115,9 +166,7 @@ pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold
 /// four million.
 pub const COMPONENT_FUNCTIONS: u64 = 50_000;
-/// The timeout for compiling an uploaded component. A slower one is rejected.
-pub const COMPILE_TIME: Duration = Duration::from_secs(30);
-/// Components queued for compilation. Further ones are rejected.
+/// Components queued for compilation. Further ones wait for room.
 pub const COMPILATIONS: usize = 8;
 /// Lines that one state machine call may log. Further ones are dropped.
 pub const LOG_LINES_PER_CALL: u32 = 16;
