@@ -1,0 +1,3 @@
+module instar
+
+go 1.26.0
