@@ -13,6 +13,9 @@ import (
 // Context is the first argument of every hook except Init. It is valid until the hook returns.
 type Context struct {
 	Env
+	// Procedure is the name of the procedure or query. It is empty in other hooks.
+	Procedure string
+
 	Moment Moment
 	KV     KV
 	Store  Store

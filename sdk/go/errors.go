@@ -124,7 +124,7 @@ func (r Refusal) code() Code {
 	case ErrNoLease:
 		return NotFound
 	}
-	return FailedPrecondition
+	return Internal
 }
 
 // failed adds the action and its key to an error, and returns nil for nil.

@@ -39,5 +39,5 @@ func NewEnv(host Host) Env {
 
 // NewContext returns the context of one call. It is for test hosts.
 func NewContext(host Host, moment Moment) *Context {
-	return &Context{Env{host}, moment, KV{host}, Store{host}, Leases{host}, Timers{host}}
+	return &Context{Env{host}, "", moment, KV{host}, Store{host}, Leases{host}, Timers{host}}
 }

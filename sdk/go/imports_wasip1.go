@@ -51,7 +51,9 @@ type wireKeyValue struct {
 }
 
 func (w *wireKeyValue) lift() KeyValue {
-	return KeyValue{w.key.text(), w.value.bytes(), w.createRevision, w.modRevision, w.version, w.lease}
+	return KeyValue{
+		w.key.text(), w.value.bytes(), w.createRevision, w.modRevision, w.version, w.lease,
+	}
 }
 
 type optionalKeyValue struct {

@@ -52,6 +52,10 @@ type Module struct {
 // DefaultMemory is the memory of a module unless the operator sets another size.
 const DefaultMemory = 64 << 20
 
+// AnyName is the key in Procedures or Queries for every name that has no entry of its own.
+// Context.Procedure has the name that the client used.
+const AnyName = "*"
+
 // Procedure handles a call and returns the response. [JSON] makes one from a typed function.
 type Procedure func(c *Context, argument []byte) ([]byte, error)
 
@@ -122,7 +126,8 @@ func (m *Module) RunInit(env Env, config []byte) error {
 
 // RunProcedure runs one of Procedures.
 func (m *Module) RunProcedure(c *Context, name string, argument []byte) ([]byte, error) {
-	if procedure := m.Procedures[name]; procedure != nil {
+	c.Procedure = name
+	if procedure, found := lookUp(m.Procedures, name); found {
 		return procedure(c, argument)
 	}
 	if m.Queries[name] != nil {
@@ -133,13 +138,21 @@ func (m *Module) RunProcedure(c *Context, name string, argument []byte) ([]byte,
 
 // RunQuery runs one of Queries for one page.
 func (m *Module) RunQuery(c *Context, name string, argument []byte, cursor string) (Page, error) {
-	if query := m.Queries[name]; query != nil {
+	c.Procedure = name
+	if query, found := lookUp(m.Queries, name); found {
 		return query(c, argument, cursor)
 	}
 	if m.Procedures[name] != nil {
 		return Page{}, Reject(Unimplemented, "%q is not a query: use `module call`", name)
 	}
 	return Page{}, Reject(Unimplemented, "there is no query %q", name)
+}
+
+func lookUp[H any](handlers map[string]H, name string) (handler H, found bool) {
+	if handler, found = handlers[name]; !found {
+		handler, found = handlers[AnyName]
+	}
+	return handler, found
 }
 
 // RunTimer runs OnTimer.

@@ -195,7 +195,8 @@ func TestLeasesExpireAndAreRevoked(t *testing.T) {
 
 	own, foreign := s.Grant(time.Hour), s.Grant(time.Hour)
 	must(t, s.Txn(
-		instar.Operation{Key: "/a/expired", Lease: own}, instar.Operation{Key: "/b", Lease: foreign},
+		instar.Operation{Key: "/a/expired", Lease: own},
+		instar.Operation{Key: "/b", Lease: foreign},
 	))
 	err := s.call(func(c *context) error { return c.Leases.Revoke(foreign) })
 	expect(t, codeOf(err), instar.PermissionDenied)
@@ -254,7 +255,8 @@ func TestConfiguration(t *testing.T) {
 		"": true, " \n": true, `{"A":1} `: true, `{"B":1}`: false, `{}}`: false, `a: 1`: false,
 	} {
 		config := struct{ A int }{1}
-		if err := instar.ParseConfig([]byte(text), &config); (err == nil) != valid || config.A != 1 {
+		err := instar.ParseConfig([]byte(text), &config)
+		if (err == nil) != valid || config.A != 1 {
 			t.Errorf("%q: got %v, %v", text, config, err)
 		}
 	}

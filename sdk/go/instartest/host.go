@@ -95,9 +95,10 @@ func (h *Host) Query(query, argument string) ([]string, error) {
 	h.t.Helper()
 	var bodies []string
 	for cursor := ""; len(bodies) < maxPages; {
-		page, _, err := execute(h, hookQuery, h.Caller, func(c *instar.Context) (instar.Page, error) {
+		next := func(c *instar.Context) (instar.Page, error) {
 			return h.module.RunQuery(c, query, []byte(argument), cursor)
-		})
+		}
+		page, _, err := execute(h, hookQuery, h.Caller, next)
 		if err != nil {
 			return nil, err
 		}
@@ -352,7 +353,8 @@ func (h *Host) events(changes changes) []instar.Event {
 			current := copyOf(*put)
 			current.CreateRevision, current.ModRevision, current.Version = revision, revision, 1
 			if previous := event.Previous; previous != nil {
-				current.CreateRevision, current.Version = previous.CreateRevision, previous.Version+1
+				current.CreateRevision = previous.CreateRevision
+				current.Version = previous.Version + 1
 			}
 			event.Current = current
 		}

@@ -1,4 +1,4 @@
-// A starter module with one procedure, which allows ten requests per key and minute.
+// A starter module that allows ten requests per key and minute.
 package main
 
 import (
@@ -16,6 +16,7 @@ var module = instar.Module{
 	Name:       "{name}",
 	Version:    "0.1.0",
 	Procedures: map[string]instar.Procedure{"take": instar.JSON(take)},
+	Queries:    map[string]instar.Query{"peek": instar.JSONQuery(peek)},
 }
 
 func init() { instar.Register(module) }
@@ -40,20 +41,29 @@ type response struct {
 	Left    int  `json:"left"`
 }
 
+// take counts a request, if it is allowed.
 func take(c *instar.Context, r request) (response, error) {
-	if r.Key == "" {
-		return response{}, instar.Reject(instar.InvalidArgument, `expected {"key": "NAME"}`)
-	}
-	current, _, err := windows.Get(c, r.Key)
-	if err != nil {
+	current, err := currentWindow(c, r.Key)
+	if err != nil || current.Used >= limit {
 		return response{}, err
-	}
-	if now := c.Now(); now.Sub(current.Start) >= period {
-		current = window{Start: now}
-	}
-	if current.Used >= limit {
-		return response{Allowed: false}, nil
 	}
 	current.Used++
 	return response{Allowed: true, Left: limit - current.Used}, windows.Put(c, r.Key, current)
+}
+
+// peek reports whether a request would be allowed. A query cannot write.
+func peek(c *instar.Context, r request) (response, error) {
+	current, err := currentWindow(c, r.Key)
+	return response{Allowed: current.Used < limit, Left: limit - current.Used}, err
+}
+
+func currentWindow(c *instar.Context, key string) (window, error) {
+	if key == "" {
+		return window{}, instar.Reject(instar.InvalidArgument, `expected {"key": "NAME"}`)
+	}
+	stored, _, err := windows.Get(c, key)
+	if now := c.Now(); now.Sub(stored.Start) >= period {
+		return window{Start: now}, err
+	}
+	return stored, err
 }

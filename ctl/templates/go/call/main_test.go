@@ -24,6 +24,10 @@ func TestTakeIsLimitedPerPeriod(t *testing.T) {
 	if got := take(); got != `{"allowed":false,"left":0}` {
 		t.Errorf("above the limit: got %s", got)
 	}
+	pages, err := host.Query("peek", `{"key":"api"}`)
+	if err != nil || pages[0] != `{"allowed":false,"left":0}` {
+		t.Errorf("peek: got %s, %v", pages, err)
+	}
 	host.Advance(period)
 	if got := take(); got != first {
 		t.Errorf("in the next period: got %s, want %s", got, first)

@@ -1,0 +1,7 @@
+module example.com/probe
+
+go 1.26.0
+
+require instar v0.0.0
+
+replace instar => ../../../sdk/go
