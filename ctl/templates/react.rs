@@ -1,6 +1,6 @@
-//! A starter module that saves the previous value of each changed key.
+//! A starter module that saves the previous value of each changed key, and logs who changed it.
 
-use instar_sdk::{Event, Module, Moment, Served, export, kv, log};
+use instar_sdk::{Event, Module, Moment, Served, context, export, kv, log};
 
 pub struct MyModule;
 
@@ -17,7 +17,10 @@ impl Module for MyModule {
             let Some(name) = event.key.strip_prefix(PREFIX) else { continue };
             let Some(previous) = &event.previous else { continue };
             if let Err(refusal) = kv::put([PREVIOUS_PREFIX, name].concat(), &previous.value) {
-                log::warn(format!("the value before is not kept: {refusal:?}"));
+                log::warn(format!("the previous value was not saved: {refusal:?}"));
+            }
+            if let Some(user) = context::caller().user_name() {
+                log::info(format!("{user} changed {}", String::from_utf8_lossy(&event.key)));
             }
         }
     }
@@ -36,7 +39,9 @@ mod tests {
         let mut host = Host::granting(["/{name}/", "/{name}-before/"]);
         host.put::<MyModule>("/{name}/a", "1").unwrap();
         assert_eq!(host.value("/{name}-before/a"), None);
+        host.set_caller(context::Caller::user("ann", &[]));
         host.put::<MyModule>("/{name}/a", "2").unwrap();
         assert_eq!(host.value("/{name}-before/a"), Some(&b"1"[..]));
+        assert_eq!(host.log(), ["Info: ann changed /{name}/a"]);
     }
 }

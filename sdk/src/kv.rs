@@ -2,14 +2,15 @@
 //!
 //! Reads see the state before the log entry, plus this call's own writes. When the call returns,
 //! its writes are committed as one revision.
+//!
+//! In `query`, reads see one revision. A read of keys that the caller may not read ends the query,
+//! unless the operator has made the module's queries unrestricted.
 
 use serde::{Serialize, de::DeserializeOwned};
 
-#[cfg(target_arch = "wasm32")]
-use crate::component as host;
 use crate::error::{Code, Rejection};
-#[cfg(not(target_arch = "wasm32"))]
-use crate::testing::current as host;
+use crate::host;
+use crate::paging::{Batches, Item};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct KeyValue {
@@ -56,7 +57,7 @@ impl From<Refusal> for Rejection {
                 "the module was not granted this key: see `module activate --grant`",
             ),
             Refusal::TooMuch => (Code::ResourceExhausted, "one call cannot write so much"),
-            Refusal::ReadOnly => (Code::Internal, "an admission only reads"),
+            Refusal::ReadOnly => (Code::Internal, "`admit` and `query` cannot write"),
             Refusal::NoKey => (Code::InvalidArgument, "key is not provided"),
         };
         Rejection::new(code, message)
@@ -75,12 +76,79 @@ pub fn range(
     end: impl AsRef<[u8]>,
     limit: u32,
 ) -> Result<Vec<KeyValue>, Refusal> {
-    host::range(start.as_ref(), end.as_ref(), limit)
+    host::range(start.as_ref(), end.as_ref(), limit, false)
 }
 
 /// Returns the keys that start with `prefix`, with the same limits as [`range`].
 pub fn prefix(prefix: impl AsRef<[u8]>, limit: u32) -> Result<Vec<KeyValue>, Refusal> {
-    host::range(prefix.as_ref(), &behind(prefix.as_ref()), limit)
+    host::range(prefix.as_ref(), &behind(prefix.as_ref()), limit, false)
+}
+
+/// Like [`range`], but cheaper: every value is empty and every lease is 0.
+pub fn range_keys(
+    start: impl AsRef<[u8]>,
+    end: impl AsRef<[u8]>,
+    limit: u32,
+) -> Result<Vec<KeyValue>, Refusal> {
+    host::range(start.as_ref(), end.as_ref(), limit, true)
+}
+
+/// Like [`prefix`], but cheaper: every value is empty and every lease is 0.
+pub fn prefix_keys(prefix: impl AsRef<[u8]>, limit: u32) -> Result<Vec<KeyValue>, Refusal> {
+    host::range(prefix.as_ref(), &behind(prefix.as_ref()), limit, true)
+}
+
+/// Iterates over all keys of a range, defined as in [`range`].
+pub fn iter(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Iter {
+    let batches = Batches::new(start.as_ref().to_vec(), end.as_ref().to_vec());
+    Iter { batches, keys_only: false }
+}
+
+/// Iterates over all keys that start with `prefix`.
+pub fn iter_prefix(prefix: impl AsRef<[u8]>) -> Iter {
+    iter(prefix.as_ref(), behind(prefix.as_ref()))
+}
+
+/// The keys of a range, in order. They are read in batches, so the iterator may miss writes that
+/// the call makes ahead of it. It ends after a refusal.
+#[derive(Debug)]
+pub struct Iter {
+    batches: Batches<KeyValue>,
+    keys_only: bool,
+}
+
+impl Iter {
+    /// Reads no values and no leases, as in [`range_keys`].
+    #[must_use]
+    pub fn keys_only(self) -> Self {
+        Iter { keys_only: true, ..self }
+    }
+
+    /// Starts after `key`, or at the start of the range if that is later or `key` is empty. This
+    /// makes the last key of a query's page usable as its cursor.
+    #[must_use]
+    pub fn after(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.batches.skip_through(key.as_ref());
+        self
+    }
+}
+
+impl Iterator for Iter {
+    type Item = Result<KeyValue, Refusal>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.batches.next(|start, end, limit| host::range(start, end, limit, self.keys_only))
+    }
+}
+
+impl Item for KeyValue {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    fn value(&self) -> &[u8] {
+        &self.value
+    }
 }
 
 pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Refusal> {
@@ -105,6 +173,21 @@ pub fn put_json(key: impl AsRef<[u8]>, value: &impl Serialize) -> Result<(), Rej
 
 pub fn delete(key: impl AsRef<[u8]>) -> Result<(), Refusal> {
     host::delete(key.as_ref())
+}
+
+/// Deletes the first `limit` keys of a range, defined as in [`range`], and returns their number.
+/// Each counts as a write. If they do not all fit, none is deleted.
+pub fn delete_range(
+    start: impl AsRef<[u8]>,
+    end: impl AsRef<[u8]>,
+    limit: u32,
+) -> Result<u32, Refusal> {
+    host::delete_range(start.as_ref(), end.as_ref(), limit)
+}
+
+/// Deletes the first `limit` keys that start with `prefix`, as [`delete_range`] does.
+pub fn delete_prefix(prefix: impl AsRef<[u8]>, limit: u32) -> Result<u32, Refusal> {
+    host::delete_range(prefix.as_ref(), &behind(prefix.as_ref()), limit)
 }
 
 /// Returns the exclusive range end for `prefix`, or an empty vector if there is no upper bound.

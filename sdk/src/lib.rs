@@ -3,14 +3,19 @@
 //! A module implements [`Module`] for a type, names that type in [`export!`], and is built as a
 //! `cdylib` for `wasm32-unknown-unknown`. It implements only the hooks that it needs:
 //!
+//! - [`Module::init`]: validates the operator's configuration, and stores what it computes from it
+//!   in a [`Config`].
 //! - [`Module::call`]: procedures that clients call. A call's writes are atomic, in one revision.
-//! - [`Module::admit`]: inspects client writes under the module's prefixes, and may reject them.
+//! - [`Module::query`]: read-only procedures, which run on one member and return [`Page`]s.
+//! - [`Module::admit`]: inspects client writes under the module's prefixes, and may reject them or
+//!   [`warn`] about them.
 //! - [`Module::react`]: receives the changes under those prefixes, and may add writes to the same
 //!   revision.
+//! - [`Module::on_timer`]: handles the timers that the module has set with [`timer`].
 //!
 //! A module must be deterministic, because every member runs it independently: it may depend only
-//! on its arguments and on what it reads through [`kv`] and [`store`]. There is no clock (see
-//! [`Moment::time_ms`]) and no randomness, and only writes outlive a call.
+//! on its arguments and on what it reads through [`kv`], [`store`] and [`context`]. Every call
+//! starts from the memory that `init` left, and only its writes outlive it.
 //!
 //! On native targets the same functions run against an in-memory host ([`testing::Host`]), so a
 //! module is tested with `cargo test`. `instarctl module test` also runs each call on the real
@@ -23,13 +28,25 @@ extern crate self as instar_sdk;
 #[cfg(target_arch = "wasm32")]
 #[doc(hidden)]
 pub mod component;
+mod config;
+pub mod context;
 mod error;
 pub mod kv;
+pub mod lease;
 pub mod log;
 mod module;
+mod paging;
 pub mod store;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;
+pub mod timer;
+mod warnings;
 
+#[cfg(target_arch = "wasm32")]
+use component::imports as host;
+pub use config::{Config, ConfigError};
 pub use error::{Code, Rejection};
-pub use module::{Event, Module, Moment, Operation, Served, json};
+pub use module::{Event, Module, Moment, Operation, Page, Served, json, parse_json};
+#[cfg(not(target_arch = "wasm32"))]
+use testing::imports as host;
+pub use warnings::warn;

@@ -2,10 +2,12 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::error::Rejection;
+use crate::config::ConfigError;
+use crate::error::{Code, Rejection};
 use crate::kv::KeyValue;
 
-/// The hooks that a module implements. The host never calls the others.
+/// Which of `call`, `admit` and `react` a module implements. The host never calls the others.
+/// `init`, `query` and `on_timer` need not be declared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Served {
     pub call: bool,
@@ -14,6 +16,8 @@ pub struct Served {
 }
 
 impl Served {
+    /// For a module that only answers queries.
+    pub const NONE: Served = Served { call: false, admit: false, react: false };
     pub const CALL: Served = Served { call: true, admit: false, react: false };
     pub const ADMIT: Served = Served { call: false, admit: true, react: false };
     pub const REACT: Served = Served { call: false, admit: false, react: true };
@@ -30,7 +34,8 @@ impl Served {
 /// A call's position in the cluster's history. It is the same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Moment {
-    /// The log index, higher than that of every earlier call.
+    /// The log index, higher than that of every earlier entry. In `query`, that of the last applied
+    /// entry.
     pub index: u64,
     /// Replicated time, which never decreases. The epoch is arbitrary, so use only differences.
     pub time_ms: u64,
@@ -64,6 +69,36 @@ pub struct Event {
     pub previous: Option<KeyValue>,
 }
 
+/// One part of a query's result.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Page {
+    pub body: Vec<u8>,
+    /// The cursor for the next page, of at most 64 KiB. Empty after the last page.
+    pub next: Vec<u8>,
+}
+
+impl Page {
+    /// A last page with this body.
+    pub fn new(body: impl Into<Vec<u8>>) -> Self {
+        Page { body: body.into(), next: Vec::new() }
+    }
+
+    /// A last page whose body is `value` as JSON.
+    ///
+    /// # Errors
+    ///
+    /// The value cannot be serialised.
+    pub fn json(value: &impl Serialize) -> Result<Self, Rejection> {
+        Ok(Page::new(serde_json::to_vec(value)?))
+    }
+
+    /// Sets the cursor that the query receives for the next page.
+    #[must_use]
+    pub fn with_next(self, cursor: impl Into<Vec<u8>>) -> Self {
+        Page { next: cursor.into(), ..self }
+    }
+}
+
 /// A module. The type is never instantiated, because no state may be kept between calls.
 pub trait Module {
     /// The name under which the module is activated and called.
@@ -71,14 +106,40 @@ pub trait Module {
     const VERSION: &'static str;
     const SERVES: Served;
 
+    /// Validates the operator's configuration, which is empty if there is none, and stores what
+    /// later calls share in a [`Config`](crate::Config). It costs those calls nothing. After an
+    /// error, the configuration does not take effect.
+    ///
+    /// It has no keys, rows, caller or time: reading them is a module failure. It may log.
+    fn init(config: &[u8]) -> Result<(), ConfigError> {
+        match config.is_empty() {
+            true => Ok(()),
+            false => Err("this module takes no configuration".into()),
+        }
+    }
+
     /// Runs a procedure for a client. A rejection discards all of the call's writes.
     fn call(procedure: &str, argument: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
         let _ = (argument, moment);
         Err(Rejection::no_procedure(procedure))
     }
 
+    /// Computes one page of a read-only procedure's result, on one member and without a log entry.
+    /// `cursor` is empty for the first page, and otherwise the previous [`Page::next`]. It comes
+    /// from the client, so treat it as input.
+    fn query(
+        procedure: &str,
+        argument: &[u8],
+        cursor: &[u8],
+        moment: Moment,
+    ) -> Result<Page, Rejection> {
+        let _ = (argument, cursor, moment);
+        Err(Rejection::new(Code::Unimplemented, format!("there is no query {procedure:?}")))
+    }
+
     /// Inspects a request's operations under the module's prefixes before any is applied. For a
-    /// transaction it receives both branches. It cannot write.
+    /// transaction it receives both branches. It cannot write. To report a request without
+    /// rejecting it, call [`warn`](crate::warn).
     fn admit(operations: &[Operation], moment: Moment) -> Result<(), Rejection> {
         let _ = (operations, moment);
         Ok(())
@@ -89,6 +150,13 @@ pub trait Module {
     /// too many keys.
     fn react(events: &[Event], moment: Moment) {
         let _ = (events, moment);
+    }
+
+    /// Handles a [`timer`](crate::timer) that is due. Its writes are applied like those of `call`.
+    /// A rejection discards them, and the timer has fired nonetheless.
+    fn on_timer(name: &[u8], payload: &[u8], moment: Moment) -> Result<(), Rejection> {
+        let _ = (name, payload, moment);
+        Err(Rejection::new(Code::Unimplemented, "the module set a timer, but has no `on_timer`"))
     }
 }
 
@@ -102,9 +170,18 @@ pub fn json<A: DeserializeOwned, R: Serialize>(
     argument: &[u8],
     procedure: impl FnOnce(A) -> Result<R, Rejection>,
 ) -> Result<Vec<u8>, Rejection> {
-    let argument = if argument.is_empty() { b"null" } else { argument };
-    let result = procedure(serde_json::from_slice(argument)?)?;
+    let result = procedure(parse_json(argument)?)?;
     Ok(serde_json::to_vec(&result)?)
+}
+
+/// Parses an argument or a configuration as JSON. Empty input is read as `null`, so an `Option`
+/// makes it optional.
+///
+/// # Errors
+///
+/// `InvalidArgument` if the input does not parse.
+pub fn parse_json<T: DeserializeOwned>(input: &[u8]) -> Result<T, Rejection> {
+    Ok(serde_json::from_slice(if input.is_empty() { b"null" } else { input })?)
 }
 
 /// Exports a type that implements [`Module`] as the component.
@@ -117,7 +194,10 @@ macro_rules! export {
         // On native targets the crate is a library that only its tests use.
         #[cfg(not(target_arch = "wasm32"))]
         const _: () = {
+            let _ = <$module as $crate::Module>::init;
             let _ = <$module as $crate::Module>::call;
+            let _ = <$module as $crate::Module>::query;
+            let _ = <$module as $crate::Module>::on_timer;
             let _ = <$module as $crate::Module>::admit;
             let _ = <$module as $crate::Module>::react;
         };

@@ -3,14 +3,23 @@
 #[path = "../../host/build/component.rs"]
 mod component;
 
+/// Each package and its directory.
+const MODULES: [(&str, &str); 9] = [
+    ("fenced-queue", "examples/fenced-queue"),
+    ("prefix-quota", "examples/prefix-quota"),
+    ("rate-limit", "examples/rate-limit"),
+    ("secondary-index", "examples/secondary-index"),
+    ("empty-admit", "tests/modules/empty-admit"),
+    ("empty-react", "tests/modules/empty-react"),
+    ("hostile-module", "tests/modules/hostile"),
+    ("hostile-module-v1", "tests/modules/hostile/v1"),
+    ("probe-module", "tests/modules/probe"),
+];
+
 fn main() {
-    let example = |name: &str| {
-        // Do not watch the whole directory: following the README creates build output in it.
-        let sources = ["src", "Cargo.toml"].map(|it| format!("examples/{name}/{it}"));
-        component::build_into(name, &[&sources[0], &sources[1], "sdk"], name);
-    };
-    for name in ["fenced-queue", "prefix-quota", "rate-limit", "secondary-index"] {
-        example(name);
+    for (package, directory) in MODULES {
+        // Do not watch the whole directory: following a README creates build output in it.
+        let [source, manifest] = ["src", "Cargo.toml"].map(|it| format!("{directory}/{it}"));
+        component::build_into(package, &[&source, &manifest, "sdk/src", "sdk/Cargo.toml"], package);
     }
-    component::build_into("hostile-module", &["tests/modules/hostile", "sdk"], "hostile");
 }

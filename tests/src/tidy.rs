@@ -28,12 +28,13 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 3] = [
+const UNSAFE_FILES: [(&str, &str); 4] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     (
         "host/src/runtime/engine/cache.rs",
         "wasmtime cannot check a compiled artefact; its digest is checked",
     ),
+    ("sdk/src/component/getrandom.rs", "the getrandom crate passes its backend a raw pointer"),
     ("tests/hostile/kv/src/lib.rs", "it violates the WIT interface on purpose"),
 ];
 /// Ways to read the wall clock, in `std` and in the crate `time`.

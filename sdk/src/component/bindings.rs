@@ -14,7 +14,7 @@ pub struct Description {
     pub name: _rt::String,
     /// Semantic version.
     pub version: _rt::String,
-    /// The exports that the module implements. The host never calls the others.
+    /// Which of these three exports the module implements. The host never calls the others.
     pub serves: Served,
 }
 impl ::core::fmt::Debug for Description {
@@ -30,7 +30,8 @@ impl ::core::fmt::Debug for Description {
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Moment {
-    /// The log index, higher than that of every earlier call.
+    /// The log index, higher than that of every earlier entry. In `query`, that of the last
+    /// applied entry.
     pub index: u64,
     /// Replicated time in milliseconds, never lower than the previous entry's. The epoch is
     /// arbitrary.
@@ -69,6 +70,7 @@ impl ::core::fmt::Display for Rejection {
     }
 }
 impl ::core::error::Error for Rejection {}
+/// For a request with `ignore_value` or `ignore_lease`, these are the key's current ones.
 #[derive(Clone)]
 pub struct PutOperation {
     pub key: _rt::Vec<u8>,
@@ -88,7 +90,7 @@ impl ::core::fmt::Debug for PutOperation {
 pub struct DeleteOperation {
     pub key: _rt::Vec<u8>,
     /// The exclusive range end. None deletes only `key`; an empty one deletes every key from
-    /// `key` on.
+    /// `key` on. The range may extend beyond the granted prefixes.
     pub range_end: Option<_rt::Vec<u8>>,
 }
 impl ::core::fmt::Debug for DeleteOperation {
@@ -100,7 +102,8 @@ impl ::core::fmt::Debug for DeleteOperation {
     }
 }
 /// A write that a client requests. For a transaction, the module receives the operations of
-/// both branches, including nested ones.
+/// both branches, including nested ones. A range delete is one operation, however many keys it
+/// covers.
 #[derive(Clone)]
 pub enum Operation {
     Put(PutOperation),
@@ -129,6 +132,21 @@ impl ::core::fmt::Debug for Event {
             .field("key", &self.key)
             .field("current", &self.current)
             .field("previous", &self.previous)
+            .finish()
+    }
+}
+/// One part of a query's result.
+#[derive(Clone)]
+pub struct Page {
+    pub body: _rt::Vec<u8>,
+    /// The cursor for the next page, of at most 64 KiB. Empty after the last page.
+    pub next: _rt::Vec<u8>,
+}
+impl ::core::fmt::Debug for Page {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("Page")
+            .field("body", &self.body)
+            .field("next", &self.next)
             .finish()
     }
 }
@@ -169,6 +187,57 @@ pub unsafe fn __post_return_describe<T_: Guest>(arg0: *mut u8) {
         let l2 = *arg0.add(2 * ::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
         let l3 = *arg0.add(3 * ::core::mem::size_of::<*const u8>()).cast::<usize>();
         _rt::cabi_dealloc(l2, l3, 1);
+    }
+}
+#[doc(hidden)]
+#[allow(non_snake_case, unused_unsafe)]
+pub unsafe fn _export_init_cabi<T_: Guest>(arg0: *mut u8, arg1: usize) -> *mut u8 {
+    unsafe {
+        #[cfg(target_arch = "wasm32")] _rt::run_ctors_once();
+        let result1 = {
+            let len0 = arg1;
+            T_::init(
+                <_ as From<
+                    _rt::Vec<_>,
+                >>::from(_rt::Vec::from_raw_parts(arg0.cast(), len0, len0)),
+            )
+        };
+        let ptr2 = (&raw mut _RET_AREA.0).cast::<u8>();
+        match result1 {
+            Ok(_) => {
+                *ptr2.add(0).cast::<u8>() = (0i32) as u8;
+            }
+            Err(e) => {
+                *ptr2.add(0).cast::<u8>() = (1i32) as u8;
+                let vec3 = (e.into_bytes()).into_boxed_slice();
+                let ptr3 = vec3.as_ptr().cast::<u8>();
+                let len3 = vec3.len();
+                ::core::mem::forget(vec3);
+                *ptr2.add(2 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len3;
+                *ptr2.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr3
+                    .cast_mut();
+            }
+        };
+        ptr2
+    }
+}
+#[doc(hidden)]
+#[allow(non_snake_case)]
+pub unsafe fn __post_return_init<T_: Guest>(arg0: *mut u8) {
+    unsafe {
+        let l0 = i32::from(*arg0.add(0).cast::<u8>());
+        match l0 {
+            0 => {}
+            _ => {
+                let l1 = *arg0
+                    .add(::core::mem::size_of::<*const u8>())
+                    .cast::<*mut u8>();
+                let l2 = *arg0
+                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .cast::<usize>();
+                _rt::cabi_dealloc(l1, l2, 1);
+            }
+        }
     }
 }
 #[doc(hidden)]
@@ -255,6 +324,117 @@ pub unsafe fn __post_return_call<T_: Guest>(arg0: *mut u8) {
                     .add(3 * ::core::mem::size_of::<*const u8>())
                     .cast::<usize>();
                 _rt::cabi_dealloc(l4, l5, 1);
+            }
+        }
+    }
+}
+#[doc(hidden)]
+#[allow(non_snake_case, unused_unsafe)]
+pub unsafe fn _export_query_cabi<T_: Guest>(
+    arg0: *mut u8,
+    arg1: usize,
+    arg2: *mut u8,
+    arg3: usize,
+    arg4: *mut u8,
+    arg5: usize,
+    arg6: i64,
+    arg7: i64,
+    arg8: i64,
+) -> *mut u8 {
+    unsafe {
+        #[cfg(target_arch = "wasm32")] _rt::run_ctors_once();
+        let result3 = {
+            let len0 = arg1;
+            let bytes0 = _rt::Vec::from_raw_parts(arg0.cast(), len0, len0);
+            let len1 = arg3;
+            let len2 = arg5;
+            T_::query(
+                _rt::string_lift(bytes0),
+                <_ as From<
+                    _rt::Vec<_>,
+                >>::from(_rt::Vec::from_raw_parts(arg2.cast(), len1, len1)),
+                <_ as From<
+                    _rt::Vec<_>,
+                >>::from(_rt::Vec::from_raw_parts(arg4.cast(), len2, len2)),
+                Moment {
+                    index: arg6 as u64,
+                    time_ms: arg7 as u64,
+                    revision: arg8 as u64,
+                },
+            )
+        };
+        let ptr4 = (&raw mut _RET_AREA.0).cast::<u8>();
+        match result3 {
+            Ok(e) => {
+                *ptr4.add(0).cast::<u8>() = (0i32) as u8;
+                let Page { body: body5, next: next5 } = e;
+                let vec6 = <_ as Into<_rt::Vec<_>>>::into(body5).into_boxed_slice();
+                let ptr6 = vec6.as_ptr().cast::<u8>();
+                let len6 = vec6.len();
+                ::core::mem::forget(vec6);
+                *ptr4.add(2 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len6;
+                *ptr4.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr6
+                    .cast_mut();
+                let vec7 = <_ as Into<_rt::Vec<_>>>::into(next5).into_boxed_slice();
+                let ptr7 = vec7.as_ptr().cast::<u8>();
+                let len7 = vec7.len();
+                ::core::mem::forget(vec7);
+                *ptr4.add(4 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len7;
+                *ptr4.add(3 * ::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr7
+                    .cast_mut();
+            }
+            Err(e) => {
+                *ptr4.add(0).cast::<u8>() = (1i32) as u8;
+                let Rejection { code: code8, message: message8 } = e;
+                *ptr4.add(::core::mem::size_of::<*const u8>()).cast::<i32>() = _rt::as_i32(
+                    code8,
+                );
+                let vec9 = (message8.into_bytes()).into_boxed_slice();
+                let ptr9 = vec9.as_ptr().cast::<u8>();
+                let len9 = vec9.len();
+                ::core::mem::forget(vec9);
+                *ptr4.add(3 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len9;
+                *ptr4.add(2 * ::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr9
+                    .cast_mut();
+            }
+        };
+        ptr4
+    }
+}
+#[doc(hidden)]
+#[allow(non_snake_case)]
+pub unsafe fn __post_return_query<T_: Guest>(arg0: *mut u8) {
+    unsafe {
+        let l0 = i32::from(*arg0.add(0).cast::<u8>());
+        match l0 {
+            0 => {
+                let l1 = *arg0
+                    .add(::core::mem::size_of::<*const u8>())
+                    .cast::<*mut u8>();
+                let l2 = *arg0
+                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .cast::<usize>();
+                let base3 = l1;
+                let len3 = l2;
+                _rt::cabi_dealloc(base3, len3 * 1, 1);
+                let l4 = *arg0
+                    .add(3 * ::core::mem::size_of::<*const u8>())
+                    .cast::<*mut u8>();
+                let l5 = *arg0
+                    .add(4 * ::core::mem::size_of::<*const u8>())
+                    .cast::<usize>();
+                let base6 = l4;
+                let len6 = l5;
+                _rt::cabi_dealloc(base6, len6 * 1, 1);
+            }
+            _ => {
+                let l7 = *arg0
+                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .cast::<*mut u8>();
+                let l8 = *arg0
+                    .add(3 * ::core::mem::size_of::<*const u8>())
+                    .cast::<usize>();
+                _rt::cabi_dealloc(l7, l8, 1);
             }
         }
     }
@@ -370,21 +550,48 @@ pub unsafe fn _export_admit_cabi<T_: Guest>(
         };
         let ptr18 = (&raw mut _RET_AREA.0).cast::<u8>();
         match result17 {
-            Ok(_) => {
+            Ok(e) => {
                 *ptr18.add(0).cast::<u8>() = (0i32) as u8;
+                let vec20 = e;
+                let len20 = vec20.len();
+                let layout20 = _rt::alloc::Layout::from_size_align(
+                        vec20.len() * (2 * ::core::mem::size_of::<*const u8>()),
+                        ::core::mem::size_of::<*const u8>(),
+                    )
+                    .unwrap();
+                let (result20, _cleanup20) = instar_sdk::component::runtime::Cleanup::new(
+                    layout20,
+                );
+                if let Some(cleanup) = _cleanup20 {
+                    cleanup.forget();
+                }
+                for (i, e) in vec20.into_iter().enumerate() {
+                    let base = result20
+                        .add(i * (2 * ::core::mem::size_of::<*const u8>()));
+                    {
+                        let vec19 = (e.into_bytes()).into_boxed_slice();
+                        let ptr19 = vec19.as_ptr().cast::<u8>();
+                        let len19 = vec19.len();
+                        ::core::mem::forget(vec19);
+                        *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len19;
+                        *base.add(0).cast::<*mut u8>() = ptr19.cast_mut();
+                    }
+                }
+                *ptr18.add(2 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len20;
+                *ptr18.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = result20;
             }
             Err(e) => {
                 *ptr18.add(0).cast::<u8>() = (1i32) as u8;
-                let Rejection { code: code19, message: message19 } = e;
+                let Rejection { code: code21, message: message21 } = e;
                 *ptr18.add(::core::mem::size_of::<*const u8>()).cast::<i32>() = _rt::as_i32(
-                    code19,
+                    code21,
                 );
-                let vec20 = (message19.into_bytes()).into_boxed_slice();
-                let ptr20 = vec20.as_ptr().cast::<u8>();
-                let len20 = vec20.len();
-                ::core::mem::forget(vec20);
-                *ptr18.add(3 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len20;
-                *ptr18.add(2 * ::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr20
+                let vec22 = (message21.into_bytes()).into_boxed_slice();
+                let ptr22 = vec22.as_ptr().cast::<u8>();
+                let len22 = vec22.len();
+                ::core::mem::forget(vec22);
+                *ptr18.add(3 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len22;
+                *ptr18.add(2 * ::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr22
                     .cast_mut();
             }
         };
@@ -397,15 +604,39 @@ pub unsafe fn __post_return_admit<T_: Guest>(arg0: *mut u8) {
     unsafe {
         let l0 = i32::from(*arg0.add(0).cast::<u8>());
         match l0 {
-            0 => {}
-            _ => {
+            0 => {
                 let l1 = *arg0
-                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .add(::core::mem::size_of::<*const u8>())
                     .cast::<*mut u8>();
                 let l2 = *arg0
+                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .cast::<usize>();
+                let base5 = l1;
+                let len5 = l2;
+                for i in 0..len5 {
+                    let base = base5.add(i * (2 * ::core::mem::size_of::<*const u8>()));
+                    {
+                        let l3 = *base.add(0).cast::<*mut u8>();
+                        let l4 = *base
+                            .add(::core::mem::size_of::<*const u8>())
+                            .cast::<usize>();
+                        _rt::cabi_dealloc(l3, l4, 1);
+                    }
+                }
+                _rt::cabi_dealloc(
+                    base5,
+                    len5 * (2 * ::core::mem::size_of::<*const u8>()),
+                    ::core::mem::size_of::<*const u8>(),
+                );
+            }
+            _ => {
+                let l6 = *arg0
+                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .cast::<*mut u8>();
+                let l7 = *arg0
                     .add(3 * ::core::mem::size_of::<*const u8>())
                     .cast::<usize>();
-                _rt::cabi_dealloc(l1, l2, 1);
+                _rt::cabi_dealloc(l6, l7, 1);
             }
         }
     }
@@ -564,10 +795,91 @@ pub unsafe fn _export_react_cabi<T_: Guest>(
         };
     }
 }
+#[doc(hidden)]
+#[allow(non_snake_case, unused_unsafe)]
+pub unsafe fn _export_on_timer_cabi<T_: Guest>(
+    arg0: *mut u8,
+    arg1: usize,
+    arg2: *mut u8,
+    arg3: usize,
+    arg4: i64,
+    arg5: i64,
+    arg6: i64,
+) -> *mut u8 {
+    unsafe {
+        #[cfg(target_arch = "wasm32")] _rt::run_ctors_once();
+        let result2 = {
+            let len0 = arg1;
+            let len1 = arg3;
+            T_::on_timer(
+                <_ as From<
+                    _rt::Vec<_>,
+                >>::from(_rt::Vec::from_raw_parts(arg0.cast(), len0, len0)),
+                <_ as From<
+                    _rt::Vec<_>,
+                >>::from(_rt::Vec::from_raw_parts(arg2.cast(), len1, len1)),
+                Moment {
+                    index: arg4 as u64,
+                    time_ms: arg5 as u64,
+                    revision: arg6 as u64,
+                },
+            )
+        };
+        let ptr3 = (&raw mut _RET_AREA.0).cast::<u8>();
+        match result2 {
+            Ok(_) => {
+                *ptr3.add(0).cast::<u8>() = (0i32) as u8;
+            }
+            Err(e) => {
+                *ptr3.add(0).cast::<u8>() = (1i32) as u8;
+                let Rejection { code: code4, message: message4 } = e;
+                *ptr3.add(::core::mem::size_of::<*const u8>()).cast::<i32>() = _rt::as_i32(
+                    code4,
+                );
+                let vec5 = (message4.into_bytes()).into_boxed_slice();
+                let ptr5 = vec5.as_ptr().cast::<u8>();
+                let len5 = vec5.len();
+                ::core::mem::forget(vec5);
+                *ptr3.add(3 * ::core::mem::size_of::<*const u8>()).cast::<usize>() = len5;
+                *ptr3.add(2 * ::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr5
+                    .cast_mut();
+            }
+        };
+        ptr3
+    }
+}
+#[doc(hidden)]
+#[allow(non_snake_case)]
+pub unsafe fn __post_return_on_timer<T_: Guest>(arg0: *mut u8) {
+    unsafe {
+        let l0 = i32::from(*arg0.add(0).cast::<u8>());
+        match l0 {
+            0 => {}
+            _ => {
+                let l1 = *arg0
+                    .add(2 * ::core::mem::size_of::<*const u8>())
+                    .cast::<*mut u8>();
+                let l2 = *arg0
+                    .add(3 * ::core::mem::size_of::<*const u8>())
+                    .cast::<usize>();
+                _rt::cabi_dealloc(l1, l2, 1);
+            }
+        }
+    }
+}
 pub trait Guest {
-    /// Describes the module. It must return the same on every call, and must not use the imports.
+    /// Describes the module. It runs after `_initialize` and without `init`, under the rules of
+    /// `init`, and must always return the same.
     #[allow(async_fn_in_trait)]
     fn describe() -> Description;
+    /// Validates the operator's configuration, which is empty if there is none, and prepares
+    /// whatever later calls share. An error is shown to the operator, and the configuration does
+    /// not take effect.
+    ///
+    /// The host runs it again whenever it needs to, at no cost to any call. Of the imports it may
+    /// use only `log`, `random` and `fuel-left`; any other traps. WASI's clocks show a fixed time.
+    #[allow(async_fn_in_trait)]
+    fn init(config: _rt::Vec<u8>) -> Result<(), _rt::String>;
     /// Runs a named procedure for a client. The call is atomic: its writes form one revision if it
     /// succeeds, and are discarded otherwise.
     #[allow(async_fn_in_trait)]
@@ -576,15 +888,37 @@ pub trait Guest {
         argument: _rt::Vec<u8>,
         moment: Moment,
     ) -> Result<_rt::Vec<u8>, Rejection>;
-    /// Inspects a request's operations under the module's prefixes before any is applied, and may
-    /// reject the request. It cannot write.
+    /// Computes one page of a read-only procedure's result, on one member and without a log entry.
+    /// `cursor` is empty for the first page. It comes from the client, so treat it as input.
     #[allow(async_fn_in_trait)]
-    fn admit(operations: _rt::Vec<Operation>, moment: Moment) -> Result<(), Rejection>;
+    fn query(
+        procedure: _rt::String,
+        argument: _rt::Vec<u8>,
+        cursor: _rt::Vec<u8>,
+        moment: Moment,
+    ) -> Result<Page, Rejection>;
+    /// Inspects a request's operations under the module's prefixes before any is applied. It may
+    /// reject the request, or admit it with warnings, which the host logs and counts. It cannot
+    /// write.
+    #[allow(async_fn_in_trait)]
+    fn admit(
+        operations: _rt::Vec<Operation>,
+        moment: Moment,
+    ) -> Result<_rt::Vec<_rt::String>, Rejection>;
     /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
     /// and must not touch a key that the entry wrote. It is not called for a lease that ends with
     /// too many keys.
     #[allow(async_fn_in_trait)]
     fn react(events: _rt::Vec<Event>, moment: Moment) -> ();
+    /// Handles a timer that is due. Its writes are applied like those of `call`. The timer has
+    /// fired even if this rejects or traps, or if its writes are rejected; only an alarm such as
+    /// NOSPACE makes the host try again later.
+    #[allow(async_fn_in_trait)]
+    fn on_timer(
+        name: _rt::Vec<u8>,
+        payload: _rt::Vec<u8>,
+        moment: Moment,
+    ) -> Result<(), Rejection>;
 }
 #[doc(hidden)]
 #[macro_export]
@@ -595,21 +929,38 @@ macro_rules! __export_world_module_cabi {
         _export_describe_cabi::<$ty > () } } #[unsafe (export_name =
         "cabi_post_describe")] unsafe extern "C" fn _post_return_describe(arg0 : * mut
         u8,) { unsafe { $($path_to_types)*:: __post_return_describe::<$ty > (arg0) } }
-        #[unsafe (export_name = "call")] unsafe extern "C" fn export_call(arg0 : * mut
-        u8, arg1 : usize, arg2 : * mut u8, arg3 : usize, arg4 : i64, arg5 : i64, arg6 :
-        i64,) -> * mut u8 { unsafe { $($path_to_types)*:: _export_call_cabi::<$ty >
-        (arg0, arg1, arg2, arg3, arg4, arg5, arg6) } } #[unsafe (export_name =
-        "cabi_post_call")] unsafe extern "C" fn _post_return_call(arg0 : * mut u8,) {
-        unsafe { $($path_to_types)*:: __post_return_call::<$ty > (arg0) } } #[unsafe
-        (export_name = "admit")] unsafe extern "C" fn export_admit(arg0 : * mut u8, arg1
-        : usize, arg2 : i64, arg3 : i64, arg4 : i64,) -> * mut u8 { unsafe {
+        #[unsafe (export_name = "init")] unsafe extern "C" fn export_init(arg0 : * mut
+        u8, arg1 : usize,) -> * mut u8 { unsafe { $($path_to_types)*::
+        _export_init_cabi::<$ty > (arg0, arg1) } } #[unsafe (export_name =
+        "cabi_post_init")] unsafe extern "C" fn _post_return_init(arg0 : * mut u8,) {
+        unsafe { $($path_to_types)*:: __post_return_init::<$ty > (arg0) } } #[unsafe
+        (export_name = "call")] unsafe extern "C" fn export_call(arg0 : * mut u8, arg1 :
+        usize, arg2 : * mut u8, arg3 : usize, arg4 : i64, arg5 : i64, arg6 : i64,) -> *
+        mut u8 { unsafe { $($path_to_types)*:: _export_call_cabi::<$ty > (arg0, arg1,
+        arg2, arg3, arg4, arg5, arg6) } } #[unsafe (export_name = "cabi_post_call")]
+        unsafe extern "C" fn _post_return_call(arg0 : * mut u8,) { unsafe {
+        $($path_to_types)*:: __post_return_call::<$ty > (arg0) } } #[unsafe (export_name
+        = "query")] unsafe extern "C" fn export_query(arg0 : * mut u8, arg1 : usize, arg2
+        : * mut u8, arg3 : usize, arg4 : * mut u8, arg5 : usize, arg6 : i64, arg7 : i64,
+        arg8 : i64,) -> * mut u8 { unsafe { $($path_to_types)*:: _export_query_cabi::<$ty
+        > (arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7, arg8) } } #[unsafe
+        (export_name = "cabi_post_query")] unsafe extern "C" fn _post_return_query(arg0 :
+        * mut u8,) { unsafe { $($path_to_types)*:: __post_return_query::<$ty > (arg0) } }
+        #[unsafe (export_name = "admit")] unsafe extern "C" fn export_admit(arg0 : * mut
+        u8, arg1 : usize, arg2 : i64, arg3 : i64, arg4 : i64,) -> * mut u8 { unsafe {
         $($path_to_types)*:: _export_admit_cabi::<$ty > (arg0, arg1, arg2, arg3, arg4) }
         } #[unsafe (export_name = "cabi_post_admit")] unsafe extern "C" fn
         _post_return_admit(arg0 : * mut u8,) { unsafe { $($path_to_types)*::
         __post_return_admit::<$ty > (arg0) } } #[unsafe (export_name = "react")] unsafe
         extern "C" fn export_react(arg0 : * mut u8, arg1 : usize, arg2 : i64, arg3 : i64,
         arg4 : i64,) { unsafe { $($path_to_types)*:: _export_react_cabi::<$ty > (arg0,
-        arg1, arg2, arg3, arg4) } } };
+        arg1, arg2, arg3, arg4) } } #[unsafe (export_name = "on-timer")] unsafe extern
+        "C" fn export_on_timer(arg0 : * mut u8, arg1 : usize, arg2 : * mut u8, arg3 :
+        usize, arg4 : i64, arg5 : i64, arg6 : i64,) -> * mut u8 { unsafe {
+        $($path_to_types)*:: _export_on_timer_cabi::<$ty > (arg0, arg1, arg2, arg3, arg4,
+        arg5, arg6) } } #[unsafe (export_name = "cabi_post_on-timer")] unsafe extern "C"
+        fn _post_return_on_timer(arg0 : * mut u8,) { unsafe { $($path_to_types)*::
+        __post_return_on_timer::<$ty > (arg0) } } };
     };
 }
 #[doc(hidden)]
@@ -628,6 +979,9 @@ pub mod instar {
         ///
         /// Reads see the state before the log entry, plus this call's own writes. When the call returns,
         /// its writes are committed as one revision.
+        ///
+        /// In `query`, reads see one revision. A read of keys that the caller may not read ends the query
+        /// with PERMISSION_DENIED, unless the operator has made the module's queries unrestricted.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod kv {
             #[used]
@@ -666,7 +1020,7 @@ pub mod instar {
                 NotGranted,
                 /// The call has reached its limit on written keys or bytes.
                 TooMuch,
-                /// `admit` cannot write.
+                /// `admit` and `query` cannot write.
                 ReadOnly,
                 /// The key is empty.
                 NoKey,
@@ -688,7 +1042,7 @@ pub mod instar {
                         Refusal::TooMuch => {
                             "The call has reached its limit on written keys or bytes."
                         }
-                        Refusal::ReadOnly => "`admit` cannot write.",
+                        Refusal::ReadOnly => "`admit` and `query` cannot write.",
                         Refusal::NoKey => "The key is empty.",
                     }
                 }
@@ -748,7 +1102,7 @@ pub mod instar {
                     let len0 = vec0.len();
                     let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/kv@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/kv@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "get"]
                         fn wit_import2(_: *mut u8, _: usize, _: *mut u8);
@@ -825,7 +1179,9 @@ pub mod instar {
             }
             #[allow(unused_unsafe, clippy::all)]
             /// Returns the keys from `start` (inclusive) to `end` (exclusive) in order, up to `limit` and
-            /// never more than 1000. For a key written by this call, all revisions are 0.
+            /// never more than 1000. For a key written by this call, all revisions are 0. With `keys-only`,
+            /// every value is empty and every lease is 0. The cost does not depend on the keys beyond the
+            /// limit.
             ///
             /// The whole range must lie under one granted prefix; `end` may be the first key after that
             /// prefix. An empty `end` means no upper bound, and fails with `not-granted` unless every key
@@ -835,6 +1191,7 @@ pub mod instar {
                 start: &[u8],
                 end: &[u8],
                 limit: u32,
+                keys_only: bool,
             ) -> Result<_rt::Vec<KeyValue>, Refusal> {
                 unsafe {
                     #[cfg_attr(target_pointer_width = "64", repr(align(8)))]
@@ -856,7 +1213,7 @@ pub mod instar {
                     let len1 = vec1.len();
                     let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/kv@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/kv@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "range"]
                         fn wit_import3(
@@ -864,6 +1221,7 @@ pub mod instar {
                             _: usize,
                             _: *mut u8,
                             _: usize,
+                            _: i32,
                             _: i32,
                             _: *mut u8,
                         );
@@ -875,6 +1233,7 @@ pub mod instar {
                         _: *mut u8,
                         _: usize,
                         _: i32,
+                        _: i32,
                         _: *mut u8,
                     ) {
                         unreachable!()
@@ -885,6 +1244,10 @@ pub mod instar {
                         ptr1.cast_mut(),
                         len1,
                         _rt::as_i32(&limit),
+                        match &keys_only {
+                            true => 1,
+                            false => 0,
+                        },
                         ptr2,
                     );
                     let l4 = i32::from(*ptr2.add(0).cast::<u8>());
@@ -985,7 +1348,7 @@ pub mod instar {
                     let len1 = vec1.len();
                     let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/kv@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/kv@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "put"]
                         fn wit_import3(
@@ -1046,7 +1409,7 @@ pub mod instar {
                     let len0 = vec0.len();
                     let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/kv@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/kv@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "delete"]
                         fn wit_import2(_: *mut u8, _: usize, _: *mut u8);
@@ -1074,9 +1437,86 @@ pub mod instar {
                     result5
                 }
             }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Deletes the first `limit` keys of a range, defined as in `range`, and returns their number.
+            /// Each counts as a write. If they do not all fit, none is deleted.
+            #[allow(async_fn_in_trait)]
+            pub fn delete_range(
+                start: &[u8],
+                end: &[u8],
+                limit: u32,
+            ) -> Result<u32, Refusal> {
+                unsafe {
+                    #[repr(align(4))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 8]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8]);
+                    let vec0 = start;
+                    let ptr0 = vec0.as_ptr().cast::<u8>();
+                    let len0 = vec0.len();
+                    let vec1 = end;
+                    let ptr1 = vec1.as_ptr().cast::<u8>();
+                    let len1 = vec1.len();
+                    let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/kv@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "delete-range"]
+                        fn wit_import3(
+                            _: *mut u8,
+                            _: usize,
+                            _: *mut u8,
+                            _: usize,
+                            _: i32,
+                            _: *mut u8,
+                        );
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import3(
+                        _: *mut u8,
+                        _: usize,
+                        _: *mut u8,
+                        _: usize,
+                        _: i32,
+                        _: *mut u8,
+                    ) {
+                        unreachable!()
+                    }
+                    wit_import3(
+                        ptr0.cast_mut(),
+                        len0,
+                        ptr1.cast_mut(),
+                        len1,
+                        _rt::as_i32(&limit),
+                        ptr2,
+                    );
+                    let l4 = i32::from(*ptr2.add(0).cast::<u8>());
+                    let result7 = match l4 {
+                        0 => {
+                            let e = {
+                                let l5 = *ptr2.add(4).cast::<i32>();
+                                l5 as u32
+                            };
+                            Ok(e)
+                        }
+                        1 => {
+                            let e = {
+                                let l6 = i32::from(*ptr2.add(4).cast::<u8>());
+                                Refusal::_lift(l6 as u8)
+                            };
+                            Err(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result7
+                }
+            }
         }
         /// The module's private table, invisible to clients. It is replicated to all members and is part of
         /// backups. It is kept when another version of the same name replaces the module.
+        ///
+        /// Rows have no history and no permissions of their own. In `query`, a read therefore ends the
+        /// query if the client asked for an earlier revision, or if the caller may not read all keys under
+        /// the module's prefixes and its queries are not unrestricted. Each page sees the latest rows.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod store {
             #[used]
@@ -1104,7 +1544,7 @@ pub mod instar {
             pub enum Refusal {
                 /// The call has reached its limit on written rows or bytes.
                 TooMuch,
-                /// `admit` cannot write.
+                /// `admit` and `query` cannot write.
                 ReadOnly,
             }
             impl Refusal {
@@ -1119,7 +1559,7 @@ pub mod instar {
                         Refusal::TooMuch => {
                             "The call has reached its limit on written rows or bytes."
                         }
-                        Refusal::ReadOnly => "`admit` cannot write.",
+                        Refusal::ReadOnly => "`admit` and `query` cannot write.",
                     }
                 }
             }
@@ -1177,7 +1617,7 @@ pub mod instar {
                     let len0 = vec0.len();
                     let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/store@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/store@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "get"]
                         fn wit_import2(_: *mut u8, _: usize, _: *mut u8);
@@ -1235,7 +1675,7 @@ pub mod instar {
                     let len1 = vec1.len();
                     let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/store@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/store@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "scan"]
                         fn wit_import3(
@@ -1324,7 +1764,7 @@ pub mod instar {
                     let len1 = vec1.len();
                     let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/store@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/store@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "put"]
                         fn wit_import3(
@@ -1376,7 +1816,7 @@ pub mod instar {
                     let len0 = vec0.len();
                     let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/store@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/store@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "delete"]
                         fn wit_import2(_: *mut u8, _: usize, _: *mut u8);
@@ -1402,6 +1842,667 @@ pub mod instar {
                         _ => _rt::invalid_enum_discriminant(),
                     };
                     result5
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Deletes the first `limit` rows of a range, defined as in `scan`, and returns their number.
+            /// Each counts as a write. If they do not all fit, none is deleted.
+            #[allow(async_fn_in_trait)]
+            pub fn delete_range(
+                start: &[u8],
+                end: &[u8],
+                limit: u32,
+            ) -> Result<u32, Refusal> {
+                unsafe {
+                    #[repr(align(4))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 8]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8]);
+                    let vec0 = start;
+                    let ptr0 = vec0.as_ptr().cast::<u8>();
+                    let len0 = vec0.len();
+                    let vec1 = end;
+                    let ptr1 = vec1.as_ptr().cast::<u8>();
+                    let len1 = vec1.len();
+                    let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/store@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "delete-range"]
+                        fn wit_import3(
+                            _: *mut u8,
+                            _: usize,
+                            _: *mut u8,
+                            _: usize,
+                            _: i32,
+                            _: *mut u8,
+                        );
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import3(
+                        _: *mut u8,
+                        _: usize,
+                        _: *mut u8,
+                        _: usize,
+                        _: i32,
+                        _: *mut u8,
+                    ) {
+                        unreachable!()
+                    }
+                    wit_import3(
+                        ptr0.cast_mut(),
+                        len0,
+                        ptr1.cast_mut(),
+                        len1,
+                        _rt::as_i32(&limit),
+                        ptr2,
+                    );
+                    let l4 = i32::from(*ptr2.add(0).cast::<u8>());
+                    let result7 = match l4 {
+                        0 => {
+                            let e = {
+                                let l5 = *ptr2.add(4).cast::<i32>();
+                                l5 as u32
+                            };
+                            Ok(e)
+                        }
+                        1 => {
+                            let e = {
+                                let l6 = i32::from(*ptr2.add(4).cast::<u8>());
+                                Refusal::_lift(l6 as u8)
+                            };
+                            Err(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result7
+                }
+            }
+        }
+        /// etcd's leases. Clients can keep alive, inspect and revoke those that a module grants.
+        #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+        pub mod lease {
+            #[used]
+            #[doc(hidden)]
+            static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
+            use super::super::super::_rt;
+            #[repr(u8)]
+            #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+            pub enum Refusal {
+                /// The lease has a key outside the granted prefixes.
+                NotGranted,
+                /// The call has reached its limit on leases.
+                TooMuch,
+                /// `admit` and `query` cannot change leases, and `react` cannot revoke one.
+                ReadOnly,
+                NotFound,
+            }
+            impl Refusal {
+                pub fn name(&self) -> &'static str {
+                    match self {
+                        Refusal::NotGranted => "not-granted",
+                        Refusal::TooMuch => "too-much",
+                        Refusal::ReadOnly => "read-only",
+                        Refusal::NotFound => "not-found",
+                    }
+                }
+                pub fn message(&self) -> &'static str {
+                    match self {
+                        Refusal::NotGranted => {
+                            "The lease has a key outside the granted prefixes."
+                        }
+                        Refusal::TooMuch => "The call has reached its limit on leases.",
+                        Refusal::ReadOnly => {
+                            "`admit` and `query` cannot change leases, and `react` cannot revoke one."
+                        }
+                        Refusal::NotFound => "",
+                    }
+                }
+            }
+            impl ::core::fmt::Debug for Refusal {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    f.debug_struct("Refusal")
+                        .field("code", &(*self as i32))
+                        .field("name", &self.name())
+                        .field("message", &self.message())
+                        .finish()
+                }
+            }
+            impl ::core::fmt::Display for Refusal {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    write!(f, "{} (error {})", self.name(), * self as i32)
+                }
+            }
+            impl ::core::error::Error for Refusal {}
+            impl Refusal {
+                #[doc(hidden)]
+                pub unsafe fn _lift(val: u8) -> Refusal {
+                    if !cfg!(debug_assertions) {
+                        return unsafe { ::core::mem::transmute(val) };
+                    }
+                    match val {
+                        0 => Refusal::NotGranted,
+                        1 => Refusal::TooMuch,
+                        2 => Refusal::ReadOnly,
+                        3 => Refusal::NotFound,
+                        _ => panic!("invalid enum discriminant"),
+                    }
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Grants a lease, which this call may attach keys to, and returns its ID. The lease lasts at
+            /// least as long as the cluster's minimum TTL.
+            #[allow(async_fn_in_trait)]
+            pub fn grant(ttl_seconds: u32) -> Result<i64, Refusal> {
+                unsafe {
+                    #[repr(align(8))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 16]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 16]);
+                    let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/lease@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "grant"]
+                        fn wit_import1(_: i32, _: *mut u8);
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import1(_: i32, _: *mut u8) {
+                        unreachable!()
+                    }
+                    wit_import1(_rt::as_i32(&ttl_seconds), ptr0);
+                    let l2 = i32::from(*ptr0.add(0).cast::<u8>());
+                    let result5 = match l2 {
+                        0 => {
+                            let e = {
+                                let l3 = *ptr0.add(8).cast::<i64>();
+                                l3
+                            };
+                            Ok(e)
+                        }
+                        1 => {
+                            let e = {
+                                let l4 = i32::from(*ptr0.add(8).cast::<u8>());
+                                Refusal::_lift(l4 as u8)
+                            };
+                            Err(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result5
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Revokes a lease after the call's other writes. Its keys are deleted in a revision of their
+            /// own.
+            #[allow(async_fn_in_trait)]
+            pub fn revoke(id: i64) -> Result<(), Refusal> {
+                unsafe {
+                    #[repr(align(1))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 2]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 2]);
+                    let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/lease@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "revoke"]
+                        fn wit_import1(_: i64, _: *mut u8);
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import1(_: i64, _: *mut u8) {
+                        unreachable!()
+                    }
+                    wit_import1(_rt::as_i64(&id), ptr0);
+                    let l2 = i32::from(*ptr0.add(0).cast::<u8>());
+                    let result4 = match l2 {
+                        0 => {
+                            let e = ();
+                            Ok(e)
+                        }
+                        1 => {
+                            let e = {
+                                let l3 = i32::from(*ptr0.add(1).cast::<u8>());
+                                Refusal::_lift(l3 as u8)
+                            };
+                            Err(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result4
+                }
+            }
+        }
+        /// Timers that call `on-timer` through the log.
+        ///
+        /// They are part of the replicated state, so each fires exactly once, whatever members restart or
+        /// lead. They run on replicated time, which stops while the whole cluster is down. A timer never
+        /// fires early, and waits while its module is disabled.
+        #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+        pub mod timer {
+            #[used]
+            #[doc(hidden)]
+            static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
+            use super::super::super::_rt;
+            #[repr(u8)]
+            #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+            pub enum Refusal {
+                /// The name or the payload is longer than 4 KiB, or the call has reached its limit on
+                /// written rows or bytes.
+                TooMuch,
+                /// `admit` and `query` cannot change timers.
+                ReadOnly,
+            }
+            impl Refusal {
+                pub fn name(&self) -> &'static str {
+                    match self {
+                        Refusal::TooMuch => "too-much",
+                        Refusal::ReadOnly => "read-only",
+                    }
+                }
+                pub fn message(&self) -> &'static str {
+                    match self {
+                        Refusal::TooMuch => {
+                            "The name or the payload is longer than 4 KiB, or the call has reached its limit on
+            written rows or bytes."
+                        }
+                        Refusal::ReadOnly => "`admit` and `query` cannot change timers.",
+                    }
+                }
+            }
+            impl ::core::fmt::Debug for Refusal {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    f.debug_struct("Refusal")
+                        .field("code", &(*self as i32))
+                        .field("name", &self.name())
+                        .field("message", &self.message())
+                        .finish()
+                }
+            }
+            impl ::core::fmt::Display for Refusal {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    write!(f, "{} (error {})", self.name(), * self as i32)
+                }
+            }
+            impl ::core::error::Error for Refusal {}
+            impl Refusal {
+                #[doc(hidden)]
+                pub unsafe fn _lift(val: u8) -> Refusal {
+                    if !cfg!(debug_assertions) {
+                        return unsafe { ::core::mem::transmute(val) };
+                    }
+                    match val {
+                        0 => Refusal::TooMuch,
+                        1 => Refusal::ReadOnly,
+                        _ => panic!("invalid enum discriminant"),
+                    }
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Sets the timer of this name, replacing any other. It fires after `after-ms`. Unless
+            /// `every-ms` is 0, it then repeats at that interval (at least 10 ms) until it is cancelled. A
+            /// repeating timer that is more than one interval late fires once, and resumes its schedule.
+            #[allow(async_fn_in_trait)]
+            pub fn set(
+                name: &[u8],
+                after_ms: u64,
+                every_ms: u64,
+                payload: &[u8],
+            ) -> Result<(), Refusal> {
+                unsafe {
+                    #[repr(align(1))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 2]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 2]);
+                    let vec0 = name;
+                    let ptr0 = vec0.as_ptr().cast::<u8>();
+                    let len0 = vec0.len();
+                    let vec1 = payload;
+                    let ptr1 = vec1.as_ptr().cast::<u8>();
+                    let len1 = vec1.len();
+                    let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/timer@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "set"]
+                        fn wit_import3(
+                            _: *mut u8,
+                            _: usize,
+                            _: i64,
+                            _: i64,
+                            _: *mut u8,
+                            _: usize,
+                            _: *mut u8,
+                        );
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import3(
+                        _: *mut u8,
+                        _: usize,
+                        _: i64,
+                        _: i64,
+                        _: *mut u8,
+                        _: usize,
+                        _: *mut u8,
+                    ) {
+                        unreachable!()
+                    }
+                    wit_import3(
+                        ptr0.cast_mut(),
+                        len0,
+                        _rt::as_i64(&after_ms),
+                        _rt::as_i64(&every_ms),
+                        ptr1.cast_mut(),
+                        len1,
+                        ptr2,
+                    );
+                    let l4 = i32::from(*ptr2.add(0).cast::<u8>());
+                    let result6 = match l4 {
+                        0 => {
+                            let e = ();
+                            Ok(e)
+                        }
+                        1 => {
+                            let e = {
+                                let l5 = i32::from(*ptr2.add(1).cast::<u8>());
+                                Refusal::_lift(l5 as u8)
+                            };
+                            Err(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result6
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Removes the timer of this name, if there is one.
+            #[allow(async_fn_in_trait)]
+            pub fn cancel(name: &[u8]) -> Result<(), Refusal> {
+                unsafe {
+                    #[repr(align(1))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 2]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 2]);
+                    let vec0 = name;
+                    let ptr0 = vec0.as_ptr().cast::<u8>();
+                    let len0 = vec0.len();
+                    let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/timer@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "cancel"]
+                        fn wit_import2(_: *mut u8, _: usize, _: *mut u8);
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import2(_: *mut u8, _: usize, _: *mut u8) {
+                        unreachable!()
+                    }
+                    wit_import2(ptr0.cast_mut(), len0, ptr1);
+                    let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+                    let result5 = match l3 {
+                        0 => {
+                            let e = ();
+                            Ok(e)
+                        }
+                        1 => {
+                            let e = {
+                                let l4 = i32::from(*ptr1.add(1).cast::<u8>());
+                                Refusal::_lift(l4 as u8)
+                            };
+                            Err(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result5
+                }
+            }
+        }
+        /// Facts about the current call. All are the same on every member.
+        #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+        pub mod context {
+            #[used]
+            #[doc(hidden)]
+            static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
+            use super::super::super::_rt;
+            #[derive(Clone)]
+            pub struct User {
+                pub name: _rt::String,
+                /// In alphabetical order.
+                pub roles: _rt::Vec<_rt::String>,
+            }
+            impl ::core::fmt::Debug for User {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    f.debug_struct("User")
+                        .field("name", &self.name)
+                        .field("roles", &self.roles)
+                        .finish()
+                }
+            }
+            /// On whose behalf the entry is applied. When one module's writes reach another's `admit` or
+            /// `react`, that module sees the same caller.
+            #[derive(Clone)]
+            pub enum Actor {
+                /// A client without a user. That is every client while authentication is off.
+                Anonymous,
+                User(User),
+                /// The host, because leases expired.
+                LeaseExpiry,
+                /// The host, because a timer of the module with this name fired.
+                Timer(_rt::String),
+            }
+            impl ::core::fmt::Debug for Actor {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    match self {
+                        Actor::Anonymous => f.debug_tuple("Actor::Anonymous").finish(),
+                        Actor::User(e) => f.debug_tuple("Actor::User").field(e).finish(),
+                        Actor::LeaseExpiry => {
+                            f.debug_tuple("Actor::LeaseExpiry").finish()
+                        }
+                        Actor::Timer(e) => {
+                            f.debug_tuple("Actor::Timer").field(e).finish()
+                        }
+                    }
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            #[allow(async_fn_in_trait)]
+            pub fn caller() -> Actor {
+                unsafe {
+                    #[cfg_attr(target_pointer_width = "64", repr(align(8)))]
+                    #[cfg_attr(target_pointer_width = "32", repr(align(4)))]
+                    struct RetArea(
+                        [::core::mem::MaybeUninit<
+                            u8,
+                        >; 5 * ::core::mem::size_of::<*const u8>()],
+                    );
+                    let mut ret_area = RetArea(
+                        [::core::mem::MaybeUninit::uninit(); 5
+                            * ::core::mem::size_of::<*const u8>()],
+                    );
+                    let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/context@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "caller"]
+                        fn wit_import1(_: *mut u8);
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import1(_: *mut u8) {
+                        unreachable!()
+                    }
+                    wit_import1(ptr0);
+                    let l2 = i32::from(*ptr0.add(0).cast::<u8>());
+                    let v15 = match l2 {
+                        0 => Actor::Anonymous,
+                        1 => {
+                            let e15 = {
+                                let l3 = *ptr0
+                                    .add(::core::mem::size_of::<*const u8>())
+                                    .cast::<*mut u8>();
+                                let l4 = *ptr0
+                                    .add(2 * ::core::mem::size_of::<*const u8>())
+                                    .cast::<usize>();
+                                let len5 = l4;
+                                let bytes5 = _rt::Vec::from_raw_parts(
+                                    l3.cast(),
+                                    len5,
+                                    len5,
+                                );
+                                let l6 = *ptr0
+                                    .add(3 * ::core::mem::size_of::<*const u8>())
+                                    .cast::<*mut u8>();
+                                let l7 = *ptr0
+                                    .add(4 * ::core::mem::size_of::<*const u8>())
+                                    .cast::<usize>();
+                                let base11 = l6;
+                                let len11 = l7;
+                                let mut result11 = _rt::Vec::with_capacity(len11);
+                                for i in 0..len11 {
+                                    let base = base11
+                                        .add(i * (2 * ::core::mem::size_of::<*const u8>()));
+                                    let e11 = {
+                                        let l8 = *base.add(0).cast::<*mut u8>();
+                                        let l9 = *base
+                                            .add(::core::mem::size_of::<*const u8>())
+                                            .cast::<usize>();
+                                        let len10 = l9;
+                                        let bytes10 = _rt::Vec::from_raw_parts(
+                                            l8.cast(),
+                                            len10,
+                                            len10,
+                                        );
+                                        _rt::string_lift(bytes10)
+                                    };
+                                    result11.push(e11);
+                                }
+                                _rt::cabi_dealloc(
+                                    base11,
+                                    len11 * (2 * ::core::mem::size_of::<*const u8>()),
+                                    ::core::mem::size_of::<*const u8>(),
+                                );
+                                User {
+                                    name: _rt::string_lift(bytes5),
+                                    roles: result11,
+                                }
+                            };
+                            Actor::User(e15)
+                        }
+                        2 => Actor::LeaseExpiry,
+                        n => {
+                            debug_assert_eq!(n, 3, "invalid enum discriminant");
+                            let e15 = {
+                                let l12 = *ptr0
+                                    .add(::core::mem::size_of::<*const u8>())
+                                    .cast::<*mut u8>();
+                                let l13 = *ptr0
+                                    .add(2 * ::core::mem::size_of::<*const u8>())
+                                    .cast::<usize>();
+                                let len14 = l13;
+                                let bytes14 = _rt::Vec::from_raw_parts(
+                                    l12.cast(),
+                                    len14,
+                                    len14,
+                                );
+                                _rt::string_lift(bytes14)
+                            };
+                            Actor::Timer(e15)
+                        }
+                    };
+                    let result16 = v15;
+                    result16
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Milliseconds since 1970-01-01 UTC on the clock of the leader that accepted the entry, and
+            /// never less than any module was told before. In `query`, on the responding member's clock.
+            #[allow(async_fn_in_trait)]
+            pub fn wall_time_ms() -> u64 {
+                unsafe {
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/context@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "wall-time-ms"]
+                        fn wit_import0() -> i64;
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import0() -> i64 {
+                        unreachable!()
+                    }
+                    let ret = wit_import0();
+                    ret as u64
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Up to 64 KiB of pseudorandom bytes, which differ from call to call. They are derived from
+            /// the log entry, so they are NOT SECRET: never use them for keys, passwords or tokens. During
+            /// initialisation they are always the same.
+            #[allow(async_fn_in_trait)]
+            pub fn random(length: u32) -> _rt::Vec<u8> {
+                unsafe {
+                    #[cfg_attr(target_pointer_width = "64", repr(align(8)))]
+                    #[cfg_attr(target_pointer_width = "32", repr(align(4)))]
+                    struct RetArea(
+                        [::core::mem::MaybeUninit<
+                            u8,
+                        >; 2 * ::core::mem::size_of::<*const u8>()],
+                    );
+                    let mut ret_area = RetArea(
+                        [::core::mem::MaybeUninit::uninit(); 2
+                            * ::core::mem::size_of::<*const u8>()],
+                    );
+                    let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/context@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "random"]
+                        fn wit_import1(_: i32, _: *mut u8);
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import1(_: i32, _: *mut u8) {
+                        unreachable!()
+                    }
+                    wit_import1(_rt::as_i32(&length), ptr0);
+                    let l2 = *ptr0.add(0).cast::<*mut u8>();
+                    let l3 = *ptr0
+                        .add(::core::mem::size_of::<*const u8>())
+                        .cast::<usize>();
+                    let len4 = l3;
+                    let result5 = <_ as From<
+                        _rt::Vec<_>,
+                    >>::from(_rt::Vec::from_raw_parts(l2.cast(), len4, len4));
+                    result5
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// The fuel that this call has left. A query can use it to end a page in time.
+            #[allow(async_fn_in_trait)]
+            pub fn fuel_left() -> u64 {
+                unsafe {
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:module/context@2.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "fuel-left"]
+                        fn wit_import0() -> i64;
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import0() -> i64 {
+                        unreachable!()
+                    }
+                    let ret = wit_import0();
+                    ret as u64
                 }
             }
         }
@@ -1455,7 +2556,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:module/log@1.0.0")]
+                    #[link(wasm_import_module = "instar:module/log@2.0.0")]
                     unsafe extern "C" {
                         #[link_name = "write"]
                         fn wit_import1(_: i32, _: *mut u8, _: usize);
@@ -1573,10 +2674,6 @@ mod _rt {
         }
     }
     pub use alloc_crate::string::String;
-    #[cfg(target_arch = "wasm32")]
-    pub fn run_ctors_once() {
-        instar_sdk::component::runtime::run_ctors_once();
-    }
     pub unsafe fn string_lift(bytes: Vec<u8>) -> String {
         if cfg!(debug_assertions) {
             String::from_utf8(bytes).unwrap()
@@ -1584,8 +2681,12 @@ mod _rt {
             unsafe { String::from_utf8_unchecked(bytes) }
         }
     }
-    extern crate alloc as alloc_crate;
+    #[cfg(target_arch = "wasm32")]
+    pub fn run_ctors_once() {
+        instar_sdk::component::runtime::run_ctors_once();
+    }
     pub use alloc_crate::alloc;
+    extern crate alloc as alloc_crate;
 }
 /// Generates `#[unsafe(no_mangle)]` functions to export the specified type as
 /// the root implementation of all generated traits.
@@ -1615,40 +2716,57 @@ macro_rules! __export_module_impl {
         $($path_to_types_root)*:: __export_world_module_cabi!($ty with_types_in
         $($path_to_types_root)*); const _ : () = { #[rustfmt::skip] #[cfg(target_arch =
         "wasm32")] #[unsafe (link_section =
-        "component-type:wit-bindgen:0.60.0:instar:module@1.0.0:module:imports and exports")]
+        "component-type:wit-bindgen:0.60.0:instar:module@2.0.0:module:imports and exports")]
         #[doc(hidden)] #[allow(clippy::octal_escapes)] pub static
-        __WIT_BINDGEN_COMPONENT_TYPE : [u8; 1241] = *
+        __WIT_BINDGEN_COMPONENT_TYPE : [u8; 2002] = *
         b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xdc\x08\x01A\x02\x01\
-A'\x01B\x12\x01p}\x01r\x06\x03key\0\x05value\0\x0fcreate-revisionw\x0cmod-revisi\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xd5\x0e\x01A\x02\x01\
+A9\x01B\x15\x01p}\x01r\x06\x03key\0\x05value\0\x0fcreate-revisionw\x0cmod-revisi\
 onw\x07versionw\x05leasex\x04\0\x09key-value\x03\0\x01\x01m\x04\x0bnot-granted\x08\
 too-much\x09read-only\x06no-key\x04\0\x07refusal\x03\0\x03\x01k\x02\x01j\x01\x05\
 \x01\x04\x01@\x01\x03key\0\0\x06\x04\0\x03get\x01\x07\x01p\x02\x01j\x01\x08\x01\x04\
-\x01@\x03\x05start\0\x03end\0\x05limity\0\x09\x04\0\x05range\x01\x0a\x01j\0\x01\x04\
-\x01@\x03\x03key\0\x05value\0\x05leasex\0\x0b\x04\0\x03put\x01\x0c\x01@\x01\x03k\
-ey\0\0\x0b\x04\0\x06delete\x01\x0d\x03\0\x16instar:module/kv@1.0.0\x05\0\x01B\x10\
-\x01p}\x01r\x02\x03key\0\x05value\0\x04\0\x03row\x03\0\x01\x01m\x02\x08too-much\x09\
-read-only\x04\0\x07refusal\x03\0\x03\x01k\0\x01@\x01\x03key\0\0\x05\x04\0\x03get\
-\x01\x06\x01p\x02\x01@\x03\x05start\0\x03end\0\x05limity\0\x07\x04\0\x04scan\x01\
-\x08\x01j\0\x01\x04\x01@\x02\x03key\0\x05value\0\0\x09\x04\0\x03put\x01\x0a\x01@\
-\x01\x03key\0\0\x09\x04\0\x06delete\x01\x0b\x03\0\x19instar:module/store@1.0.0\x05\
-\x01\x01B\x04\x01m\x04\x05debug\x04info\x04warn\x05error\x04\0\x05level\x03\0\0\x01\
-@\x02\x05level\x01\x07messages\x01\0\x04\0\x05write\x01\x02\x03\0\x17instar:modu\
-le/log@1.0.0\x05\x02\x02\x03\0\0\x09key-value\x03\0\x09key-value\x03\0\x03\x01n\x03\
-\x04call\x05admit\x05react\x03\0\x06served\x03\0\x05\x01r\x03\x04names\x07versio\
-ns\x06serves\x06\x03\0\x0bdescription\x03\0\x07\x01r\x03\x05indexw\x07time-msw\x08\
-revisionw\x03\0\x06moment\x03\0\x09\x01r\x02\x04codey\x07messages\x03\0\x09rejec\
-tion\x03\0\x0b\x01p}\x01r\x03\x03key\x0d\x05value\x0d\x05leasex\x03\0\x0dput-ope\
-ration\x03\0\x0e\x01k\x0d\x01r\x02\x03key\x0d\x09range-end\x10\x03\0\x10delete-o\
-peration\x03\0\x11\x01q\x02\x03put\x01\x0f\0\x06delete\x01\x12\0\x03\0\x09operat\
-ion\x03\0\x13\x01k\x04\x01r\x03\x03key\x0d\x07current\x15\x08previous\x15\x03\0\x05\
-event\x03\0\x16\x01@\0\0\x08\x04\0\x08describe\x01\x18\x01j\x01\x0d\x01\x0c\x01@\
-\x03\x09procedures\x08argument\x0d\x06moment\x0a\0\x19\x04\0\x04call\x01\x1a\x01\
-p\x14\x01j\0\x01\x0c\x01@\x02\x0aoperations\x1b\x06moment\x0a\0\x1c\x04\0\x05adm\
-it\x01\x1d\x01p\x17\x01@\x02\x06events\x1e\x06moment\x0a\x01\0\x04\0\x05react\x01\
-\x1f\x04\0\x1ainstar:module/module@1.0.0\x04\0\x0b\x0c\x01\0\x06module\x03\0\0\0\
-G\x09producers\x01\x0cprocessed-by\x02\x0dwit-component\x070.254.2\x10wit-bindge\
-n-rust\x060.60.0";
+\x01@\x04\x05start\0\x03end\0\x05limity\x09keys-only\x7f\0\x09\x04\0\x05range\x01\
+\x0a\x01j\0\x01\x04\x01@\x03\x03key\0\x05value\0\x05leasex\0\x0b\x04\0\x03put\x01\
+\x0c\x01@\x01\x03key\0\0\x0b\x04\0\x06delete\x01\x0d\x01j\x01y\x01\x04\x01@\x03\x05\
+start\0\x03end\0\x05limity\0\x0e\x04\0\x0cdelete-range\x01\x0f\x03\0\x16instar:m\
+odule/kv@2.0.0\x05\0\x01B\x13\x01p}\x01r\x02\x03key\0\x05value\0\x04\0\x03row\x03\
+\0\x01\x01m\x02\x08too-much\x09read-only\x04\0\x07refusal\x03\0\x03\x01k\0\x01@\x01\
+\x03key\0\0\x05\x04\0\x03get\x01\x06\x01p\x02\x01@\x03\x05start\0\x03end\0\x05li\
+mity\0\x07\x04\0\x04scan\x01\x08\x01j\0\x01\x04\x01@\x02\x03key\0\x05value\0\0\x09\
+\x04\0\x03put\x01\x0a\x01@\x01\x03key\0\0\x09\x04\0\x06delete\x01\x0b\x01j\x01y\x01\
+\x04\x01@\x03\x05start\0\x03end\0\x05limity\0\x0c\x04\0\x0cdelete-range\x01\x0d\x03\
+\0\x19instar:module/store@2.0.0\x05\x01\x01B\x08\x01m\x04\x0bnot-granted\x08too-\
+much\x09read-only\x09not-found\x04\0\x07refusal\x03\0\0\x01j\x01x\x01\x01\x01@\x01\
+\x0bttl-secondsy\0\x02\x04\0\x05grant\x01\x03\x01j\0\x01\x01\x01@\x01\x02idx\0\x04\
+\x04\0\x06revoke\x01\x05\x03\0\x19instar:module/lease@2.0.0\x05\x02\x01B\x08\x01\
+m\x02\x08too-much\x09read-only\x04\0\x07refusal\x03\0\0\x01p}\x01j\0\x01\x01\x01\
+@\x04\x04name\x02\x08after-msw\x08every-msw\x07payload\x02\0\x03\x04\0\x03set\x01\
+\x04\x01@\x01\x04name\x02\0\x03\x04\0\x06cancel\x01\x05\x03\0\x19instar:module/t\
+imer@2.0.0\x05\x03\x01B\x0d\x01ps\x01r\x02\x04names\x05roles\0\x04\0\x04user\x03\
+\0\x01\x01q\x04\x09anonymous\0\0\x04user\x01\x02\0\x0clease-expiry\0\0\x05timer\x01\
+s\0\x04\0\x05actor\x03\0\x03\x01@\0\0\x04\x04\0\x06caller\x01\x05\x01@\0\0w\x04\0\
+\x0cwall-time-ms\x01\x06\x01p}\x01@\x01\x06lengthy\0\x07\x04\0\x06random\x01\x08\
+\x04\0\x09fuel-left\x01\x06\x03\0\x1binstar:module/context@2.0.0\x05\x04\x01B\x04\
+\x01m\x04\x05debug\x04info\x04warn\x05error\x04\0\x05level\x03\0\0\x01@\x02\x05l\
+evel\x01\x07messages\x01\0\x04\0\x05write\x01\x02\x03\0\x17instar:module/log@2.0\
+.0\x05\x05\x02\x03\0\0\x09key-value\x03\0\x09key-value\x03\0\x06\x01n\x03\x04cal\
+l\x05admit\x05react\x03\0\x06served\x03\0\x08\x01r\x03\x04names\x07versions\x06s\
+erves\x09\x03\0\x0bdescription\x03\0\x0a\x01r\x03\x05indexw\x07time-msw\x08revis\
+ionw\x03\0\x06moment\x03\0\x0c\x01r\x02\x04codey\x07messages\x03\0\x09rejection\x03\
+\0\x0e\x01p}\x01r\x03\x03key\x10\x05value\x10\x05leasex\x03\0\x0dput-operation\x03\
+\0\x11\x01k\x10\x01r\x02\x03key\x10\x09range-end\x13\x03\0\x10delete-operation\x03\
+\0\x14\x01q\x02\x03put\x01\x12\0\x06delete\x01\x15\0\x03\0\x09operation\x03\0\x16\
+\x01k\x07\x01r\x03\x03key\x10\x07current\x18\x08previous\x18\x03\0\x05event\x03\0\
+\x19\x01r\x02\x04body\x10\x04next\x10\x03\0\x04page\x03\0\x1b\x01@\0\0\x0b\x04\0\
+\x08describe\x01\x1d\x01j\0\x01s\x01@\x01\x06config\x10\0\x1e\x04\0\x04init\x01\x1f\
+\x01j\x01\x10\x01\x0f\x01@\x03\x09procedures\x08argument\x10\x06moment\x0d\0\x20\
+\x04\0\x04call\x01!\x01j\x01\x1c\x01\x0f\x01@\x04\x09procedures\x08argument\x10\x06\
+cursor\x10\x06moment\x0d\0\"\x04\0\x05query\x01#\x01p\x17\x01ps\x01j\x01%\x01\x0f\
+\x01@\x02\x0aoperations$\x06moment\x0d\0&\x04\0\x05admit\x01'\x01p\x1a\x01@\x02\x06\
+events(\x06moment\x0d\x01\0\x04\0\x05react\x01)\x01j\0\x01\x0f\x01@\x03\x04name\x10\
+\x07payload\x10\x06moment\x0d\0*\x04\0\x08on-timer\x01+\x04\0\x1ainstar:module/m\
+odule@2.0.0\x04\0\x0b\x0c\x01\0\x06module\x03\0\0\0G\x09producers\x01\x0cprocess\
+ed-by\x02\x0dwit-component\x070.254.2\x10wit-bindgen-rust\x060.60.0";
         };
     };
 }
@@ -1657,38 +2775,52 @@ pub use __export_module_impl as export;
 #[rustfmt::skip]
 #[cfg(target_arch = "wasm32")]
 #[unsafe(
-    link_section = "component-type:wit-bindgen:0.60.0:instar:module@1.0.0:module-with-all-of-its-exports-removed:encoded world"
+    link_section = "component-type:wit-bindgen:0.60.0:instar:module@2.0.0:module-with-all-of-its-exports-removed:encoded world"
 )]
 #[doc(hidden)]
 #[allow(clippy::octal_escapes)]
-pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1161] = *b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xec\x07\x01A\x02\x01\
-A\x1b\x01B\x12\x01p}\x01r\x06\x03key\0\x05value\0\x0fcreate-revisionw\x0cmod-rev\
-isionw\x07versionw\x05leasex\x04\0\x09key-value\x03\0\x01\x01m\x04\x0bnot-grante\
-d\x08too-much\x09read-only\x06no-key\x04\0\x07refusal\x03\0\x03\x01k\x02\x01j\x01\
-\x05\x01\x04\x01@\x01\x03key\0\0\x06\x04\0\x03get\x01\x07\x01p\x02\x01j\x01\x08\x01\
-\x04\x01@\x03\x05start\0\x03end\0\x05limity\0\x09\x04\0\x05range\x01\x0a\x01j\0\x01\
-\x04\x01@\x03\x03key\0\x05value\0\x05leasex\0\x0b\x04\0\x03put\x01\x0c\x01@\x01\x03\
-key\0\0\x0b\x04\0\x06delete\x01\x0d\x03\0\x16instar:module/kv@1.0.0\x05\0\x01B\x10\
-\x01p}\x01r\x02\x03key\0\x05value\0\x04\0\x03row\x03\0\x01\x01m\x02\x08too-much\x09\
-read-only\x04\0\x07refusal\x03\0\x03\x01k\0\x01@\x01\x03key\0\0\x05\x04\0\x03get\
-\x01\x06\x01p\x02\x01@\x03\x05start\0\x03end\0\x05limity\0\x07\x04\0\x04scan\x01\
-\x08\x01j\0\x01\x04\x01@\x02\x03key\0\x05value\0\0\x09\x04\0\x03put\x01\x0a\x01@\
-\x01\x03key\0\0\x09\x04\0\x06delete\x01\x0b\x03\0\x19instar:module/store@1.0.0\x05\
-\x01\x01B\x04\x01m\x04\x05debug\x04info\x04warn\x05error\x04\0\x05level\x03\0\0\x01\
-@\x02\x05level\x01\x07messages\x01\0\x04\0\x05write\x01\x02\x03\0\x17instar:modu\
-le/log@1.0.0\x05\x02\x02\x03\0\0\x09key-value\x03\0\x09key-value\x03\0\x03\x01n\x03\
-\x04call\x05admit\x05react\x03\0\x06served\x03\0\x05\x01r\x03\x04names\x07versio\
-ns\x06serves\x06\x03\0\x0bdescription\x03\0\x07\x01r\x03\x05indexw\x07time-msw\x08\
-revisionw\x03\0\x06moment\x03\0\x09\x01r\x02\x04codey\x07messages\x03\0\x09rejec\
-tion\x03\0\x0b\x01p}\x01r\x03\x03key\x0d\x05value\x0d\x05leasex\x03\0\x0dput-ope\
-ration\x03\0\x0e\x01k\x0d\x01r\x02\x03key\x0d\x09range-end\x10\x03\0\x10delete-o\
-peration\x03\0\x11\x01q\x02\x03put\x01\x0f\0\x06delete\x01\x12\0\x03\0\x09operat\
-ion\x03\0\x13\x01k\x04\x01r\x03\x03key\x0d\x07current\x15\x08previous\x15\x03\0\x05\
-event\x03\0\x16\x04\0:instar:module/module-with-all-of-its-exports-removed@1.0.0\
-\x04\0\x0b,\x01\0&module-with-all-of-its-exports-removed\x03\0\0\0G\x09producers\
-\x01\x0cprocessed-by\x02\x0dwit-component\x070.254.2\x10wit-bindgen-rust\x060.60\
-.0";
+pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1787] = *b"\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xde\x0c\x01A\x02\x01\
+A#\x01B\x15\x01p}\x01r\x06\x03key\0\x05value\0\x0fcreate-revisionw\x0cmod-revisi\
+onw\x07versionw\x05leasex\x04\0\x09key-value\x03\0\x01\x01m\x04\x0bnot-granted\x08\
+too-much\x09read-only\x06no-key\x04\0\x07refusal\x03\0\x03\x01k\x02\x01j\x01\x05\
+\x01\x04\x01@\x01\x03key\0\0\x06\x04\0\x03get\x01\x07\x01p\x02\x01j\x01\x08\x01\x04\
+\x01@\x04\x05start\0\x03end\0\x05limity\x09keys-only\x7f\0\x09\x04\0\x05range\x01\
+\x0a\x01j\0\x01\x04\x01@\x03\x03key\0\x05value\0\x05leasex\0\x0b\x04\0\x03put\x01\
+\x0c\x01@\x01\x03key\0\0\x0b\x04\0\x06delete\x01\x0d\x01j\x01y\x01\x04\x01@\x03\x05\
+start\0\x03end\0\x05limity\0\x0e\x04\0\x0cdelete-range\x01\x0f\x03\0\x16instar:m\
+odule/kv@2.0.0\x05\0\x01B\x13\x01p}\x01r\x02\x03key\0\x05value\0\x04\0\x03row\x03\
+\0\x01\x01m\x02\x08too-much\x09read-only\x04\0\x07refusal\x03\0\x03\x01k\0\x01@\x01\
+\x03key\0\0\x05\x04\0\x03get\x01\x06\x01p\x02\x01@\x03\x05start\0\x03end\0\x05li\
+mity\0\x07\x04\0\x04scan\x01\x08\x01j\0\x01\x04\x01@\x02\x03key\0\x05value\0\0\x09\
+\x04\0\x03put\x01\x0a\x01@\x01\x03key\0\0\x09\x04\0\x06delete\x01\x0b\x01j\x01y\x01\
+\x04\x01@\x03\x05start\0\x03end\0\x05limity\0\x0c\x04\0\x0cdelete-range\x01\x0d\x03\
+\0\x19instar:module/store@2.0.0\x05\x01\x01B\x08\x01m\x04\x0bnot-granted\x08too-\
+much\x09read-only\x09not-found\x04\0\x07refusal\x03\0\0\x01j\x01x\x01\x01\x01@\x01\
+\x0bttl-secondsy\0\x02\x04\0\x05grant\x01\x03\x01j\0\x01\x01\x01@\x01\x02idx\0\x04\
+\x04\0\x06revoke\x01\x05\x03\0\x19instar:module/lease@2.0.0\x05\x02\x01B\x08\x01\
+m\x02\x08too-much\x09read-only\x04\0\x07refusal\x03\0\0\x01p}\x01j\0\x01\x01\x01\
+@\x04\x04name\x02\x08after-msw\x08every-msw\x07payload\x02\0\x03\x04\0\x03set\x01\
+\x04\x01@\x01\x04name\x02\0\x03\x04\0\x06cancel\x01\x05\x03\0\x19instar:module/t\
+imer@2.0.0\x05\x03\x01B\x0d\x01ps\x01r\x02\x04names\x05roles\0\x04\0\x04user\x03\
+\0\x01\x01q\x04\x09anonymous\0\0\x04user\x01\x02\0\x0clease-expiry\0\0\x05timer\x01\
+s\0\x04\0\x05actor\x03\0\x03\x01@\0\0\x04\x04\0\x06caller\x01\x05\x01@\0\0w\x04\0\
+\x0cwall-time-ms\x01\x06\x01p}\x01@\x01\x06lengthy\0\x07\x04\0\x06random\x01\x08\
+\x04\0\x09fuel-left\x01\x06\x03\0\x1binstar:module/context@2.0.0\x05\x04\x01B\x04\
+\x01m\x04\x05debug\x04info\x04warn\x05error\x04\0\x05level\x03\0\0\x01@\x02\x05l\
+evel\x01\x07messages\x01\0\x04\0\x05write\x01\x02\x03\0\x17instar:module/log@2.0\
+.0\x05\x05\x02\x03\0\0\x09key-value\x03\0\x09key-value\x03\0\x06\x01n\x03\x04cal\
+l\x05admit\x05react\x03\0\x06served\x03\0\x08\x01r\x03\x04names\x07versions\x06s\
+erves\x09\x03\0\x0bdescription\x03\0\x0a\x01r\x03\x05indexw\x07time-msw\x08revis\
+ionw\x03\0\x06moment\x03\0\x0c\x01r\x02\x04codey\x07messages\x03\0\x09rejection\x03\
+\0\x0e\x01p}\x01r\x03\x03key\x10\x05value\x10\x05leasex\x03\0\x0dput-operation\x03\
+\0\x11\x01k\x10\x01r\x02\x03key\x10\x09range-end\x13\x03\0\x10delete-operation\x03\
+\0\x14\x01q\x02\x03put\x01\x12\0\x06delete\x01\x15\0\x03\0\x09operation\x03\0\x16\
+\x01k\x07\x01r\x03\x03key\x10\x07current\x18\x08previous\x18\x03\0\x05event\x03\0\
+\x19\x01r\x02\x04body\x10\x04next\x10\x03\0\x04page\x03\0\x1b\x04\0:instar:modul\
+e/module-with-all-of-its-exports-removed@2.0.0\x04\0\x0b,\x01\0&module-with-all-\
+of-its-exports-removed\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit-co\
+mponent\x070.254.2\x10wit-bindgen-rust\x060.60.0";
 #[inline(never)]
 #[doc(hidden)]
 pub fn __link_custom_section_describing_imports() {

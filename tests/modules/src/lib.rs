@@ -16,11 +16,19 @@ components! {
     SECONDARY_INDEX = "secondary-index",
     /// `examples/rate-limit`.
     RATE_LIMIT = "rate-limit",
-    /// Misbehaves on demand.
-    HOSTILE = "hostile",
+    /// Misbehaves on demand. This is the only Rust module for version 1 of the interface.
+    HOSTILE = "hostile-module-v1",
+    /// The same, under the same name, for version 2.
+    HOSTILE_V2 = "hostile-module",
+    /// Runs scripts that use every import: see `probe/src/lib.rs`. Its name is `probe`.
+    PROBE = "probe-module",
+    /// Admits everything. Its name is `empty-admit`.
+    EMPTY_ADMIT = "empty-admit",
+    /// Ignores every change. Its name is `empty-react`.
+    EMPTY_REACT = "empty-react",
 }
 
-/// Returns the name and component of a copy of the hostile module, numbered 0 to 9 so that several
+/// Returns the name and component of a copy of [`HOSTILE`], numbered 0 to 9 so that several
 /// can be active at once. It observes every granted key, and does nothing unless a value triggers
 /// it.
 pub fn bystander(number: usize) -> (String, Vec<u8>) {

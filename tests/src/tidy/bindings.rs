@@ -18,7 +18,7 @@ pub struct Bindings {
     owner: &'static str,
 }
 
-pub const FILES: [Bindings; 2] = [
+pub const FILES: [Bindings; 3] = [
     Bindings {
         path: "guest-kv/src/component/bindings.rs",
         wit_path: "wit",
@@ -27,9 +27,15 @@ pub const FILES: [Bindings; 2] = [
     },
     Bindings {
         path: "sdk/src/component/bindings.rs",
-        wit_path: "wit/module",
+        wit_path: "wit/module/2",
         world: "module",
         owner: "instar_sdk::component",
+    },
+    Bindings {
+        path: "tests/modules/hostile/v1/src/component/bindings.rs",
+        wit_path: "wit/module",
+        world: "module",
+        owner: "crate::component",
     },
 ];
 

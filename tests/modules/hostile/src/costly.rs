@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use instar_sdk::{Rejection, kv, log, store};
+use crate::{Rejection, kv, log, store};
 
 /// The number and size of the rows and keys that `prepare-rows` and `prepare-keys` write.
 const ROWS: u32 = 1_000;

@@ -1,0 +1,14 @@
+//! The hostile module for version 1 of the interface, which the SDK no longer builds and the server
+//! must still run.
+
+#![cfg(target_arch = "wasm32")]
+
+mod component;
+#[path = "../../src/costly.rs"]
+mod costly;
+mod imports;
+#[path = "../../src/tricks.rs"]
+mod tricks;
+
+use component::bindings::Rejection;
+use imports::{kv, log, store};
