@@ -1,8 +1,8 @@
 // The subset of the C library that a module and its generated bindings need. `instarctl module
 // build` links it in.
 //
-// Every module call runs in a fresh instance, whose memory is discarded afterwards. A bump
-// allocator is therefore enough, and `free` does nothing.
+// The host resets a module's memory after every call. A bump allocator is therefore enough, and
+// `free` does nothing.
 
 #include <stdint.h>
 #include <stdlib.h>
