@@ -25,7 +25,7 @@ const BLOCK_BYTES_MIN: usize = 16;
 /// allocator.
 const CLASSES: usize = 13;
 
-#[cfg(all(target_arch = "wasm32", feature = "component"))]
+#[cfg(all(target_arch = "wasm32", any(feature = "component", feature = "allocator")))]
 #[global_allocator]
 static ALLOCATOR: Arena = Arena::new();
 
@@ -52,7 +52,7 @@ fn class_of(layout: Layout) -> Option<usize> {
 }
 
 impl Arena {
-    #[cfg(all(target_arch = "wasm32", feature = "component"))]
+    #[cfg(all(target_arch = "wasm32", any(feature = "component", feature = "allocator")))]
     const fn new() -> Self {
         Self {
             memory: Memory(UnsafeCell::new([0; ARENA_BYTES])),

@@ -332,3 +332,7 @@ mod export {
     use super::{Machine, bindings};
     bindings::export!(Machine with_types_in bindings);
 }
+
+#[cfg(not(feature = "component"))]
+#[doc(hidden)]
+pub mod custom;

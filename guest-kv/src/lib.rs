@@ -2,7 +2,7 @@
 //!
 //! The functions in this file are the exports of the WIT interface (`wit/machine.wit`), generic
 //! over `tables::Tables`. `component` binds them to the host's tables; tests and native hosts
-//! supply their own.
+//! supply their own. `custom` builds other state machines on them.
 //!
 //! Each module in this list uses only those below it:
 //! - `admission`, `module_writes`: request validation and routing; writes that modules append
@@ -29,7 +29,7 @@
 
 mod admission;
 mod applied;
-#[cfg(any(test, all(target_arch = "wasm32", feature = "component")))]
+#[cfg(any(test, all(target_arch = "wasm32", any(feature = "component", feature = "allocator"))))]
 mod arena;
 mod auth;
 mod lease;
@@ -45,10 +45,14 @@ mod wire;
 extern crate self as guest_kv;
 #[cfg(target_arch = "wasm32")]
 pub mod component;
-#[cfg(any(test, feature = "model"))]
+#[cfg(not(all(target_arch = "wasm32", feature = "component")))]
+pub mod custom;
+#[cfg(any(not(target_arch = "wasm32"), feature = "model"))]
 pub mod memory;
 #[cfg(feature = "model")]
 pub mod model;
+#[cfg(not(target_arch = "wasm32"))]
+pub mod testing;
 
 pub use admission::{Admission, Route};
 pub use maintenance::backup::{check_revision, check_row};

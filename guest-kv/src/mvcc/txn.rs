@@ -298,3 +298,25 @@ fn put_response(out: &mut Vec<u8>, field: u32, response: &[u8]) {
     wire::put_varint(out, length as u64);
     wire::put_message(out, field, response);
 }
+
+/// The operations that a transaction would execute, in order, with those of nested transactions in
+/// their place. Fails as [`execute`] would.
+#[cfg(not(all(target_arch = "wasm32", feature = "component")))]
+pub fn operations<'t, 'r, T: Tables>(
+    tables: &T,
+    view: &State,
+    txns: &'t Txns<'r>,
+) -> Result<Vec<&'t Op<'r>>, Rejection> {
+    let path = check(tables, view, txns)?;
+    let mut path = &path[..];
+    let mut operations = Vec::new();
+    let mut open = vec![branch(txns, Txns::ROOT, pop_branch(&mut path)).iter()];
+    while let Some(innermost) = open.last_mut() {
+        match innermost.next() {
+            Some(Op::Txn(nested)) => open.push(branch(txns, *nested, pop_branch(&mut path)).iter()),
+            Some(operation) => operations.push(operation),
+            None => drop(open.pop()),
+        }
+    }
+    Ok(operations)
+}

@@ -4,6 +4,7 @@
 mod alarms;
 mod auth;
 mod bytes;
+mod custom;
 mod model;
 mod rules;
 mod store;
