@@ -1,0 +1,29 @@
+// Lints all TypeScript and JavaScript. `cargo xtask test` runs it from the repository's root.
+
+import js from "@eslint/js";
+import { defineConfig, globalIgnores } from "eslint/config";
+import typescript from "typescript-eslint";
+
+export default defineConfig(
+  globalIgnores(["**/target/"]),
+  js.configs.recommended,
+  typescript.configs.recommendedTypeChecked,
+  {
+    linterOptions: { reportUnusedDisableDirectives: "error" },
+    languageOptions: {
+      parserOptions: { project: "sdk/ts/tsconfig.json", tsconfigRootDir: process.cwd() },
+    },
+    rules: {
+      eqeqeq: "error",
+      "max-lines": ["error", 800],
+      "max-lines-per-function": ["error", 70],
+      // The compiler checks names, in JavaScript too.
+      "no-undef": "off",
+      "@typescript-eslint/no-floating-promises": [
+        "error",
+        { allowForKnownSafeCalls: [{ from: "package", package: "node:test", name: "test" }] },
+      ],
+    },
+  },
+  { files: ["**/*.d.ts"], extends: [typescript.configs.disableTypeChecked] },
+);
