@@ -1,0 +1,88 @@
+//! Records who changed which key, and when, in the transaction of the change.
+//!
+//! Records are private rows: that needs no further grant, and no client can change them.
+
+mod journal;
+mod list;
+mod record;
+
+use std::num::NonZeroU64;
+
+use common::config::{Millis, parse};
+use common::{argument, require, unknown_procedure};
+use instar_sdk::{Config, ConfigError, Event, Module, Moment, Page, Rejection, Served, export};
+use serde::Deserialize;
+
+use journal::Journal;
+use record::Request;
+
+const DEFAULT_RECORDS: NonZeroU64 = NonZeroU64::new(100_000).unwrap();
+/// The length of `publish`.
+const PREFIX_BYTES: usize = 256;
+
+pub struct Audit;
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Settings {
+    max_records: NonZeroU64,
+    max_age: Option<Millis>,
+    values: bool,
+    publish: Option<String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings { max_records: DEFAULT_RECORDS, max_age: None, values: false, publish: None }
+    }
+}
+
+static SETTINGS: Config<Settings> = Config::new();
+
+impl Module for Audit {
+    const NAME: &'static str = "audit";
+    const VERSION: &'static str = env!("CARGO_PKG_VERSION");
+    const SERVES: Served = Served::REACT;
+
+    fn init(config: &[u8]) -> Result<(), ConfigError> {
+        let settings: Settings = parse(config)?;
+        if settings.publish.as_ref().is_some_and(|it| !(1..=PREFIX_BYTES).contains(&it.len())) {
+            return Err(format!("publish: the prefix must have 1 to {PREFIX_BYTES} bytes").into());
+        }
+        if settings.max_age == Some(Millis(0)) {
+            return Err("max_age: it must be more than 0; omit it for no limit".into());
+        }
+        SETTINGS.set(settings);
+        Ok(())
+    }
+
+    fn react(events: &[Event], moment: Moment) {
+        require(record_all(events, moment));
+    }
+
+    fn query(procedure: &str, json: &[u8], cursor: &[u8], _: Moment) -> Result<Page, Rejection> {
+        match procedure {
+            "list" => list::page(&argument(json)?, cursor),
+            _ => Err(unknown_procedure(procedure, "query `list`")),
+        }
+    }
+
+    fn on_timer(_: &[u8], _: &[u8], moment: Moment) -> Result<(), Rejection> {
+        Journal::open(SETTINGS.get(), &[])?.delete_expired(moment.time_ms)
+    }
+}
+
+export!(Audit);
+
+fn record_all(events: &[Event], moment: Moment) -> Result<(), Rejection> {
+    let settings = SETTINGS.get();
+    let mut journal = Journal::open(settings, events)?;
+    let mut request = Request::current(settings.values, moment);
+    for event in events {
+        journal.append(&request.record(journal.next_id(), event)?, moment.time_ms)?;
+    }
+    journal.close()
+}
+
+#[cfg(test)]
+mod tests;

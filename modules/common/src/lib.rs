@@ -1,0 +1,61 @@
+//! What the standard modules share: configuration, arguments, results and bounded reads.
+
+pub mod config;
+mod json;
+mod reading;
+
+use instar_sdk::{Code, Rejection};
+
+pub use json::{Bytes, OwnedBytes, Time, argument, embed, respond, timestamp};
+pub use reading::{Budget, values};
+
+/// A page of a query ends once its body has this size. The host accepts twice as much.
+pub const PAGE_BYTES: usize = 1 << 20;
+/// The part of a key or name that a message shows.
+const SHOWN_BYTES: usize = 200;
+
+/// Quotes a key for a message.
+pub fn quoted(key: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES)]);
+    format!("{shown:?}{}", if key.len() > SHOWN_BYTES { "…" } else { "" })
+}
+
+/// `known` lists what the module offers.
+pub fn unknown_procedure(procedure: &str, known: &str) -> Rejection {
+    Rejection::new(
+        Code::Unimplemented,
+        format!("there is no such procedure {procedure:?}: {known}"),
+    )
+}
+
+/// For a cursor that this query did not return.
+pub fn invalid_cursor() -> Rejection {
+    Rejection::invalid_argument("the page token is invalid: start the query again")
+}
+
+/// Fails the module if a reaction could not be completed, so that the operator's failure policy
+/// decides about the request. `react` cannot return an error.
+pub fn require(reaction: Result<(), Rejection>) {
+    if let Err(rejection) = reaction {
+        panic!("{rejection}");
+    }
+}
+
+/// Encodes numbers for a row or a cursor. The order of the bytes is that of the numbers.
+pub fn pack<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
+    numbers.map(u64::to_be_bytes).as_flattened().to_vec()
+}
+
+/// Splits what [`pack`] encoded from the bytes that follow it.
+pub fn unpack<const N: usize>(bytes: &[u8]) -> Result<([u64; N], &[u8]), Rejection> {
+    let Some((numbers, rest)) = bytes.split_at_checked(N * 8) else {
+        return Err(Rejection::new(Code::Internal, "a stored row has an unknown format"));
+    };
+    let (numbers, _) = numbers.as_chunks();
+    Ok((std::array::from_fn(|at| u64::from_be_bytes(numbers[at])), rest))
+}
+
+/// Reads a row that holds only numbers.
+pub fn stored<const N: usize>(key: &[u8]) -> Result<Option<[u64; N]>, Rejection> {
+    instar_sdk::store::get(key).map(|row| Ok(unpack(&row)?.0)).transpose()
+}

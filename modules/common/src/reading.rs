@@ -1,0 +1,48 @@
+//! Reads many keys within a call's memory and fuel.
+
+use instar_sdk::context::fuel_left;
+use instar_sdk::kv::{self, KeyValue, Refusal};
+
+/// Iterates over the keys under `prefix` that follow `after`, reading `batch` at once.
+///
+/// The SDK's iterator reads up to 1,000 keys at once if the last values were small. If the next ones
+/// are large, they do not fit the module's memory.
+pub fn values(
+    prefix: &[u8],
+    after: &[u8],
+    batch: u32,
+) -> impl Iterator<Item = Result<KeyValue, Refusal>> + use<> {
+    let end = kv::behind(prefix);
+    let following = |key: &[u8]| [key, &[0]].concat();
+    // `after` may be a client's cursor, so it must not move the start out of the range.
+    let mut start = Some(following(after).max(prefix.to_vec()));
+    let mut read = Vec::new().into_iter();
+    std::iter::from_fn(move || {
+        if read.len() == 0 {
+            let from = start.take().filter(|from| end.is_empty() || *from < end)?;
+            let found = match kv::range(from, &end, batch) {
+                Ok(found) => found,
+                Err(refusal) => return Some(Err(refusal)),
+            };
+            start = found.get(batch as usize - 1).map(|last| following(&last.key));
+            read = found.into_iter();
+        }
+        read.next().map(Ok)
+    })
+}
+
+/// The fuel for a loop that can be continued later. It is half of what is left at its start, so
+/// that the last step may be as expensive as all others together.
+pub struct Budget {
+    reserve: u64,
+}
+
+impl Budget {
+    pub fn start() -> Budget {
+        Budget { reserve: fuel_left() / 2 }
+    }
+
+    pub fn is_used(&self) -> bool {
+        fuel_left() < self.reserve
+    }
+}

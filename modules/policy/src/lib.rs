@@ -1,0 +1,84 @@
+//! Checks writes against the operator's rules. `init` compiles them, so `admit` only evaluates.
+
+mod config;
+mod document;
+mod rule;
+mod schema;
+
+use std::cell::LazyCell;
+
+use common::quoted;
+use expression::{Functions, Variables};
+use instar_sdk::context::{self, Caller};
+use instar_sdk::{Config, ConfigError, Module, Moment, Operation, Rejection, Served, export, warn};
+
+use rule::{Put, Rule};
+
+/// The length of an explanation, in characters. It may quote the value.
+const EXPLANATION_CHARS: usize = 600;
+
+pub struct Policy;
+
+struct Rules {
+    rules: Vec<Rule>,
+    functions: Functions,
+    /// What the CEL expressions of all rules read.
+    variables: Variables,
+}
+
+/// The caller, which is only requested from the host if a rule needs it.
+type LazyCaller = LazyCell<Caller>;
+
+static RULES: Config<Rules> = Config::new();
+
+impl Module for Policy {
+    const NAME: &'static str = "policy";
+    const VERSION: &'static str = env!("CARGO_PKG_VERSION");
+    const SERVES: Served = Served::ADMIT;
+
+    fn init(config: &[u8]) -> Result<(), ConfigError> {
+        RULES.set(config::compile(config)?);
+        Ok(())
+    }
+
+    fn admit(operations: &[Operation], _: Moment) -> Result<(), Rejection> {
+        let (all, caller) = (RULES.get(), LazyCaller::new(context::caller));
+        let rules = || all.rules.iter().filter(|rule| !rule.exempts(&caller));
+        let mut has_deletes = false;
+        for operation in operations {
+            let Operation::Put { key, value, lease } = operation else {
+                has_deletes = true;
+                continue;
+            };
+            let put = Put::new(all, &caller, key, value, *lease);
+            for rule in rules().filter(|rule| key.starts_with(&rule.prefix)) {
+                report(rule, Some(key), rule.check_put(&put))?;
+            }
+            // The host discards the call's memory, so freeing is only needed to make room.
+            if operations.len() == 1 && cfg!(target_arch = "wasm32") {
+                std::mem::forget(put);
+            }
+        }
+        match has_deletes {
+            true => rules().try_for_each(|rule| report(rule, None, rule.check_deletes(operations))),
+            false => Ok(()),
+        }
+    }
+}
+
+export!(Policy);
+
+/// Turns a violation into a rejection or a warning. A warning is read later, so it names the key.
+fn report(rule: &Rule, key: Option<&[u8]>, checked: Result<(), String>) -> Result<(), Rejection> {
+    let Err(explanation) = checked else { return Ok(()) };
+    let message = format!("policy: rule {:?}: {explanation:.EXPLANATION_CHARS$}", rule.name);
+    match (rule.warns, key) {
+        (false, _) => return Err(Rejection::failed_precondition(message)),
+        (true, Some(key)) => warn(format!("{message} (key {})", quoted(key))),
+        (true, None) => warn(message),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

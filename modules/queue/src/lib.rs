@@ -1,0 +1,239 @@
+//! Job queues with visibility timeouts, fencing tokens, delays and dead-letter queues.
+
+mod rows;
+
+use std::num::{NonZeroU32, NonZeroU64};
+
+use common::config::{Millis, parse};
+use common::{PAGE_BYTES, argument, embed, respond, timestamp, unknown_procedure};
+use instar_sdk::{Code, Config, ConfigError, Module, Moment, Page, Rejection, Served, export};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use rows::{Job, Rows, incomplete, next_serial};
+
+const NAME_BYTES: usize = 200;
+const BODY_BYTES: usize = 256 << 10;
+/// Jobs in one response.
+const JOBS_AT_ONCE: u32 = 100;
+/// Jobs that one `take` looks at beyond its count, to replace those that it moves to the
+/// dead-letter queue.
+const DEAD_AT_ONCE: u32 = 100;
+const DEAD_SUFFIX: &str = ".dead";
+const PROCEDURES: &str =
+    "call `push`, `take`, `ack`, `extend` or `release`, or query `length` or `peek`";
+
+pub struct Queue;
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Settings {
+    timeout: Millis,
+    max_length: u64,
+    max_attempts: Option<NonZeroU64>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings { timeout: Millis(30_000), max_length: 1_000_000, max_attempts: None }
+    }
+}
+
+static SETTINGS: Config<Settings> = Config::new();
+
+/// Declares the argument of a procedure, which always names a queue.
+macro_rules! request {
+    ($name:ident { $($field:ident: $type:ty),* }) => {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct $name {
+            queue: String,
+            $($field: $type),*
+        }
+    };
+}
+
+request!(Push { body: Box<RawValue>, delay: Option<Millis> });
+request!(Take { count: Option<NonZeroU32>, timeout: Option<Millis> });
+request!(Ack { id: u64, token: u64 });
+request!(Extend { id: u64, token: u64, timeout: Option<Millis> });
+request!(Release { id: u64, token: u64, delay: Option<Millis> });
+request!(Length {});
+request!(Peek { count: Option<NonZeroU32> });
+
+#[derive(Default, Serialize)]
+struct Jobs {
+    jobs: Vec<Shown>,
+}
+
+#[derive(Serialize)]
+struct Shown {
+    id: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<u64>,
+    attempts: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    available_at: Option<String>,
+    body: Box<RawValue>,
+}
+
+impl Shown {
+    fn new(job: Job, body: &[u8]) -> Result<Shown, Rejection> {
+        let body = embed(body).ok_or_else(incomplete)?;
+        Ok(Shown { id: job.id, token: None, attempts: job.attempts, available_at: None, body })
+    }
+}
+
+impl Module for Queue {
+    const NAME: &'static str = "queue";
+    const VERSION: &'static str = env!("CARGO_PKG_VERSION");
+    const SERVES: Served = Served::CALL;
+
+    fn init(config: &[u8]) -> Result<(), ConfigError> {
+        let settings: Settings = parse(config)?;
+        if settings.timeout.0 == 0 {
+            return Err("timeout: it must be more than 0".into());
+        }
+        SETTINGS.set(settings);
+        Ok(())
+    }
+
+    fn call(procedure: &str, json: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
+        let now_ms = moment.time_ms;
+        match procedure {
+            "push" => return respond(&json!({"id": push(&argument(json)?, now_ms)?})),
+            "take" => return respond(&take(&argument(json)?, now_ms)?),
+            "ack" => {
+                let Ack { queue, id, token } = argument(json)?;
+                Rows(&queue).remove(held(&queue, id, token)?)?;
+            }
+            "extend" => {
+                let Extend { queue, id, token, timeout } = argument(json)?;
+                Rows(&queue).reschedule(held(&queue, id, token)?, now_ms, timeout_ms(timeout)?)?;
+            }
+            "release" => {
+                let Release { queue, id, token, delay } = argument(json)?;
+                let mut job = held(&queue, id, token)?;
+                job.token = 0;
+                Rows(&queue).reschedule(job, now_ms, delay.map_or(0, |delay| delay.0))?;
+            }
+            _ => return Err(unknown_procedure(procedure, PROCEDURES)),
+        }
+        Ok(b"{}".to_vec())
+    }
+
+    fn query(procedure: &str, json: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
+        match procedure {
+            "length" => {
+                let Length { queue } = argument(json)?;
+                Page::json(&json!({"length": open(&queue)?.length()?}))
+            }
+            "peek" => Page::json(&peek(&argument(json)?)?),
+            _ => Err(unknown_procedure(procedure, PROCEDURES)),
+        }
+    }
+}
+
+export!(Queue);
+
+fn open(queue: &str) -> Result<Rows<'_>, Rejection> {
+    let name = queue.strip_suffix(DEAD_SUFFIX).unwrap_or(queue);
+    if !(1..=NAME_BYTES).contains(&name.len()) || name.contains('\0') {
+        let message = format!("`queue` must have 1 to {NAME_BYTES} bytes, and no NUL");
+        return Err(Rejection::invalid_argument(message));
+    }
+    Ok(Rows(queue))
+}
+
+fn timeout_ms(timeout: Option<Millis>) -> Result<u64, Rejection> {
+    match timeout.unwrap_or(SETTINGS.get().timeout) {
+        Millis(0) => Err(Rejection::invalid_argument("`timeout` must be more than 0")),
+        Millis(timeout_ms) => Ok(timeout_ms),
+    }
+}
+
+fn checked_count(count: Option<NonZeroU32>) -> Result<u32, Rejection> {
+    match count.map_or(1, NonZeroU32::get) {
+        count @ ..=JOBS_AT_ONCE => Ok(count),
+        _ => Err(Rejection::invalid_argument(format!("`count` must be at most {JOBS_AT_ONCE}"))),
+    }
+}
+
+fn push(request: &Push, now_ms: u64) -> Result<u64, Rejection> {
+    let (rows, body) = (open(&request.queue)?, request.body.get().as_bytes());
+    if body.len() > BODY_BYTES {
+        let message = format!("`body` has {} bytes, but the limit is {BODY_BYTES}", body.len());
+        return Err(Rejection::invalid_argument(message));
+    }
+    let max_length = SETTINGS.get().max_length;
+    if rows.length()? >= max_length {
+        let message = format!("the queue {:?} is full: `max_length` is {max_length}", rows.0);
+        return Err(Rejection::new(Code::ResourceExhausted, message));
+    }
+    let job = Job::new(next_serial()?);
+    rows.insert(job, body, now_ms, request.delay.map_or(0, |delay| delay.0))?;
+    Ok(job.id)
+}
+
+fn take(request: &Take, now_ms: u64) -> Result<Jobs, Rejection> {
+    let (rows, settings) = (open(&request.queue)?, SETTINGS.get());
+    let (count, timeout_ms) = (checked_count(request.count)?, timeout_ms(request.timeout)?);
+    let max_attempts = settings.max_attempts.filter(|_| !rows.0.ends_with(DEAD_SUFFIX));
+    let dead = format!("{}{DEAD_SUFFIX}", rows.0);
+    let (mut taken, mut bytes, mut seen) = (Jobs::default(), 0, 0);
+    while taken.jobs.len() < count as usize && seen < count + DEAD_AT_ONCE {
+        let available = rows.first(now_ms + 1, count - taken.jobs.len() as u32)?;
+        if available.is_empty() {
+            break;
+        }
+        for mut job in available {
+            let body = rows.body(job)?;
+            if max_attempts.is_some_and(|max| job.attempts >= max.get())
+                && Rows(&dead).length()? < settings.max_length
+            {
+                rows.remove(job)?;
+                job.token = 0;
+                Rows(&dead).insert(job, &body, now_ms, 0)?;
+            } else {
+                (job.attempts, job.token) = (job.attempts + 1, next_serial()?);
+                rows.reschedule(job, now_ms, timeout_ms)?;
+                taken.jobs.push(Shown { token: Some(job.token), ..Shown::new(job, &body)? });
+            }
+            (bytes, seen) = (bytes + body.len(), seen + 1);
+            if bytes >= PAGE_BYTES {
+                return Ok(taken);
+            }
+        }
+    }
+    Ok(taken)
+}
+
+/// Returns a job if `token` is that of its latest delivery.
+fn held(queue: &str, id: u64, token: u64) -> Result<Job, Rejection> {
+    match open(queue)?.job(id)? {
+        Some(job) if job.token == token && token != 0 => Ok(job),
+        Some(_) => Err(Rejection::new(
+            Code::Aborted,
+            format!("the token {token} is not valid: job {id} was released or delivered again"),
+        )),
+        None => Err(Rejection::new(Code::NotFound, format!("the queue {queue:?} has no job {id}"))),
+    }
+}
+
+/// Tokens are left out, because they would let a reader acknowledge jobs that others hold.
+fn peek(request: &Peek) -> Result<Jobs, Rejection> {
+    let (rows, mut next, mut bytes) = (open(&request.queue)?, Jobs::default(), 0);
+    for job in rows.first(u64::MAX, checked_count(request.count)?)? {
+        let (body, available_at) = (rows.body(job)?, Some(timestamp(job.available_wall_ms)));
+        next.jobs.push(Shown { available_at, ..Shown::new(job, &body)? });
+        bytes += body.len();
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(next)
+}
+
+#[cfg(test)]
+mod tests;

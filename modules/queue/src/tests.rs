@@ -1,0 +1,125 @@
+//! Tests of delivery, on the test host's clock.
+
+use instar_sdk::testing::Host;
+use serde_json::Value;
+
+use super::*;
+
+fn host(config: &str) -> Host {
+    let mut host = Host::granting([]);
+    host.configure::<Queue>(config).unwrap();
+    host
+}
+
+/// The queue is "q" unless `fields` names another.
+fn call(host: &mut Host, procedure: &str, mut fields: Value) -> Result<Value, Code> {
+    fields.as_object_mut().unwrap().entry("queue").or_insert("q".into());
+    let result = match procedure {
+        "length" | "peek" => {
+            host.query::<Queue>(procedure, &fields.to_string()).map(|it| it.concat())
+        }
+        _ => host.call::<Queue>(procedure, &fields.to_string()),
+    };
+    Ok(serde_json::from_slice(&result.map_err(|rejection| rejection.code)?).unwrap())
+}
+
+fn take(host: &mut Host, fields: Value) -> Vec<Value> {
+    call(host, "take", fields).unwrap()["jobs"].as_array().unwrap().clone()
+}
+
+fn bodies(jobs: &[Value]) -> Vec<&Value> {
+    jobs.iter().map(|job| &job["body"]).collect()
+}
+
+fn receipt(job: &Value) -> Value {
+    json!({"id": job["id"], "token": job["token"]})
+}
+
+#[test]
+fn jobs_are_delivered_in_the_order_of_availability() {
+    let host = &mut host("");
+    call(host, "push", json!({"body": "late", "delay": "5s"})).unwrap();
+    call(host, "push", json!({"body": "other", "queue": "q2"})).unwrap();
+    for body in ["a", "b", "c"] {
+        call(host, "push", json!({"body": body})).unwrap();
+    }
+    assert_eq!(bodies(&take(host, json!({}))), ["a"]);
+    assert_eq!(bodies(&take(host, json!({"count": 5}))), ["b", "c"]);
+    let late =
+        json!({"id": 1, "attempts": 0, "available_at": "2030-01-01T00:00:05.000Z", "body": "late"});
+    assert_eq!(call(host, "peek", json!({})), Ok(json!({"jobs": [late]})));
+    assert_eq!(call(host, "length", json!({})), Ok(json!({"length": 4})));
+    host.pass_ms(4_999);
+    assert!(take(host, json!({})).is_empty());
+    host.pass_ms(1);
+    assert_eq!(bodies(&take(host, json!({}))), ["late"]);
+}
+
+#[test]
+fn only_the_latest_token_is_valid() {
+    let host = &mut host("timeout: 1s");
+    call(host, "push", json!({"body": 1})).unwrap();
+    assert_eq!(call(host, "ack", json!({"id": 1, "token": 0})), Err(Code::Aborted));
+    let first = receipt(&take(host, json!({}))[0]);
+    host.pass_ms(999);
+    call(host, "extend", first.clone()).unwrap();
+    host.pass_ms(999);
+    assert!(take(host, json!({})).is_empty());
+    host.pass_ms(1);
+    let second = receipt(&take(host, json!({}))[0]);
+    assert!(second["token"].as_u64() > first["token"].as_u64());
+    for procedure in ["ack", "extend", "release"] {
+        assert_eq!(call(host, procedure, first.clone()), Err(Code::Aborted));
+    }
+    call(host, "release", second.clone()).unwrap();
+    assert_eq!(call(host, "ack", second), Err(Code::Aborted));
+    let third = &take(host, json!({}))[0];
+    assert_eq!(third["attempts"], 3);
+    call(host, "ack", receipt(third)).unwrap();
+    assert_eq!(call(host, "ack", receipt(third)), Err(Code::NotFound));
+    assert_eq!(host.rows().len(), 1, "only the serial number remains");
+}
+
+#[test]
+fn failing_jobs_move_to_the_dead_letter_queue() {
+    let host = &mut host("max_attempts: 1");
+    call(host, "push", json!({"body": "bad"})).unwrap();
+    call(host, "push", json!({"body": "good", "delay": "1m"})).unwrap();
+    take(host, json!({}));
+    host.pass_ms(60_000);
+    assert_eq!(bodies(&take(host, json!({}))), ["good"]);
+    assert_eq!(call(host, "length", json!({})), Ok(json!({"length": 1})));
+    for _ in 0..2 {
+        assert_eq!(bodies(&take(host, json!({"queue": "q.dead"}))), ["bad"]);
+        host.pass_ms(60_000);
+    }
+}
+
+#[test]
+fn bodies_are_kept_exactly() {
+    let host = &mut host("");
+    let body = r#"{"z":123456789012345678901234567890,"a":1.10}"#;
+    host.call::<Queue>("push", &format!(r#"{{"queue":"q","body":{body}}}"#)).unwrap();
+    let taken = host.call::<Queue>("take", r#"{"queue":"q"}"#).unwrap();
+    assert!(String::from_utf8(taken).unwrap().contains(body));
+}
+
+#[test]
+fn limits_are_enforced() {
+    let host = &mut host("max_length: 5");
+    let body = "x".repeat(BODY_BYTES - 2);
+    for _ in 0..5 {
+        call(host, "push", json!({"body": body})).unwrap();
+    }
+    assert_eq!(call(host, "push", json!({"body": 1})), Err(Code::ResourceExhausted));
+    assert_eq!(take(host, json!({"count": 5})).len(), 4);
+    for (procedure, fields) in [
+        ("push", json!({"body": body + "x"})),
+        ("push", json!({"body": 1, "queue": "a\0"})),
+        ("push", json!({})),
+        ("take", json!({"count": 101})),
+        ("take", json!({"timeout": "0s"})),
+    ] {
+        assert_eq!(call(host, procedure, fields), Err(Code::InvalidArgument));
+    }
+}

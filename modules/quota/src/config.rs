@@ -1,0 +1,97 @@
+//! The configured quotas.
+
+use std::collections::BTreeMap;
+
+use common::config::{Size, check_unique, parse};
+use common::pack;
+use serde::{Deserialize, Serialize};
+
+const QUOTAS: usize = 100;
+const PREFIX_BYTES: usize = 1_024;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    quotas: Vec<Quota>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Quota {
+    pub prefix: String,
+    #[serde(default)]
+    pub per: Per,
+    max_keys: Option<u64>,
+    max_bytes: Option<Size>,
+    #[serde(default)]
+    overrides: BTreeMap<String, Limits>,
+    /// Identifies what is counted, so a change of limits keeps the counts. No ID starts with
+    /// another.
+    #[serde(skip)]
+    pub id: Vec<u8>,
+}
+
+/// How the keys under a prefix are divided into accounts, each of which has the limits.
+#[derive(Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Per {
+    // The numbers are part of stored rows.
+    #[default]
+    Prefix = 0,
+    Child = 1,
+    User = 2,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Limits {
+    pub max_keys: Option<u64>,
+    pub max_bytes: Option<Size>,
+}
+
+pub fn read(config: &[u8]) -> Result<Vec<Quota>, String> {
+    let File { mut quotas } = parse(config)?;
+    if quotas.is_empty() {
+        return Err("there are no quotas: pass --config with a file such as \
+                    `quotas: [{prefix: /teams/, max_keys: 1000}]`"
+            .to_owned());
+    }
+    if quotas.len() > QUOTAS {
+        return Err(format!("quotas: there may be at most {QUOTAS}; try `per: child`"));
+    }
+    for (at, quota) in quotas.iter_mut().enumerate() {
+        if quota.prefix.len() > PREFIX_BYTES {
+            return Err(format!("quotas[{at}].prefix: it has at most {PREFIX_BYTES} bytes"));
+        }
+        if quota.per == Per::Prefix && !quota.overrides.is_empty() {
+            return Err(format!("quotas[{at}].overrides: they need `per: child` or `per: user`"));
+        }
+        if quota.max_keys.is_none() && quota.max_bytes.is_none() && quota.overrides.is_empty() {
+            return Err(format!("quotas[{at}]: it limits nothing: give it max_keys or max_bytes"));
+        }
+        let length = pack([quota.prefix.len() as u64]);
+        quota.id = [&[quota.per as u8], &length[..], quota.prefix.as_bytes()].concat();
+    }
+    check_unique("quotas", &quotas, "`prefix` and `per`", |quota| quota.id.clone())?;
+    Ok(quotas)
+}
+
+impl Quota {
+    pub fn covers(&self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes())
+    }
+
+    /// The account of a covered key that `user` writes, or `None` if it is charged to nobody.
+    pub fn account<'a>(&self, key: &'a [u8], user: Option<&'a [u8]>) -> Option<&'a [u8]> {
+        match self.per {
+            Per::Prefix => Some(b""),
+            Per::Child => key[self.prefix.len()..].split(|byte| *byte == b'/').next(),
+            Per::User => user,
+        }
+    }
+
+    pub fn limits(&self, account: &[u8]) -> Limits {
+        let own = str::from_utf8(account).ok().and_then(|name| self.overrides.get(name));
+        own.copied().unwrap_or(Limits { max_keys: self.max_keys, max_bytes: self.max_bytes })
+    }
+}

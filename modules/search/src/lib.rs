@@ -1,0 +1,39 @@
+//! Queries over keys: `find` filters values with CEL, and `list` shows one level of a hierarchy.
+
+mod find;
+mod list;
+
+use common::{argument, unknown_procedure};
+use expression::Functions;
+use instar_sdk::{Config, ConfigError, Module, Moment, Page, Rejection, Served, export};
+
+pub struct Search;
+
+static FUNCTIONS: Config<Functions> = Config::new();
+
+impl Module for Search {
+    const NAME: &'static str = "search";
+    const VERSION: &'static str = env!("CARGO_PKG_VERSION");
+    const SERVES: Served = Served::NONE;
+
+    fn init(config: &[u8]) -> Result<(), ConfigError> {
+        if !config.is_empty() {
+            return Err("this module takes no configuration".into());
+        }
+        FUNCTIONS.set(Functions::new()?);
+        Ok(())
+    }
+
+    fn query(procedure: &str, json: &[u8], cursor: &[u8], _: Moment) -> Result<Page, Rejection> {
+        match procedure {
+            "find" => find::page(&argument(json)?, cursor, FUNCTIONS.get()),
+            "list" => list::page(&argument(json)?, cursor),
+            _ => Err(unknown_procedure(procedure, "query `find` or `list`")),
+        }
+    }
+}
+
+export!(Search);
+
+#[cfg(test)]
+mod tests;
