@@ -40,7 +40,8 @@ const UNSAFE_FILES: [(&str, &str); 4] = [
 /// Ways to read the wall clock, in `std` and in the crate `time`.
 const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
 /// The server's files that may read it.
-const WALL_CLOCK_FILES: [(&str, &str); 6] = [
+const WALL_CLOCK_FILES: [(&str, &str); 7] = [
+    ("host/src/raft/clock.rs", "the leader stamps entries with it, for modules"),
     ("host/src/api/services/cluster.rs", "etcd derives a new member's ID from the time"),
     ("host/src/api/grpc/otel.rs", "span timestamps"),
     ("host/src/api/auth/tokens/jwt.rs", "a JWT has an absolute expiry time"),

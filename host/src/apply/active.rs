@@ -12,7 +12,7 @@ use proto::instar::log::Slots;
 use super::failure::ApplyFailure;
 use super::host_table::{self, MachineDigest};
 use super::machine::{auto_rollback, environment, load};
-use super::module::hooks::ActiveModules;
+use super::module::active::ActiveModules;
 use super::stall::Stall;
 use crate::runtime::{ComponentRegistry, Machine, StepError};
 

@@ -34,7 +34,7 @@ use super::machine::auto_rollback;
 use super::machine::context::MachineContext;
 use super::machine::shadow::{ShadowBatch, ShadowSlot};
 use super::machine::upload_views::UploadViews;
-use super::module::hooks::ActiveModules;
+use super::module::active::ActiveModules;
 use super::observer::Observer;
 use super::stall::{LogReplay, Stall};
 use super::{dispatch, operation_metrics};
@@ -323,7 +323,7 @@ impl Applier {
         execution: Execution,
         modules: Option<ActiveModules>,
     ) -> io::Result<()> {
-        let Execution { commands, applied, switch, .. } = execution;
+        let Execution { commands, applied, switch, has_modules, .. } = execution;
         let Applied { overlay, outcomes, used_instance, cost } = applied;
         let view = self.state.view();
         let mut applied_state = view.applied_state().clone();
@@ -346,7 +346,10 @@ impl Applier {
         let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
-        self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost);
+        match has_modules {
+            true => self.outputs.shadows.skip(commands.len()),
+            false => self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost),
+        }
         let timer = metrics().state_commit_seconds.start_timer();
         self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
@@ -369,7 +372,7 @@ impl Applier {
         }
         self.outputs.digests.record(digests);
         if let [entry] = entries {
-            // A host command is always committed alone.
+            // A host command that concerns uploads is always committed alone.
             self.outputs.upload_views.record(entry, || self.state.view());
         }
         self.raft.status.set_applied(applied_index, task_pending);
@@ -388,8 +391,7 @@ impl Applier {
         writes: &Writes,
         cost: Cost,
     ) {
-        let involves_modules = |entry: &Entry| self.active.modules.are_involved_in(entry);
-        self.outputs.shadows.observe(entries, involves_modules, || ShadowBatch {
+        self.outputs.shadows.observe(entries, || ShadowBatch {
             view: self.state.view(),
             commands: commands.to_vec(),
             outcomes: outcomes.to_vec(),

@@ -33,9 +33,14 @@ pub type TokenKey = [u8; TOKEN_KEY_BYTES];
 
 /// Whether authentication is enabled.
 pub fn is_enabled(view: &View) -> Result<bool, StorageError> {
+    is_enabled_in(view, view)
+}
+
+/// Like [`is_enabled`], for `tables` that are `view` with later writes.
+pub(crate) fn is_enabled_in(view: &View, tables: &impl Tables) -> Result<bool, StorageError> {
     let Some(meta) = view.table_named(META) else { return Ok(false) };
     let mut is_enabled = false;
-    view.get(meta, ENABLED, &mut |value| is_enabled = value == [1])?;
+    tables.get(meta, ENABLED, &mut |value| is_enabled = value == [1])?;
     Ok(is_enabled)
 }
 

@@ -13,7 +13,10 @@ use crate::runtime::{Description, Rejection};
 /// gRPC status codes.
 pub(crate) const INVALID_ARGUMENT: u32 = 3;
 pub(crate) const NOT_FOUND: u32 = 5;
+pub(crate) const PERMISSION_DENIED: u32 = 7;
+pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
 pub(crate) const FAILED_PRECONDITION: u32 = 9;
+pub(crate) const INTERNAL: u32 = 13;
 
 /// The facts about the cluster that a host command needs. They are the same on every member.
 pub struct CommandContext<'a> {
@@ -45,6 +48,11 @@ impl From<Rejection> for Failed {
 /// Builds the rejection of a host command. The message should say what to do.
 pub(crate) fn reject(code: u32, message: impl Into<String>) -> Rejection {
     Rejection { code, message: format!("instar: {}", message.into()) }
+}
+
+/// The rejection of a command that this binary, or the cluster's environment, does not have.
+pub(crate) fn unknown_command() -> Rejection {
+    reject(INVALID_ARGUMENT, "this is no command that this version knows")
 }
 
 /// Rejects the command unless `expected` is the active machine.

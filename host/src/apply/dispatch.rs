@@ -1,7 +1,7 @@
 //! Routes the next entries to the state machine, a module or a host command.
 //!
-//! Host commands and entries that involve modules are barriers: each is executed and committed
-//! alone. A machine switch is part of the entry that causes it, so its effects, the slots and the
+//! Host commands are barriers: each is executed and committed alone, except for module calls and
+//! timers. A machine switch is part of the entry that causes it, so its effects, the slots and the
 //! applied state are one transaction. Whether an entry causes a switch depends only on the log,
 //! never on batch boundaries.
 
@@ -14,8 +14,8 @@ use super::execution::Execution;
 use super::failure::ApplyFailure;
 use super::machine::context::MachineContext;
 use super::machine::{auto_rollback, environment, migration, schema};
-use super::module::hooks::{self, ActiveModules};
-use super::module::removal;
+use super::module::active::{self, ActiveModules};
+use super::module::{batch, removal};
 use super::{host_commands, host_table};
 use crate::raft::status::MemberStatus;
 use crate::raft::types::Entry;
@@ -30,18 +30,17 @@ pub(super) fn execute(
     entries: &[Entry],
 ) -> Result<(Execution, Option<ActiveModules>), ApplyFailure> {
     let entry = &entries[0];
+    if modules.are_involved_in(entry) {
+        return batch::execute(context, modules, entries);
+    }
     let execution = match host_command_of(entry).map(kind_of) {
         Some(Some(Kind::MigrateStep(step))) => {
             return Ok((migration::execute_step(context, entry, &step)?, None));
         }
-        Some(Some(Kind::CallModule(call))) => hooks::execute_call(context, modules, entry, &call)?,
         Some(command) => execute_host_command(context, status, entry, command)?,
-        None if modules.are_involved_in(entry) => hooks::execute_request(context, modules, entry)?,
         None => {
-            let is_barrier =
-                |entry| host_command_of(entry).is_some() || modules.are_involved_in(entry);
-            let end = entries.iter().position(is_barrier).unwrap_or(entries.len());
-            return Ok((auto_rollback::run_machine(context, &entries[..end])?, None));
+            let plain = &entries[..modules.plain_entries(entries)];
+            return Ok((auto_rollback::run_machine(context, plain)?, None));
         }
     };
     let modules = modules.reload(&execution.applied.overlay, context.registry)?;
@@ -64,7 +63,18 @@ fn execute_host_command(
         environments: environment::common(&membership.stored),
     };
     let mut overlay = Overlay::new(view);
-    let response = host_commands::execute(command, &mut overlay, &command_context)?;
+    let configured = match &command {
+        Some(Kind::ActivateModule(activate)) => Some(activate.name.clone()),
+        Some(Kind::ConfigureModule(configure)) => Some(configure.name.clone()),
+        _ => None,
+    };
+    let mut response = host_commands::execute(command, &mut overlay, &command_context)?;
+    if let Some(name) = configured.filter(|_| response.is_ok())
+        && let Err(rejection) = active::try_init(&overlay, context.registry, &name)?
+    {
+        overlay.discard_entry();
+        response = Err(rejection);
+    }
     let mut outcome = Outcome::from_host(response, &mut overlay, revision, context.environment());
     let slots = host_table::slots(&overlay)?;
     outcome.task_pending =

@@ -7,7 +7,7 @@ use proto::instar::log::Slots;
 
 use super::entries::commands_of;
 use crate::raft::types::Entry;
-use crate::runtime::{self, Applied, Cost, Fault, Machine, Outcome, ReusableInstance};
+use crate::runtime::{self, Applied, Cost, Machine, Outcome, ReusableInstance};
 
 /// The uncommitted effects of a run of entries.
 pub struct Execution {
@@ -17,6 +17,8 @@ pub struct Execution {
     pub applied: Applied,
     /// The machine that is active after these entries, with the new slots, if either changed.
     pub switch: Option<(Machine, Slots)>,
+    /// Whether modules took part, so that the machine alone could not repeat it.
+    pub has_modules: bool,
 }
 
 impl Execution {
@@ -25,11 +27,6 @@ impl Execution {
         let commands = commands_of(slice::from_ref(entry), overlay.base().applied_state().time_ms);
         let (used_instance, cost) = (ReusableInstance::default(), Cost::default());
         let applied = Applied { overlay, outcomes: vec![outcome], used_instance, cost };
-        Self { entries: 1, commands, applied, switch: None }
-    }
-
-    /// The first fault among the outcomes.
-    pub fn fault(&self) -> Option<&Fault> {
-        self.applied.outcomes.iter().find_map(|outcome| outcome.fault.as_ref())
+        Self { entries: 1, commands, applied, switch: None, has_modules: false }
     }
 }

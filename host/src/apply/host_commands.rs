@@ -12,7 +12,7 @@ use bytes::Bytes;
 use instar_storage::{Overlay, StorageError};
 use proto::instar::log::host_command::Kind;
 
-use super::command::{CommandContext, Failed, INVALID_ARGUMENT, reject};
+use super::command::{CommandContext, Failed, unknown_command};
 use super::machine::{commands as machine_commands, environment, schema};
 use super::module::{commands as module_commands, removal};
 use super::{auth_state, component_gc, uploads};
@@ -39,8 +39,7 @@ fn try_execute(
     overlay: &mut Overlay,
     context: &CommandContext<'_>,
 ) -> Result<(), Failed> {
-    let unknown = || reject(INVALID_ARGUMENT, "this is no command that this version knows");
-    match command.ok_or_else(unknown)? {
+    match command.ok_or_else(unknown_command)? {
         Kind::PutChunk(chunk) => uploads::put_chunk(&chunk, overlay, context),
         Kind::Ready(ready) => uploads::record_ready(&ready, overlay),
         Kind::Activate(activate) => machine_commands::activate(&activate, overlay, context),
@@ -48,6 +47,7 @@ fn try_execute(
         Kind::Finalise(finalise) => schema::finalise(&finalise, overlay, context),
         Kind::Settle(settle) => environment::settle(&settle, overlay, context),
         Kind::ActivateModule(activate) => module_commands::activate(&activate, overlay, context),
+        Kind::ConfigureModule(configure) => module_commands::configure(&configure, overlay),
         Kind::DisableModule(disable) => module_commands::disable(&disable, overlay),
         Kind::GrantModule(grant) => module_commands::grant(&grant, overlay),
         Kind::RemoveModule(remove) => removal::begin(&remove, overlay),
@@ -55,6 +55,8 @@ fn try_execute(
         Kind::RemoveComponentStep(step) => component_gc::execute_step(&step, overlay),
         Kind::PutTokenKey(key) => auth_state::put_token_key(&key, overlay),
         // These run guest code, so `dispatch` executes them.
-        Kind::MigrateStep(_) | Kind::CallModule(_) => Err(unknown().into()),
+        Kind::MigrateStep(_) | Kind::CallModule(_) | Kind::FireTimer(_) => {
+            Err(unknown_command().into())
+        }
     }
 }

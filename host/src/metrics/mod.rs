@@ -32,6 +32,7 @@ pub use gauges::{Gauges, MachineGauge};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;
+pub use modules::ModuleCounters;
 use modules::Modules;
 use registrar::Registrar;
 pub use snapshots::Transfers;

@@ -2,22 +2,41 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
-use prometheus::{CounterVec, IntCounterVec, IntGauge, IntGaugeVec};
+use prometheus::{Counter, CounterVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::registrar::Registrar;
 
 /// Module usage on this member, by name and export, and the modules' replicated status.
 pub struct Modules {
-    pub runs: IntCounterVec,
-    pub failures: IntCounterVec,
-    pub fuel: IntCounterVec,
-    pub seconds: CounterVec,
+    runs: IntCounterVec,
+    failures: IntCounterVec,
+    fuel: IntCounterVec,
+    seconds: CounterVec,
+    pub warnings: IntCounterVec,
     pub upload_disagreement: IntGauge,
     enabled: IntGaugeVec,
     consecutive_failures: IntGaugeVec,
     /// The modules that have series in the two gauges.
     named: Mutex<BTreeSet<String>>,
+}
+
+/// The series of one export of one module. Looking them up costs as much as a short call.
+pub struct ModuleCounters {
+    runs: IntCounter,
+    failures: IntCounter,
+    fuel: IntCounter,
+    seconds: Counter,
+}
+
+impl ModuleCounters {
+    pub fn add(&self, has_failed: bool, fuel: u64, time: Duration) {
+        self.runs.inc();
+        self.failures.inc_by(has_failed.into());
+        self.fuel.inc_by(fuel);
+        self.seconds.inc_by(time.as_secs_f64());
+    }
 }
 
 impl Modules {
@@ -36,6 +55,11 @@ impl Modules {
                 "Time spent running modules.",
                 labels,
             ),
+            warnings: to.counters(
+                "instar_module_warnings_total",
+                "Number of warnings about requests that were admitted nevertheless.",
+                &["module"],
+            ),
             upload_disagreement: to.gauge(
                 "instar_upload_disagreement",
                 "1 while some members accept uploads of machines and modules and others deny them.",
@@ -52,6 +76,27 @@ impl Modules {
             ),
             named: Mutex::default(),
         }
+    }
+
+    pub fn counters(&self, module: &str, export: &str) -> ModuleCounters {
+        let labels = [module, export];
+        ModuleCounters {
+            runs: self.runs.with_label_values(&labels),
+            failures: self.failures.with_label_values(&labels),
+            fuel: self.fuel.with_label_values(&labels),
+            seconds: self.seconds.with_label_values(&labels),
+        }
+    }
+
+    /// Removes a module's counters. Removal fails for a series that was never created.
+    pub fn forget(&self, module: &str, exports: &[&str]) {
+        for labels in exports.iter().map(|export| [module, export]) {
+            drop(self.runs.remove_label_values(&labels));
+            drop(self.failures.remove_label_values(&labels));
+            drop(self.fuel.remove_label_values(&labels));
+            drop(self.seconds.remove_label_values(&labels));
+        }
+        drop(self.warnings.remove_label_values(&[module]));
     }
 
     pub fn set_state(&self, module: &str, is_enabled: bool, consecutive_failures: u32) {

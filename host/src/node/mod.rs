@@ -7,6 +7,7 @@ pub(crate) mod kv_requests;
 pub(crate) mod leader_tasks;
 pub(crate) mod lease_queries;
 pub(crate) mod local_queries;
+pub(crate) mod module_timers;
 mod peer_handler;
 mod peer_queries;
 pub(crate) mod prepare;
@@ -91,6 +92,12 @@ impl Node {
         let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
         let shared = builder.shared();
         let (status, handles) = (shared.status.clone(), shared.handles.clone());
+        let module_timers = module_timers::ModuleTimers {
+            views: views.clone(),
+            status: status.clone(),
+            clock: shared.clock.clone(),
+            handle: handles.own(),
+        };
         let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let ApplyOutputs { digests, feed, shadows, upload_views } = applier.outputs().clone();
@@ -116,6 +123,7 @@ impl Node {
         let (handle, reader) = (handles.own(), machines.reader());
         tokio::spawn(auto_rollback::roll_back_on_query_fault(machines, handle.clone()));
         tokio::spawn(preparer.run());
+        tokio::spawn(module_timers.run());
         tokio::spawn(LeaderTasks::new(reader, views, status.clone(), handle).run());
 
         Ok(Arc::new(Self {

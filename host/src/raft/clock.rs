@@ -1,11 +1,16 @@
 //! The replicated clock that timestamps log entries.
 //!
 //! The leader stamps each entry with the last applied time plus the monotonic time elapsed since.
-//! The wall clock is never read, so a timestamp is only meaningful relative to others in the same
-//! log.
+//! Such a timestamp is only meaningful relative to others in the same log. Entries also carry the
+//! leader's wall clock, which modules may show but nothing in the host depends on.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
+
+/// Milliseconds since 1970, or 0 if the clock is set to an earlier date.
+pub fn wall_time_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}
 
 /// The log's time, advanced by this process's monotonic clock.
 #[derive(Debug)]

@@ -68,6 +68,8 @@ pub struct Command {
     pub origin: ProposalId,
     /// Replicated time in milliseconds, stamped by the leader.
     pub time_ms: u64,
+    /// The leader's wall clock, for modules.
+    pub wall_time_ms: u64,
     pub request: Bytes,
     /// The only term in which the command takes effect, or 0 for any term.
     pub only_in_term: u64,
@@ -207,6 +209,7 @@ pub fn command_to_pb(command: &Command) -> pb::Command {
     pb::Command {
         origin: Some(pb::Origin { member_id, incarnation, request_id }),
         time_ms: command.time_ms,
+        wall_time_ms: command.wall_time_ms,
         request: command.request.clone(),
         only_in_term: command.only_in_term,
         for_host: command.for_host,
@@ -222,6 +225,7 @@ pub fn command_from_pb(command: pb::Command) -> Command {
             request_id: origin.request_id,
         },
         time_ms: command.time_ms,
+        wall_time_ms: command.wall_time_ms,
         request: command.request,
         only_in_term: command.only_in_term,
         for_host: command.for_host,

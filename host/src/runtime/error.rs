@@ -93,6 +93,39 @@ impl Fault {
         FaultKind::OutOfFuel.into()
     }
 
+    pub(super) fn out_of_memory(wanted_bytes: u64, limit_bytes: u64) -> Self {
+        let [wanted, limit] = [wanted_bytes, limit_bytes].map(|it| it as f64 / f64::from(1 << 20));
+        let reason =
+            format!("it needs at least {wanted:.1} MiB of memory, and its limit is {limit:.1} MiB");
+        Fault { kind: FaultKind::MemoryLimit, reason }
+    }
+
+    /// A guest called WASI's `proc_exit`, as Go does after a panic.
+    pub(super) fn exited(status: u32) -> Self {
+        Fault { kind: FaultKind::Panic, reason: format!("it exited with status {status}") }
+    }
+
+    /// For a version 2 module that ran out of memory, adds the command that raises the limit.
+    pub fn with_memory_advice(mut self, module: &str) -> Self {
+        if self.kind == FaultKind::MemoryLimit {
+            self.reason +=
+                &format!("; raise it with `instarctl module configure {module} --memory SIZE`");
+        }
+        self
+    }
+
+    /// For a version 2 module that exceeded a budget, names the limit and the command that raises
+    /// it. `flag` is the one that sets `fuel`.
+    pub fn with_budget_advice(mut self, module: &str, flag: &str, fuel: u64) -> Self {
+        if self.kind == FaultKind::OutOfFuel {
+            self.reason = format!(
+                "it used up its limit of {fuel} units of fuel; raise it with `instarctl module \
+                 configure {module} {flag} UNITS`"
+            );
+        }
+        self.with_memory_advice(module)
+    }
+
     /// Whether the call might have succeeded with more fuel.
     pub fn is_out_of_fuel(&self) -> bool {
         self.kind == FaultKind::OutOfFuel
@@ -194,6 +227,16 @@ pub enum QueryError {
     Failed(#[from] CallError),
 }
 
+impl QueryError {
+    /// For a query that must succeed: a rejection then counts as a fault.
+    pub fn into_failure(self) -> CallError {
+        match self {
+            QueryError::Rejected(rejection) => Fault::new(rejection.message).into(),
+            QueryError::Failed(error) => error,
+        }
+    }
+}
+
 /// The failure of a rebuild, migration or check.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
@@ -228,10 +271,10 @@ pub enum RuntimeError {
          single core module, without composing it with other components"
     )]
     TooManyMemories { memories: u64 },
-    #[error(
-        "compilation, including the time in the queue, timed out after {seconds} s: make the component smaller, or retry later"
-    )]
-    CompileTime { seconds: u64 },
+    #[error("this member is busy compiling other components: retry later")]
+    CompilerBusy,
+    #[error("invalid module: {0}")]
+    InvalidModule(String),
     #[error("invalid component: {0}")]
     Invalid(String),
     #[error(
@@ -249,7 +292,8 @@ pub enum RuntimeError {
     #[error("the component does not export `{name}` as instar:machine defines it: {reason}")]
     Export { name: &'static str, reason: String },
     #[error(
-        "the component imports `{name}`; a module may import only kv, store and log of instar:module@1.0.0"
+        "the component imports `{name}`; a module may import only kv, store and log of instar:module@1.0.0, \
+         or be a core module for instar:module@2.0.0 and WASI preview 1"
     )]
     ModuleImport { name: String },
     #[error("the component does not export `{name}` as instar:module@1.0.0 defines it: {reason}")]
@@ -264,13 +308,31 @@ impl RuntimeError {
     /// Whether the error is local and says nothing about the component: another member, or this one
     /// later, may be able to run it.
     pub fn is_local(&self) -> bool {
-        matches!(self, Self::Engine(_) | Self::CompileTime { .. } | Self::Call(CallError::Local(_)))
+        matches!(self, Self::Engine(_) | Self::CompilerBusy | Self::Call(CallError::Local(_)))
     }
 }
 
 impl From<LocalFailure> for QueryError {
     fn from(failure: LocalFailure) -> Self {
         QueryError::Failed(failure.into())
+    }
+}
+
+impl From<Fault> for QueryError {
+    fn from(fault: Fault) -> Self {
+        QueryError::Failed(fault.into())
+    }
+}
+
+impl From<StorageError> for QueryError {
+    fn from(error: StorageError) -> Self {
+        LocalFailure::Storage(error).into()
+    }
+}
+
+impl From<Rejection> for QueryError {
+    fn from(rejection: Rejection) -> Self {
+        QueryError::Rejected(rejection)
     }
 }
 

@@ -11,7 +11,7 @@ use wasmtime::component::{Component, Linker};
 use super::engine::validate::check_preamble;
 use super::engine::{self, GuestKind, cache};
 use super::machine::{Linkers, Machine};
-use super::module::{self, Module, ModuleState, Telemetry};
+use super::module::{Code, Module, Telemetry, v1, v2};
 use super::{Budgets, LocalFailure, RuntimeError};
 
 /// The engines and linkers for state machines and modules. There is one per process.
@@ -19,7 +19,8 @@ pub struct Runtime {
     engine: Engine,
     linkers: Linkers,
     module_engine: Engine,
-    module_linker: Linker<ModuleState>,
+    module_linker: Linker<v1::ModuleState>,
+    instrumented_engine: Engine,
     cache_dir: Option<PathBuf>,
     /// Whether other processes use the cache too.
     is_cache_shared: bool,
@@ -58,12 +59,13 @@ impl Runtime {
         let linkers = Linkers::new(&engine).map_err(broken)?;
         let module_engine = engine::engine(GuestKind::Module).map_err(broken)?;
         let mut module_linker = Linker::new(&module_engine);
-        module::add_to_linker(&mut module_linker).map_err(broken)?;
+        v1::add_to_linker(&mut module_linker).map_err(broken)?;
         Ok(Runtime {
             engine,
             linkers,
             module_engine,
             module_linker,
+            instrumented_engine: engine::engine(GuestKind::InstrumentedModule).map_err(broken)?,
             cache_dir,
             is_cache_shared: false,
             budgets,
@@ -80,8 +82,17 @@ impl Runtime {
         component: &[u8],
         telemetry: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
-        let (digest, compiled) = self.compiled(&self.module_engine, component)?;
-        Module::new(&self.module_engine, &self.module_linker, digest, &compiled, telemetry)
+        let Some(core) = v2::core_module(component) else {
+            let (digest, compiled) = self.compiled(&self.module_engine, component)?;
+            let program = v1::Program::new(&self.module_engine, &self.module_linker, &compiled)?;
+            return Module::new(Code::V1(Arc::new(program)), digest, telemetry);
+        };
+        let digest = checked_digest(component)?;
+        let instrumented = v2::prepare(&self.module_engine, core)?;
+        let (engine, cache) = (&self.instrumented_engine, self.cache_dir.as_deref());
+        let compiled =
+            cache::compiled(engine, cache, &digest, &instrumented).map_err(compile_error)?;
+        Module::new(Code::V2(v2::Program::new(&compiled)?), digest, telemetry)
     }
 
     /// Deletes the cache files of components for which `keep` returns false, unless the cache is
@@ -99,11 +110,8 @@ impl Runtime {
         engine: &Engine,
         component: &[u8],
     ) -> Result<([u8; 32], Component), RuntimeError> {
-        if component.len() > COMPONENT_BYTES {
-            return Err(RuntimeError::TooLarge { bytes: component.len() });
-        }
+        let digest = checked_digest(component)?;
         check_preamble(component)?;
-        let digest = component_digest(component);
         let compiled = cache::compiled(engine, self.cache_dir.as_deref(), &digest, component)
             .map_err(compile_error)?;
         Ok((digest, compiled))
@@ -118,6 +126,14 @@ impl Runtime {
     pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let (digest, compiled) = self.compiled(&self.engine, component)?;
         Machine::new(&self.engine, &self.linkers, digest, &compiled, self.budgets)
+    }
+}
+
+/// The digest of a component that is not too large.
+fn checked_digest(component: &[u8]) -> Result<[u8; 32], RuntimeError> {
+    match component.len() {
+        bytes if bytes > COMPONENT_BYTES => Err(RuntimeError::TooLarge { bytes }),
+        _ => Ok(component_digest(component)),
     }
 }
 

@@ -31,7 +31,7 @@ mod sandbox;
 mod tests;
 mod types;
 
-pub use engine::fuel::{Budget, Budgets};
+pub use engine::fuel::{Budget, Budgets, PER_KEY_READ, PER_ROW_READ};
 pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, Rejection, RuntimeError,
     StepError,
@@ -45,8 +45,9 @@ pub use machine::apply::{Applied, ReusableInstance};
 pub use machine::query::Querier;
 pub use machine::steps::{Commit, DryRun, Migrated};
 pub use module::{
-    Access, Export, Hooks, KeyValue, Keys, Line, Module, ModuleDescription, Moment, Operation,
-    Page, Telemetry, TouchedKey, Usage, Written,
+    Access, Actor, Configured, Export, Finished, Hook, Hooks, KeyValue, Line, Module,
+    ModuleDescription, Moment, Operation, Page, Read, Reply, StateReader, Telemetry, Timer,
+    TouchedKey, Usage, Written,
 };
 #[cfg(feature = "native-guest")]
 pub use native::{Machine, Querier, Runtime};

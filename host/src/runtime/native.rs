@@ -128,6 +128,15 @@ impl Machine {
         self.apply_while(overlay, revision, entries, || true)
     }
 
+    pub fn apply_next(
+        &self,
+        (overlay, _used_instance): (Overlay, ReusableInstance),
+        revision: u64,
+        entries: &[Entry],
+    ) -> Result<Applied, ApplyError> {
+        self.apply(overlay, revision, entries)
+    }
+
     /// The same as [`Self::apply`]: native code has no fuel limit.
     pub fn apply_on_probation(
         &self,
@@ -255,7 +264,7 @@ impl Machine {
     pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {
         let mut cursor = Vec::new();
         loop {
-            let rows = Rows::new(Source::View(view));
+            let rows = Rows::new(Source::View(&**view));
             let progress = guest_kv::check(&rows, &cursor);
             rows.finish()?;
             match progress.map_err(StepError::Rejected)? {
@@ -281,8 +290,12 @@ impl Querier {
         Ok(Admission { route, heavy: admission.heavy })
     }
 
-    pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
-        let rows = Rows::new(Source::View(view));
+    pub fn query(
+        &mut self,
+        view: &Arc<impl Tables>,
+        request: &[u8],
+    ) -> Result<QueryResponse, QueryError> {
+        let rows = Rows::new(Source::View(&**view));
         let mut body = Body { rows: &rows, bytes: Vec::new() };
         let answered = guest_kv::query(&rows, &mut body, request);
         let body = Bytes::from(body.bytes);
@@ -293,7 +306,7 @@ impl Querier {
 
     pub fn query_within(
         &mut self,
-        view: &Arc<View>,
+        view: &Arc<impl Tables>,
         request: &[u8],
         _fuel: u64,
     ) -> Result<(QueryResponse, u64), QueryError> {
@@ -301,7 +314,7 @@ impl Querier {
     }
 
     pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineGauge>, QueryError> {
-        let rows = Rows::new(Source::View(view));
+        let rows = Rows::new(Source::View(&**view));
         let figures = guest_kv::figures(&rows);
         rows.finish()?;
         let figure = |it: guest_kv::Figure| MachineGauge {
@@ -313,7 +326,7 @@ impl Querier {
     }
 
     pub fn next_task(&mut self, view: &Arc<View>) -> Result<Option<Bytes>, QueryError> {
-        let rows = Rows::new(Source::View(view));
+        let rows = Rows::new(Source::View(&**view));
         let task = guest_kv::next_task(&rows);
         rows.finish()?;
         Ok(task.map(Bytes::from))
@@ -331,7 +344,7 @@ impl From<guest_kv::Rejection> for Rejection {
 }
 
 enum Source<'a> {
-    View(&'a View),
+    View(&'a dyn Tables),
     Overlay(&'a mut Overlay),
     Rebuild(&'a mut Rebuild),
 }

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use instar_config::limits::COMPILE_TIME;
 use instar_storage::{View, component_digest};
 use tokio::sync::watch;
 
@@ -56,7 +55,7 @@ impl ComponentRegistry {
         let bundled = bundled.map(|it| (component_digest(&it), it)).collect();
         Arc::new(Self {
             runtime: Arc::new(runtime),
-            compiler: Compiler::start(COMPILE_TIME),
+            compiler: Compiler::start(),
             compiled: Mutex::new(compiled),
             active,
             failing: watch::Sender::new(None),
@@ -113,7 +112,7 @@ impl ComponentRegistry {
         self.lock().get(digest).cloned()
     }
 
-    /// Validates and compiles an untrusted component within a time limit, and registers it.
+    /// Validates and compiles an untrusted component, and registers it.
     pub fn compile_untrusted(&self, component: Bytes) -> Result<Machine, RuntimeError> {
         check_counts(&component)?;
         let runtime = self.runtime.clone();
@@ -131,7 +130,7 @@ impl ComponentRegistry {
         Ok(module)
     }
 
-    /// Compiles a component that the cluster already runs, with no time limit. Takes about a
+    /// Compiles a component that the cluster already runs, on the calling thread. Takes about a
     /// second.
     pub fn compile(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let machine = self.runtime.load(component)?;

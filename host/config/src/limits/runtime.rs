@@ -166,7 +166,7 @@ pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold
 /// four million.
 pub const COMPONENT_FUNCTIONS: u64 = 50_000;
-/// Components queued for compilation. Further ones wait for room.
+/// Components queued for compilation. Further ones fail with an error that asks for a retry.
 pub const COMPILATIONS: usize = 8;
 /// Lines that one state machine call may log. Further ones are dropped.
 pub const LOG_LINES_PER_CALL: u32 = 16;

@@ -15,18 +15,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::logging;
+use instar_storage::Overlay;
 use instar_storage::host_table::digest_name;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 
 use super::commands::rolled_back;
 use super::context::MachineContext;
+use crate::apply::entries::commands_of;
 use crate::apply::execution::Execution;
 use crate::apply::failure::ApplyFailure;
 use crate::apply::handles::Handle;
 use crate::apply::host_table::{self, MachineDigest};
+use crate::metrics::metrics;
 use crate::raft::types::Entry;
-use crate::runtime::{ComponentRegistry, Fault, Machine};
+use crate::runtime::{
+    self, Applied, ApplyError, ComponentRegistry, Fault, Machine, ReusableInstance,
+};
 
 /// The delay before a failed rollback proposal is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -36,72 +41,107 @@ pub fn previous_of(slots: &pb::Slots) -> Option<MachineDigest> {
     slots.previous.as_ref().try_into().ok().filter(|_| slots.on_probation)
 }
 
+/// The machine that is active after a rollback, with the new slots.
+pub type Switch = (Machine, pb::Slots);
+
 /// Executes entries that involve only the machine: at least the first one, and all of them unless
 /// the machine is on probation.
 pub fn run_machine(
     context: MachineContext<'_>,
     entries: &[Entry],
 ) -> Result<Execution, ApplyFailure> {
+    let view = context.view();
+    let (time_ms, revision) = (view.applied_state().time_ms, view.applied_state().revision);
+    let mut commands = commands_of(entries, time_ms);
+    let start = (Overlay::new(view), ReusableInstance::default());
+    let (applied, switch) = run_commands(context, start, revision, &commands)?;
+    let rest = commands.split_off(applied.outcomes.len());
+    let entries = match rest.first() {
+        Some(next) => entries.partition_point(|entry| entry.log_id.index < next.index),
+        None => entries.len(),
+    };
+    Ok(Execution { entries, commands, applied, switch, has_modules: false })
+}
+
+/// Like [`run_machine`], for commands on top of an overlay, with the instance that wrote to it
+/// last.
+pub fn run_commands(
+    context: MachineContext<'_>,
+    start: (Overlay, ReusableInstance),
+    revision: u64,
+    commands: &[runtime::Entry],
+) -> Result<(Applied, Option<Switch>), ApplyFailure> {
     match context.slots.on_probation {
-        true => run_on_probation(context, entries),
-        false => context.run_with(context.machine, entries),
+        true => run_on_probation(context, start.0, revision, commands),
+        false => {
+            Ok((reported(context.machine.apply_next(start, revision, commands), commands)?, None))
+        }
     }
 }
 
-/// Executes the entries before the first one that the new machine faults on, or that entry
+/// Executes the commands before the first one that the new machine faults on, or that command
 /// alone if it comes first.
 fn run_on_probation(
     context: MachineContext<'_>,
-    entries: &[Entry],
-) -> Result<Execution, ApplyFailure> {
-    let tried = try_with(context, entries, 0)?;
-    let Some(fault) = tried.fault() else { return Ok(tried) };
-    let entry = &entries[..tried.entries];
-    let previous = context.previous()?;
-    let execution = context.run_with(&previous, entry)?;
-    if execution.fault().is_some() {
-        return Ok(tried);
+    overlay: Overlay,
+    revision: u64,
+    commands: &[runtime::Entry],
+) -> Result<(Applied, Option<Switch>), ApplyFailure> {
+    let try_new = |overlay, commands, fuel| {
+        reported(context.machine.apply_on_probation(overlay, revision, commands, fuel), commands)
+    };
+    let mut tried = try_new(overlay, commands, 0)?;
+    let Some(fault) = fault_of(&tried).cloned() else { return Ok((tried, None)) };
+    // A command that faults leaves no writes, so the overlay is as it was.
+    let (first, previous, before) =
+        (&commands[..1], context.previous()?, tried.overlay.savepoint());
+    let try_previous = |overlay| reported(previous.apply(overlay, revision, first), first);
+    let mut applied = try_previous(tried.overlay)?;
+    if fault_of(&applied).is_some() {
+        return Ok((Applied { overlay: applied.overlay, ..tried }, None));
     }
-    let more = context.machine.more_on_probation(execution.applied.cost.fuel);
+    let more = context.machine.more_on_probation(applied.cost.fuel);
     if let Some(fuel) = more.filter(|_| fault.is_out_of_fuel()) {
-        let again = try_with(context, entry, fuel)?;
-        if again.fault().is_none() {
-            return Ok(again);
+        applied.overlay.roll_back(before);
+        let again = try_new(applied.overlay, first, fuel)?;
+        if fault_of(&again).is_none() {
+            return Ok((again, None));
         }
+        applied = try_previous(again.overlay)?;
     }
-    roll_back(context, previous, execution, fault)
-}
-
-fn try_with(
-    context: MachineContext<'_>,
-    entries: &[Entry],
-    fuel: u64,
-) -> Result<Execution, ApplyFailure> {
-    context.run_by(entries, |overlay, revision, commands| {
-        context.machine.apply_on_probation(overlay, revision, commands, fuel)
-    })
-}
-
-/// Rolls back to `previous`, whose execution of the entry is kept.
-fn roll_back(
-    context: MachineContext<'_>,
-    previous: Machine,
-    mut execution: Execution,
-    fault: &Fault,
-) -> Result<Execution, ApplyFailure> {
     let slots = rolled_back(context.slots);
-    let overlay = &mut execution.applied.overlay;
-    host_table::write_slots(overlay, &slots)?;
-    overlay.finish_entry();
+    host_table::write_slots(&mut applied.overlay, &slots)?;
+    applied.overlay.finish_entry();
     tracing::error!(
         machine = digest_name(&context.machine.digest()),
         previous = digest_name(&previous.digest()),
-        index = execution.commands.first().map(|command| command.index),
+        index = first[0].index,
         "rolled back: the new machine faulted on an entry that the previous one can apply: \
              {fault}"
     );
-    execution.switch = Some((previous, slots));
-    Ok(execution)
+    Ok((applied, Some((previous, slots))))
+}
+
+fn fault_of(applied: &Applied) -> Option<&Fault> {
+    applied.outcomes.iter().find_map(|outcome| outcome.fault.as_ref())
+}
+
+/// Counts the fuel of a run of the machine, and logs its faults.
+fn reported(
+    applied: Result<Applied, ApplyError>,
+    commands: &[runtime::Entry],
+) -> Result<Applied, ApplyFailure> {
+    let applied = applied?;
+    metrics().guest.fuel.inc_by(applied.cost.fuel);
+    for (command, outcome) in commands.iter().zip(&applied.outcomes) {
+        if let Some(fault) = &outcome.fault {
+            tracing::error!(
+                index = command.index,
+                "the state machine faulted on an entry: {fault}"
+            );
+        }
+    }
+    Ok(applied)
 }
 
 /// Proposes a rollback when the machine on probation faults on a query. Runs on the Raft runtime

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 
 use instar_config::Environment;
-use instar_storage::{Overlay, State, View};
+use instar_storage::{State, View};
 use proto::instar::log::Slots;
 
 use super::{environment, load};
-use crate::apply::entries::commands_of;
-use crate::apply::execution::Execution;
 use crate::apply::failure::ApplyFailure;
-use crate::metrics::metrics;
-use crate::raft::types::Entry;
-use crate::runtime::{self, Applied, ApplyError, ComponentRegistry, Machine};
+use crate::runtime::{ComponentRegistry, Machine};
 
 /// The part of the `Applier` that executing an entry may read.
 #[derive(Clone, Copy)]
@@ -33,44 +29,6 @@ impl MachineContext<'_> {
     /// The environment of the next entry.
     pub fn environment(&self) -> Environment {
         environment::of(self.slots)
-    }
-
-    /// Executes the entries with `machine`.
-    pub fn run_with(
-        &self,
-        machine: &Machine,
-        entries: &[Entry],
-    ) -> Result<Execution, ApplyFailure> {
-        self.run_by(entries, |overlay, revision, commands| {
-            machine.apply(overlay, revision, commands)
-        })
-    }
-
-    /// Executes the leading entries for which `apply` returns outcomes.
-    pub fn run_by(
-        &self,
-        entries: &[Entry],
-        apply: impl FnOnce(Overlay, u64, &[runtime::Entry]) -> Result<Applied, ApplyError>,
-    ) -> Result<Execution, ApplyFailure> {
-        let view = self.view();
-        let (time_ms, revision) = (view.applied_state().time_ms, view.applied_state().revision);
-        let mut commands = commands_of(entries, time_ms);
-        let applied = apply(Overlay::new(view), revision, &commands)?;
-        metrics().guest.fuel.inc_by(applied.cost.fuel);
-        for (command, outcome) in commands.iter().zip(&applied.outcomes) {
-            if let Some(fault) = &outcome.fault {
-                tracing::error!(
-                    index = command.index,
-                    "the state machine faulted on an entry: {fault}"
-                );
-            }
-        }
-        let rest = commands.split_off(applied.outcomes.len());
-        let entries = match rest.first() {
-            Some(next) => entries.partition_point(|entry| entry.log_id.index < next.index),
-            None => entries.len(),
-        };
-        Ok(Execution { entries, commands, applied, switch: None })
     }
 
     /// The machine that is active under `slots`. Before the first activation they name none, and

@@ -1,5 +1,5 @@
-//! The host commands that activate, disable and grant prefixes to modules, and the modules' rows in
-//! the host table.
+//! The host commands that activate, configure, disable and grant prefixes to modules, and the
+//! modules' rows in the host table.
 //!
 //! Like all host commands, they depend only on the log.
 
@@ -11,24 +11,55 @@ use prost::Message;
 use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
+use super::settings;
 use crate::apply::command::{
-    self, CommandContext, FAILED_PRECONDITION, Failed, INVALID_ARGUMENT, NOT_FOUND, reject,
+    self, CommandContext, FAILED_PRECONDITION, Failed, INTERNAL, INVALID_ARGUMENT, NOT_FOUND,
+    reject,
 };
 use crate::apply::host_table::{self, MachineDigest};
 use crate::apply::machine::environment;
-use crate::runtime::Rejection;
+use crate::runtime::{Fault, Rejection};
 
 /// Key tags in the host table. `host_table` uses the lower ones.
 const SLOT: u8 = 16;
 const ROW: u8 = 17;
+pub(super) const TIMER: u8 = 18;
+pub(super) const TIMER_BY_DUE_TIME: u8 = 19;
+const WALL_CLOCK_ROW: &[u8] = &[20];
 
 fn slot_key(name: &str) -> Vec<u8> {
     [&[SLOT], name.as_bytes()].concat()
 }
 
-/// The key prefix of a module's private rows. Names never contain a zero byte.
+/// The key prefix of a module's rows with this tag. Names never contain a zero byte.
+pub(super) fn prefix(tag: u8, name: &str) -> Vec<u8> {
+    [&[tag], name.as_bytes(), &[0]].concat()
+}
+
+/// The key prefix of a module's private rows.
 pub fn row_prefix(name: &str) -> Vec<u8> {
-    [&[ROW], name.as_bytes(), &[0]].concat()
+    prefix(ROW, name)
+}
+
+/// The key prefixes of everything that a module has stored.
+pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 3] {
+    [ROW, TIMER, TIMER_BY_DUE_TIME].map(|tag| prefix(tag, name))
+}
+
+/// The latest wall-clock time that a module was told.
+pub(super) fn wall_clock_ms(tables: &impl Tables) -> Result<u64, StorageError> {
+    Ok(host_table::row::<pb::WallClock>(tables, WALL_CLOCK_ROW)?.map_or(0, |row| row.time_ms))
+}
+
+pub(super) fn write_wall_clock(overlay: &mut Overlay, time_ms: u64) -> Result<(), StorageError> {
+    overlay.put(HOST_TABLE, WALL_CLOCK_ROW, &pb::WallClock { time_ms }.encode_to_vec())
+}
+
+pub(super) fn module_slot(
+    tables: &impl Tables,
+    name: &str,
+) -> Result<Option<pb::ModuleSlot>, StorageError> {
+    host_table::row(tables, &slot_key(name))
 }
 
 /// The slots of all modules that were activated and not removed, in name order.
@@ -94,7 +125,10 @@ pub(crate) fn activate(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let before = slots.iter().find(|slot| slot.name == *name);
-    let policy = match environment::of(&host_table::slots(overlay)?).has_failure_policies() {
+    let environment = environment::of(&host_table::slots(overlay)?);
+    let changes = activate.settings.as_ref().filter(|_| environment.has_module_settings());
+    let settings = settings::merge(before.and_then(|it| it.settings.clone()), changes)?;
+    let policy = match environment.has_failure_policies() {
         true => policy_after(activate, before),
         false => FailurePolicy::Unspecified,
     };
@@ -104,6 +138,7 @@ pub(crate) fn activate(
         prefixes: prefixes.clone(),
         enabled: true,
         failure_policy: policy.into(),
+        settings,
         previous: match before {
             Some(slot) if slot.digest == *digest => slot.previous.clone(),
             Some(slot) => slot.digest.clone(),
@@ -116,6 +151,20 @@ pub(crate) fn activate(
         let blob = pb::Blob { prefixes: Vec::new(), ..blob };
         host_table::write_blob(overlay, &key, &blob)?;
     }
+    Ok(write_slot(overlay, &slot)?)
+}
+
+/// Changes a module's settings. The caller must then run its `init`.
+pub(crate) fn configure(
+    configure: &pb::ConfigureModule,
+    overlay: &mut Overlay,
+) -> Result<(), Failed> {
+    if !environment::of(&host_table::slots(overlay)?).has_module_settings() {
+        return Err(command::unknown_command().into());
+    }
+    let slot = module_slot(overlay, &configure.name)?.filter(|slot| !slot.removing);
+    let mut slot = slot.ok_or_else(|| unknown(&configure.name))?;
+    slot.settings = settings::merge(slot.settings, configure.settings.as_ref())?;
     Ok(write_slot(overlay, &slot)?)
 }
 
@@ -163,6 +212,28 @@ pub(crate) fn unknown(name: &str) -> Rejection {
     reject(NOT_FOUND, message)
 }
 
+/// The rejection for a call or query of a module that is not enabled.
+pub(super) fn not_enabled(name: &str, slot: Option<&pb::ModuleSlot>) -> Rejection {
+    match slot {
+        None => unknown(name),
+        Some(slot) if !is_disabled_by_failures(slot) => {
+            reject(FAILED_PRECONDITION, format!("the module {name:?} is disabled"))
+        }
+        Some(slot) => {
+            let (failures, reason) = (slot.failures, Fault::explain(&slot.last_failure));
+            let message = format!(
+                "the module {name:?} is disabled since it failed {failures} times in a row: {reason}"
+            );
+            reject(FAILED_PRECONDITION, message)
+        }
+    }
+}
+
+/// The rejection that a client gets when a module fails.
+pub(super) fn failed(name: &str, fault: &Fault) -> Rejection {
+    reject(INTERNAL, format!("the module {name:?} failed on this request: {fault}"))
+}
+
 /// Whether a module's consecutive failures have reached the limit of a policy that disables it.
 pub fn is_disabled_by_failures(slot: &pb::ModuleSlot) -> bool {
     let disables = match slot.failure_policy() {
@@ -180,15 +251,14 @@ pub(crate) fn after_failure(slot: &pb::ModuleSlot, stored: &str) -> pb::ModuleSl
     slot
 }
 
-/// Writes or deletes a module's private rows.
+/// Writes or deletes the private rows of the module with this [`row_prefix`].
 pub(crate) fn write_rows(
     overlay: &mut Overlay,
-    name: &str,
+    prefix: &[u8],
     rows: impl IntoIterator<Item = (Bytes, Option<Bytes>)>,
 ) -> Result<(), StorageError> {
-    let prefix = row_prefix(name);
     for (key, value) in rows {
-        let key = [&prefix, &*key].concat();
+        let key = [prefix, &key].concat();
         match value {
             Some(value) => overlay.put(HOST_TABLE, &key, &value)?,
             None => overlay.delete(HOST_TABLE, &key)?,

@@ -1,11 +1,10 @@
-//! The modules' access to the KV machine: reads its keys, extracts operations and events from its
-//! requests and outcomes, and turns the modules' writes into one request.
+//! Translates between modules and the KV machine: extracts operations and events from its requests
+//! and outcomes, and turns the modules' writes into requests.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_storage::{Overlay, StorageError, Tables, View};
+use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
@@ -15,55 +14,12 @@ use proto::instar::kv::request::Kind;
 use crate::apply::events::event::REVISION_KEY_BYTES;
 use crate::apply::events::feed::KEYS;
 use crate::apply::internal_request::internal_request;
-use crate::runtime::{
-    CallError, Fault, KeyValue, Keys, Operation, Outcome, Querier, QueryError, Written,
-};
+use crate::runtime::{KeyValue, Operation, Outcome, Written};
 
 /// etcd's range end for "all following keys". It is also the smallest possible key.
-const NO_END: &[u8] = &[0];
+pub(super) const NO_END: &[u8] = &[0];
 
-/// Reads the machine's keys in one view.
-pub struct MachineKeys {
-    pub view: Arc<View>,
-    pub reader: Querier,
-}
-
-impl Keys for MachineKeys {
-    fn range(
-        &mut self,
-        start: &[u8],
-        end: Option<&[u8]>,
-        limit: u32,
-        fuel: u64,
-    ) -> Result<(Vec<KeyValue>, u64), CallError> {
-        if limit == 0 {
-            return Ok((Vec::new(), 0));
-        }
-        let first = if start.is_empty() { NO_END } else { start };
-        let range_end = match end {
-            None => Bytes::new(),
-            Some([]) => Bytes::from_static(NO_END),
-            Some(end) => Bytes::copy_from_slice(end),
-        };
-        let range = pb::RangeRequest {
-            key: Bytes::copy_from_slice(first),
-            range_end,
-            limit: i64::from(limit),
-            ..Default::default()
-        };
-        let request = etcd(InternalRaftRequest { range: Some(range), ..Default::default() });
-        let result = self.reader.query_within(&self.view, &request, fuel);
-        let (reply, used) = result.map_err(|error| match error {
-            QueryError::Failed(error) => error,
-            QueryError::Rejected(rejection) => Fault::new(rejection.message).into(),
-        })?;
-        let response = pb::RangeResponse::decode(reply.body)
-            .map_err(|_| Fault::new("the machine gave no keys for it to read"))?;
-        Ok((response.kvs.into_iter().map(key_value).collect(), used))
-    }
-}
-
-fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
+pub(super) fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: kv.key,
         value: kv.value,
@@ -75,7 +31,7 @@ fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
 }
 
 /// A module acts under its own grants, not under its caller's permissions.
-fn etcd(request: InternalRaftRequest) -> Bytes {
+pub(super) fn etcd(request: InternalRaftRequest) -> Bytes {
     internal_request(Kind::Etcd(request))
 }
 
@@ -83,6 +39,35 @@ fn etcd(request: InternalRaftRequest) -> Bytes {
 pub fn txn(written: &Written) -> Bytes {
     let txn = pb::TxnRequest { success: operations_for(written), ..Default::default() };
     etcd(InternalRaftRequest { txn: Some(txn), ..Default::default() })
+}
+
+pub fn lease_grant(id: i64, ttl_s: u32) -> Bytes {
+    let lease_grant = Some(pb::LeaseGrantRequest { id, ttl: ttl_s.into() });
+    etcd(InternalRaftRequest { lease_grant, ..Default::default() })
+}
+
+pub fn lease_revoke(id: i64) -> Bytes {
+    let lease_revoke = Some(pb::LeaseRevokeRequest { id });
+    etcd(InternalRaftRequest { lease_revoke, ..Default::default() })
+}
+
+/// The caller of a request. A malformed request has none.
+pub fn asker(request: &Bytes) -> kv::Asker {
+    kv::Asker::decode(request.clone()).unwrap_or_default()
+}
+
+/// A request that needs the same permissions as a put, delete or transaction, but does nothing: it
+/// is the branch of a transaction that is never taken.
+pub fn permission_check(request: &Bytes) -> Option<Bytes> {
+    let Kind::Etcd(original) = kv::Request::decode(request.clone()).ok()?.kind? else {
+        return None;
+    };
+    let InternalRaftRequest { put, delete_range, txn, .. } = original;
+    let operation = put.map(Op::RequestPut).or(delete_range.map(Op::RequestDeleteRange));
+    let failure = vec![pb::RequestOp { request: operation.or(txn.map(Op::RequestTxn)) }];
+    let txn = Some(pb::TxnRequest { failure, ..Default::default() });
+    let kind = Some(Kind::Etcd(InternalRaftRequest { txn, ..Default::default() }));
+    Some([kv::Request { kind }.encode_to_vec(), asker(request).encode_to_vec()].concat().into())
 }
 
 /// Appends operations to a request. They are applied in the same revision.
@@ -96,11 +81,10 @@ pub fn with_also(request: &Bytes, written: &Written) -> Bytes {
 /// at which the machine stopped because of the key count. A retry halves the list. The leader
 /// proposes the remaining leases again, as it does when the machine leaves some. Returns `None` for
 /// other requests, or if no lease would remain.
-pub fn with_fewer_leases(request: &Bytes, outcome: &Outcome, is_retry: bool) -> Option<Bytes> {
+pub fn with_fewer_leases(request: &Bytes, response: &Bytes, is_retry: bool) -> Option<Bytes> {
     let request = kv::Request::decode(request.clone()).ok()?;
     let Some(Kind::LeaseExpiry(mut expiry)) = request.kind else { return None };
-    let reply = outcome.response.as_ref().ok()?;
-    let ended = kv::LeaseExpiryProgress::decode(reply.clone()).ok()?.handled as usize;
+    let ended = kv::LeaseExpiryProgress::decode(response.clone()).ok()?.handled as usize;
     let ended = ended.min(expiry.leases.len());
     let fewer = if is_retry { ended / 2 } else { ended.saturating_sub(1) };
     expiry.leases.truncate(fewer);
@@ -125,22 +109,29 @@ fn operations_for(written: &Written) -> Vec<pb::RequestOp> {
 /// The effects that a request may have on keys.
 pub enum Effects {
     /// These operations. For a transaction, those of both branches.
-    Operations(Vec<Operation>),
+    Operations(Vec<Requested>),
     /// It ends leases, so it may delete keys that it does not name.
-    OfLeases,
+    OfLeases { is_expiry: bool },
     /// It writes no keys.
     Nothing,
+}
+
+/// An operation, and whether it is a put that keeps the key's value or lease.
+pub struct Requested {
+    pub operation: Operation,
+    pub keeps_value: bool,
+    pub keeps_lease: bool,
 }
 
 pub fn effects(request: &Bytes) -> Effects {
     let Ok(request) = kv::Request::decode(request.clone()) else { return Effects::Nothing };
     let request = match request.kind {
         Some(Kind::Etcd(request)) => request,
-        Some(Kind::LeaseExpiry(_)) => return Effects::OfLeases,
+        Some(Kind::LeaseExpiry(_)) => return Effects::OfLeases { is_expiry: true },
         _ => return Effects::Nothing,
     };
     if request.lease_revoke.is_some() {
-        return Effects::OfLeases;
+        return Effects::OfLeases { is_expiry: false };
     }
     let mut operations = Vec::new();
     operations.extend(request.put.map(put));
@@ -162,17 +153,20 @@ pub fn effects(request: &Bytes) -> Effects {
     }
 }
 
-fn put(request: pb::PutRequest) -> Operation {
-    Operation::Put { key: request.key, value: request.value, lease: request.lease }
+fn put(request: pb::PutRequest) -> Requested {
+    let pb::PutRequest { key, value, lease, ignore_value, ignore_lease, .. } = request;
+    let operation = Operation::Put { key, value, lease };
+    Requested { operation, keeps_value: ignore_value, keeps_lease: ignore_lease }
 }
 
-fn delete(request: pb::DeleteRangeRequest) -> Operation {
+fn delete(request: pb::DeleteRangeRequest) -> Requested {
     let range_end = match &*request.range_end {
         [] => None,
         NO_END => Some(Bytes::new()),
         _ => Some(request.range_end),
     };
-    Operation::Delete { key: request.key, range_end }
+    let operation = Operation::Delete { key: request.key, range_end };
+    Requested { operation, keeps_value: false, keeps_lease: false }
 }
 
 /// Whether an operation may touch a key under a prefix.

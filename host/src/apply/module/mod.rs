@@ -1,6 +1,21 @@
-//! Extension modules: their host commands, the hooks that run inside entries, and their removal.
+//! Modules: their life cycle, their part in applying entries, and their queries.
+//!
+//! ```text
+//! batch > procedures > hooks > entry > draft
+//! batch, query > active, permissions, timers > reader, commands, removal > kv_access, settings
+//! ```
 
+pub(crate) mod active;
+pub(crate) mod batch;
 pub(crate) mod commands;
-pub(crate) mod hooks;
+mod draft;
+mod entry;
+mod hooks;
 pub(crate) mod kv_access;
+mod permissions;
+mod procedures;
+pub(crate) mod query;
+pub(crate) mod reader;
 pub(crate) mod removal;
+pub(crate) mod settings;
+pub(crate) mod timers;

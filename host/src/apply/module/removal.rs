@@ -1,4 +1,5 @@
-//! Removes a module from the state: first its components, then its private rows, and last its slot.
+//! Removes a module from the state: first its components, then its private rows and timers, and
+//! last its slot.
 //!
 //! A module can have any number of rows, so it is removed in bounded steps, one per entry,
 //! interleaved with client requests. The slot records that the removal is in progress, so it
@@ -15,7 +16,7 @@ use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 
-use super::commands::{module_slots, remove_slot, row_prefix, unknown, write_slot};
+use super::commands::{data_prefixes, module_slots, remove_slot, unknown, write_slot};
 use crate::apply::command::{FAILED_PRECONDITION, Failed, reject};
 use crate::apply::host_table::{self, MachineDigest, after_prefix};
 
@@ -86,18 +87,19 @@ fn component_of(name: &str, tables: &impl Tables) -> Result<Option<MachineDigest
     Ok(None)
 }
 
-/// The keys of a module's first private rows, and whether these are all of them.
+/// The keys of a module's first private rows and timers, and whether these are all of them.
 fn first_rows(name: &str, tables: &impl Tables) -> Result<(Vec<Vec<u8>>, bool), StorageError> {
-    let prefix = row_prefix(name);
     let (mut keys, mut bytes, mut are_all) = (Vec::new(), 0, true);
-    tables.scan(HOST_TABLE, &prefix, &after_prefix(&prefix), false, &mut |key, value| {
-        if keys.len() == limits::MODULE_REMOVED_ROWS || bytes >= limits::MODULE_REMOVED_BYTES {
-            are_all = false;
-            return ControlFlow::Break(());
-        }
-        keys.push(key.to_vec());
-        bytes += key.len() + value.len();
-        ControlFlow::Continue(())
-    })?;
+    for prefix in data_prefixes(name) {
+        tables.scan(HOST_TABLE, &prefix, &after_prefix(&prefix), false, &mut |key, value| {
+            if keys.len() == limits::MODULE_REMOVED_ROWS || bytes >= limits::MODULE_REMOVED_BYTES {
+                are_all = false;
+                return ControlFlow::Break(());
+            }
+            keys.push(key.to_vec());
+            bytes += key.len() + value.len();
+            ControlFlow::Continue(())
+        })?;
+    }
     Ok((keys, are_all))
 }

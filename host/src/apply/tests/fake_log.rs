@@ -276,6 +276,7 @@ impl Log {
             digest: Bytes::copy_from_slice(&digest),
             prefixes: vec![prefix.to_owned().into()],
             failure_policy: policy.into(),
+            settings: None,
         }))
     }
 
@@ -301,6 +302,7 @@ impl Log {
             name: name.to_owned(),
             procedure: procedure.to_owned(),
             argument: argument.to_owned().into(),
+            identity: None,
         }))
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn log_warnings(
     Ok(())
 }
 
-/// Compiles a module under the same time limit as a machine, and returns its readiness report.
+/// Compiles a module, and returns its readiness report.
 pub(crate) async fn compile_module(
     registry: Arc<ComponentRegistry>,
     digest: MachineDigest,

@@ -35,13 +35,11 @@ impl From<&str> for Refusal {
 mod tests {
     use super::*;
 
-    /// Regression test: only the member that accepted an upload had a compile time limit. A slower
-    /// member reports the timeout as its own failure, not the component's.
     #[test]
-    fn compile_timeout_is_local_and_retried() {
-        let Refusal { reason, is_local } = RuntimeError::CompileTime { seconds: 30 }.into();
+    fn busy_compiler_is_local_and_retried() {
+        let Refusal { reason, is_local } = RuntimeError::CompilerBusy.into();
         assert!(is_local);
-        assert!(reason.contains("timed out after 30 s"), "{reason}");
+        assert!(reason.contains("busy compiling"), "{reason}");
         assert!(reason.ends_with("the member retries automatically"), "{reason}");
     }
 }

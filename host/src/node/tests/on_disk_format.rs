@@ -35,7 +35,7 @@ fn module_commands(component: [u8; 32]) -> Vec<Kind> {
         chunk(0, "ab"),
         chunk(2, "c"),
         Kind::Ready(ready),
-        Kind::ActivateModule(pb::ActivateModule { name, digest, prefixes, failure_policy: 0 }),
+        Kind::ActivateModule(pb::ActivateModule { name, digest, prefixes, ..Default::default() }),
         Kind::Settle(pb::Settle { environment: "e".to_owned(), ..pb::Settle::default() }),
     ]
 }
@@ -59,7 +59,7 @@ fn host_table_rows_match_the_documented_format() {
         done.expect("the command is accepted");
     }
     let own = (Bytes::from_static(b"key"), Some(Bytes::from_static(b"value")));
-    write_rows(&mut overlay, "guard", [own]).expect("a table");
+    write_rows(&mut overlay, &crate::apply::row_prefix("guard"), [own]).expect("a table");
 
     assert_eq!(HOST_TABLE, 4_294_901_760);
     let (mut keys, mut chunks) = (Vec::new(), Vec::new());

@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::batcher::{Batcher, InFlightBatch};
 use super::retry_queue::RetryQueue;
-use crate::raft::clock::ReplicatedClock;
+use crate::raft::clock::{ReplicatedClock, wall_time_ms};
 use crate::raft::error::ProposeError;
 use crate::raft::handle::RaftHandles;
 use crate::raft::state_machine::Raft;
@@ -172,11 +172,12 @@ impl<R: Send + 'static> Proposer<R> {
         failures: &mpsc::UnboundedSender<Failure>,
     ) {
         let in_flight = Arc::new(in_flight);
-        let time_ms = self.clock.now_ms();
+        let (time_ms, wall_time_ms) = (self.clock.now_ms(), wall_time_ms());
         let mut rest = batch;
         while !rest.is_empty() {
             let remainder = rest.split_off(chunk_length(&rest));
-            let command = |proposal: &Proposal| Command { time_ms, ..proposal.command.clone() };
+            let command =
+                |proposal: &Proposal| Command { time_ms, wall_time_ms, ..proposal.command.clone() };
             let commands: Vec<Command> = rest.iter().map(command).collect();
             // openraft runs its whole engine once per message, so send all commands in one.
             let Ok(results) = self.raft.client_write_many(commands).await else {

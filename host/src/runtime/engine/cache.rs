@@ -10,8 +10,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use instar_storage::{create_private, create_private_directory};
-use wasmtime::Engine;
 use wasmtime::component::Component;
+use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::ENGINE_VERSION;
@@ -31,27 +31,66 @@ enum ReadError {
     Incompatible(wasmtime::Error),
 }
 
-/// Returns the compiled component, from the cache if possible. `digest` is the component's hash.
-pub(crate) fn compiled(
+/// Compiled code that can be cached.
+pub(crate) trait Artefact: Sized {
+    fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Self>;
+    fn to_bytes(&self) -> wasmtime::Result<Vec<u8>>;
+    /// Takes bytes from a cache file whose checksum is correct.
+    fn from_cache(engine: &Engine, cached: Verified<'_>) -> wasmtime::Result<Self>;
+}
+
+/// The artefact in a cache file. Only [`read`] creates this.
+pub(crate) struct Verified<'a>(&'a [u8]);
+
+macro_rules! artefacts {
+    ($($kind:ty),*) => {$(
+        impl Artefact for $kind {
+            fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Self> {
+                Self::from_binary(engine, wasm)
+            }
+
+            fn to_bytes(&self) -> wasmtime::Result<Vec<u8>> {
+                self.serialize()
+            }
+
+            #[expect(
+                unsafe_code,
+                reason = "Wasmtime cannot verify that machine code came from its own compiler. \
+                 Only `write` below writes this file, in the member's own data directory, and the \
+                 checksum detects corruption. Anyone else who can write there can also replace the \
+                 member's entire state."
+            )]
+            fn from_cache(engine: &Engine, cached: Verified<'_>) -> wasmtime::Result<Self> {
+                // SAFETY: the bytes are what `serialize` returned to an earlier process; see above.
+                unsafe { Self::deserialize(engine, cached.0) }
+            }
+        }
+    )*};
+}
+artefacts!(Component, Module);
+
+/// Returns the compiled code of `wasm`, from the cache if possible. `digest` is the hash of the
+/// component that it is, or that it was derived from.
+pub(crate) fn compiled<A: Artefact>(
     engine: &Engine,
     folder: Option<&Path>,
     digest: &[u8; 32],
-    component: &[u8],
-) -> wasmtime::Result<Component> {
-    let Some(folder) = folder else { return Component::from_binary(engine, component) };
+    wasm: &[u8],
+) -> wasmtime::Result<A> {
+    let Some(folder) = folder else { return A::compile(engine, wasm) };
     let path = path(folder, digest);
     match read(engine, &path) {
-        Ok(Some(component)) => return Ok(component),
+        Ok(Some(compiled)) => return Ok(compiled),
         Ok(None) => {}
         Err(reason) => {
             tracing::warn!(path = %path.display(), "cached component is unusable, recompiling: {reason}");
         }
     }
-    let component = Component::from_binary(engine, component)?;
-    if let Err(error) = write(&path, &component.serialize()?) {
+    let compiled = A::compile(engine, wasm)?;
+    if let Err(error) = write(&path, &compiled.to_bytes()?) {
         tracing::warn!(path = %path.display(), "cannot cache the compiled component: {error}");
     }
-    Ok(component)
+    Ok(compiled)
 }
 
 /// Deletes the files of components for which `keep` returns false, and those of other engine
@@ -82,7 +121,7 @@ fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
     folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}.cwasm"))
 }
 
-fn read(engine: &Engine, path: &Path) -> Result<Option<Component>, ReadError> {
+fn read<A: Artefact>(engine: &Engine, path: &Path) -> Result<Option<A>, ReadError> {
     let file = match fs::read(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -94,18 +133,7 @@ fn read(engine: &Engine, path: &Path) -> Result<Option<Component>, ReadError> {
     if xxh3_128(artefact).to_le_bytes() != *digest {
         return Err(ReadError::Checksum);
     }
-    deserialize(engine, artefact).map(Some).map_err(ReadError::Incompatible)
-}
-
-#[expect(
-    unsafe_code,
-    reason = "Wasmtime cannot verify that machine code came from its own compiler. Only `write` below \
-     writes this file, in the member's own data directory, and the checksum detects corruption. \
-     Anyone else who can write there can also replace the member's entire state."
-)]
-fn deserialize(engine: &Engine, artefact: &[u8]) -> wasmtime::Result<Component> {
-    // SAFETY: `artefact` is what `Component::serialize` returned to an earlier process; see above.
-    unsafe { Component::deserialize(engine, artefact) }
+    A::from_cache(engine, Verified(artefact)).map(Some).map_err(ReadError::Incompatible)
 }
 
 /// Writes the file atomically.

@@ -13,9 +13,13 @@ use wasmtime::{OperatorCost, VariableOperatorCost};
 /// Charged per call of an import.
 pub(crate) const PER_IMPORT: u64 = 500;
 /// Charged per row that an import reads, counts or removes.
-pub(crate) const PER_ROW_READ: u64 = 1_000;
+pub const PER_ROW_READ: u64 = 1_000;
 /// Charged per row that an import writes or removes.
 pub(crate) const PER_ROW_WRITTEN: u64 = 5_000;
+/// Charged to a version 2 module per question to the state machine, such as a read of keys.
+pub const PER_KEY_READ: u64 = 10_000;
+/// Charged to a version 2 module per lease that it grants or revokes.
+pub(crate) const PER_LEASE: u64 = 50_000;
 
 /// Resource limits for one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

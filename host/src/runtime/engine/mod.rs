@@ -40,9 +40,12 @@ const KEEP_RESIDENT_UNSCANNED_BYTES: usize = 256 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GuestKind {
     Machine,
-    /// Third-party code that blocks the apply thread, so potentially slow instructions cost more
-    /// fuel.
+    /// A module of interface version 1. It is third-party code that blocks the apply thread, so
+    /// potentially slow instructions cost more fuel.
     Module,
+    /// A module of version 2, after instrumentation has added a second memory. Its instances are
+    /// long-lived and need no pool.
+    InstrumentedModule,
 }
 
 pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
@@ -58,18 +61,26 @@ pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
         .consume_fuel(true)
         .operator_cost(match kind {
             GuestKind::Machine => fuel::operator_cost(),
-            GuestKind::Module => fuel::module_operator_cost(),
+            GuestKind::Module | GuestKind::InstrumentedModule => fuel::module_operator_cost(),
         })
         .max_wasm_stack(GUEST_STACK_BYTES)
         .concurrency_support(false)
         .shared_memory(false)
         // Backtraces slow down every trap, and are useless once names are stripped.
         .wasm_backtrace_max_frames(None)
-        .generate_address_map(false)
-        .allocation_strategy(InstanceAllocationStrategy::Pooling(pool(kind)));
+        .generate_address_map(false);
     for (feature, enabled) in features() {
         config.wasm_features(feature, enabled);
     }
+    match kind {
+        GuestKind::Machine => {
+            config.allocation_strategy(pool(MACHINE_INSTANCES, MACHINE_MEMORY_BYTES))
+        }
+        GuestKind::Module => {
+            config.allocation_strategy(pool(MODULE_INSTANCES, MODULE_MEMORY_BYTES))
+        }
+        GuestKind::InstrumentedModule => config.wasm_features(WasmFeatures::MULTI_MEMORY, true),
+    };
     Engine::new(&config)
 }
 
@@ -101,11 +112,7 @@ fn features() -> [(WasmFeatures, bool); 20] {
 }
 
 /// Preallocated instance slots. Taking one costs a few microseconds.
-fn pool(kind: GuestKind) -> PoolingAllocationConfig {
-    let (instances, memory_bytes) = match kind {
-        GuestKind::Machine => (MACHINE_INSTANCES, MACHINE_MEMORY_BYTES),
-        GuestKind::Module => (MODULE_INSTANCES, MODULE_MEMORY_BYTES),
-    };
+fn pool(instances: u32, memory_bytes: usize) -> InstanceAllocationStrategy {
     let mut pool = PoolingAllocationConfig::new();
     let scanned = PoolingAllocationConfig::is_pagemap_scan_available();
     let keep = if scanned { KEEP_RESIDENT_BYTES } else { KEEP_RESIDENT_UNSCANNED_BYTES };
@@ -123,7 +130,7 @@ fn pool(kind: GuestKind) -> PoolingAllocationConfig {
         .linear_memory_keep_resident(keep)
         .table_keep_resident(4 << 10)
         .pagemap_scan(if scanned { Enabled::Yes } else { Enabled::No });
-    pool
+    InstanceAllocationStrategy::Pooling(pool)
 }
 
 const _: () = {
@@ -169,7 +176,7 @@ mod tests {
         let digest =
             |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         pinned! {
-            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4"],
+            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5"],
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
                 | WasmFeatures::SIMD | WasmFeatures::COMPONENT_MODEL,
@@ -181,6 +188,8 @@ mod tests {
             fuel::PER_IMPORT => 500,
             fuel::PER_ROW_READ => 1_000,
             fuel::PER_ROW_WRITTEN => 5_000,
+            fuel::PER_KEY_READ => 10_000,
+            fuel::PER_LEASE => 50_000,
             Budgets::PINNED.shared => budget(20_000_000_000, 256),
             Budgets::PINNED.alone => budget(200_000_000_000, 512),
             Budgets::PINNED.probation => budget(2_000_000_000, 512),
@@ -223,6 +232,29 @@ mod tests {
             MODULE_REMOVED_ROWS => 500,
             MODULE_REMOVED_BYTES => 4 << 20,
             MODULE_FAILURES => 10,
+        }
+    }
+
+    /// Like the test above, for version 2 of the module interface.
+    #[test]
+    fn module_limits_that_affect_results_are_pinned() {
+        pinned! {
+            MODULE_DEFAULT_FUEL => 1_000_000_000,
+            MODULE_MAX_FUEL => 20_000_000_000,
+            MODULE_MAX_QUERY_FUEL => 200_000_000_000,
+            MODULE_INIT_FUEL => 20_000_000_000,
+            MODULE_DEFAULT_MEMORY_BYTES => 64 << 20,
+            MODULE_MAX_MEMORY_BYTES => 512 << 20,
+            MODULE_CONFIG_BYTES => 256 << 10,
+            MODULE_PERMISSION_BYTES => 16 << 10,
+            MODULE_V2_WRITES => 10_000,
+            MODULE_V2_WRITE_BYTES => 8 << 20,
+            MODULE_LEASES => 100,
+            MODULE_TIMER_BYTES => 4 << 10,
+            MODULE_TIMER_INTERVAL_MS => 10,
+            MODULE_RANDOM_BYTES => 64 << 10,
+            MACHINE_LOG_LINE_BYTES => 1 << 10,
+            LOG_LINES_PER_CALL => 16,
         }
     }
 }

@@ -44,6 +44,22 @@ impl Machine {
         self.apply_all(BatchRunner::new(self, overlay, revision, entries))
     }
 
+    /// Like [`Self::apply`], in the instance that an earlier call for the same overlay used. The
+    /// state machine's tables must be as that call left them.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::apply`].
+    pub fn apply_next(
+        &self,
+        (overlay, used_instance): (Overlay, ReusableInstance),
+        revision: u64,
+        entries: &[Entry],
+    ) -> Result<Applied, ApplyError> {
+        let runner = BatchRunner::new(self, overlay, revision, entries);
+        self.apply_all(BatchRunner { used_instance, ..runner })
+    }
+
     /// Like [`Self::apply`], but begins no further entries once `should_continue` returns false.
     ///
     /// # Errors
@@ -193,7 +209,10 @@ impl<'a> BatchRunner<'a> {
 
     /// Applies entries in a shared instance.
     fn run(&mut self, budget: Budget) -> Result<(), CallError> {
-        let instance = self.machine.take_apply_instance(self.overlay()?)?;
+        let instance = match self.used_instance.instance.take().filter(ApplyInstance::is_reusable) {
+            Some(instance) => instance,
+            None => self.machine.take_apply_instance(self.overlay()?)?,
+        };
         self.run_in(instance, budget)
     }
 

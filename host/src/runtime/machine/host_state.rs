@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use instar_config::Environment;
 use instar_config::limits::{ENTRY_WRITE_BYTES, ENTRY_WRITES, ROW_KEY_BYTES, ROW_VALUE_BYTES};
-use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables, View};
+use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables};
 
 use super::apply_instance::BatchSlot;
 use super::batch::ApplyBatch;
@@ -20,7 +20,7 @@ pub(crate) type Instance = sandbox::Instance<HostState>;
 pub(crate) enum Source {
     /// No tables: every access is a fault.
     Nothing,
-    View(Arc<View>),
+    View(Arc<dyn Tables + Send + Sync>),
     Writable(Writable),
 }
 

@@ -11,7 +11,7 @@ use instar_config::limits::{
     CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
     QUERIES_PER_INSTANCE,
 };
-use instar_storage::View;
+use instar_storage::{Tables, View};
 use wasmtime::component::TypedFunc;
 
 use super::host_state::{Instance, Source};
@@ -76,7 +76,7 @@ impl Querier {
 
     fn query_with_budget(
         &mut self,
-        view: &Arc<View>,
+        view: &Arc<impl Tables + Send + Sync + 'static>,
         request: &[u8],
         budget: Budget,
     ) -> Result<QueryResponse, QueryError> {
@@ -91,10 +91,10 @@ impl Querier {
         Ok(QueryResponse { revision, body: Bytes::from(body), next })
     }
 
-    /// Like [`Self::query`], with at most `fuel`. Also returns the fuel used.
+    /// Like [`Self::query`], on any tables and with at most `fuel`. Also returns the fuel used.
     pub fn query_within(
         &mut self,
-        view: &Arc<View>,
+        view: &Arc<impl Tables + Send + Sync + 'static>,
         request: &[u8],
         fuel: u64,
     ) -> Result<(QueryResponse, u64), QueryError> {

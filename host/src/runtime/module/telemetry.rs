@@ -11,26 +11,9 @@ use std::time::Duration;
 use instar_config::limits::MODULE_LOG_LINES;
 use tokio::sync::watch;
 
-use crate::metrics::metrics;
-
-/// The module export that was called.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Export {
-    Call,
-    Admit,
-    React,
-}
-
-impl Export {
-    /// The name in the WIT interface.
-    pub fn name(self) -> &'static str {
-        match self {
-            Export::Call => "call",
-            Export::Admit => "admit",
-            Export::React => "react",
-        }
-    }
-}
+use super::log::Lines;
+use super::types::Export;
+use crate::metrics::{ModuleCounters, metrics};
 
 /// Totals over all runs of one export.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,16 +47,14 @@ pub struct Page {
 /// One call of an export.
 pub(crate) struct Run {
     pub export: Export,
-    pub index: u64,
     pub failed: bool,
     pub fuel: u64,
     pub time: Duration,
-    pub lines: Vec<(&'static str, String)>,
 }
 
 #[derive(Default)]
 struct Record {
-    usage: BTreeMap<Export, Usage>,
+    usage: BTreeMap<Export, (Usage, ModuleCounters)>,
     lines: VecDeque<Line>,
     /// The number of the oldest retained line.
     first: u64,
@@ -93,37 +74,53 @@ impl Default for Telemetry {
 }
 
 impl Telemetry {
-    pub(crate) fn record(&self, module: &str, run: Run) {
-        let counters = &metrics().modules;
-        let labels = [module, run.export.name()];
-        counters.runs.with_label_values(&labels).inc();
-        counters.failures.with_label_values(&labels).inc_by(run.failed.into());
-        counters.fuel.with_label_values(&labels).inc_by(run.fuel);
-        counters.seconds.with_label_values(&labels).inc_by(run.time.as_secs_f64());
-        let has_grown = !run.lines.is_empty();
-        {
-            let mut records = self.lock();
-            if !records.contains_key(module) {
-                records.insert(module.to_owned(), Record::default());
-            }
-            if let Some(record) = records.get_mut(module) {
-                record.add(run);
-            }
+    pub(super) fn record(&self, module: &str, run: Run) {
+        self.with_record(module, |record| {
+            let new = || (Usage::default(), metrics().modules.counters(module, run.export.name()));
+            let (usage, counters) = record.usage.entry(run.export).or_insert_with(new);
+            usage.runs += 1;
+            usage.failures += u64::from(run.failed);
+            usage.fuel += run.fuel;
+            usage.time += run.time;
+            counters.add(run.failed, run.fuel, run.time);
+        });
+    }
+
+    /// Keeps the lines that were logged during the entry at `index`.
+    pub(super) fn log(&self, module: &str, index: u64, lines: Lines) {
+        if lines.is_empty() {
+            return;
         }
-        if has_grown {
-            self.grown.send_replace(());
+        let lines = lines.emit(module);
+        self.with_record(module, |record| {
+            for (level, text) in lines {
+                if record.lines.len() == MODULE_LOG_LINES {
+                    record.lines.pop_front();
+                    record.first += 1;
+                }
+                record.lines.push_back(Line { level, text, index });
+            }
+        });
+        self.grown.send_replace(());
+    }
+
+    fn with_record(&self, module: &str, change: impl FnOnce(&mut Record)) {
+        let mut records = self.lock();
+        match records.get_mut(module) {
+            Some(record) => change(record),
+            None => change(records.entry(module.to_owned()).or_default()),
         }
     }
 
     /// The usage of each export of each module.
     pub fn usage(&self) -> Vec<(String, Export, Usage)> {
         let records = self.lock();
-        let of = |(name, record): (&String, &Record)| {
-            let name = name.clone();
-            let usage = record.usage.clone();
-            usage.into_iter().map(move |(export, usage)| (name.clone(), export, usage))
-        };
-        records.iter().flat_map(of).collect()
+        let mut all = Vec::new();
+        for (name, record) in records.iter() {
+            let usage = record.usage.iter();
+            all.extend(usage.map(|(export, (usage, _))| (name.clone(), *export, *usage)));
+        }
+        all
     }
 
     /// The line number from which to read a module's last `lines` lines.
@@ -142,15 +139,7 @@ impl Telemetry {
     /// Forgets a removed module, whose name may be reused.
     pub fn forget(&self, module: &str) {
         self.lock().remove(module);
-        let counters = &metrics().modules;
-        for export in [Export::Call, Export::Admit, Export::React] {
-            // Removal fails if the export never ran.
-            let labels = [module, export.name()];
-            drop(counters.runs.remove_label_values(&labels));
-            drop(counters.failures.remove_label_values(&labels));
-            drop(counters.fuel.remove_label_values(&labels));
-            drop(counters.seconds.remove_label_values(&labels));
-        }
+        metrics().modules.forget(module, &Export::ALL.map(Export::name));
         // Wake followers of the log, so that they restart from line 0.
         self.grown.send_replace(());
     }
@@ -178,38 +167,25 @@ impl Telemetry {
     }
 }
 
-impl Record {
-    fn add(&mut self, run: Run) {
-        let usage = self.usage.entry(run.export).or_default();
-        usage.runs += 1;
-        usage.failures += u64::from(run.failed);
-        usage.fuel += run.fuel;
-        usage.time += run.time;
-        for (level, text) in run.lines {
-            if self.lines.len() == MODULE_LOG_LINES {
-                self.lines.pop_front();
-                self.first += 1;
-            }
-            self.lines.push_back(Line { level, text, index: run.index });
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::module::log::Level;
 
-    fn run(index: u64, lines: usize) -> Run {
-        let lines = (0..lines).map(|line| ("info", format!("{index}.{line}"))).collect();
-        let time = Duration::from_micros(7);
-        Run { export: Export::Call, index, failed: index.is_multiple_of(2), fuel: 10, time, lines }
+    /// Records a call at `index` that logs this many lines.
+    fn run(telemetry: &Telemetry, module: &str, index: u64, count: usize) {
+        let (failed, time) = (index.is_multiple_of(2), Duration::from_micros(7));
+        telemetry.record(module, Run { export: Export::Call, failed, fuel: 10, time });
+        let mut lines = Lines::default();
+        (0..count).for_each(|line| lines.push(Level::Info, &format!("{index}.{line}")));
+        telemetry.log(module, index, lines);
     }
 
     #[test]
     fn slow_reader_gets_the_dropped_count() {
         let telemetry = Telemetry::default();
         for index in 0..=MODULE_LOG_LINES as u64 {
-            telemetry.record("m", run(index, 2));
+            run(&telemetry, "m", index, 2);
         }
         let page = telemetry.lines("m", 1, 3);
         let texts: Vec<&str> = page.lines.iter().map(|line| line.text.as_str()).collect();
@@ -226,7 +202,7 @@ mod tests {
     #[test]
     fn runs_add_up() {
         let telemetry = Telemetry::default();
-        (1..=4).for_each(|index| telemetry.record("m", run(index, 0)));
+        (1..=4).for_each(|index| run(&telemetry, "m", index, 0));
         let time = Duration::from_micros(28);
         let usage = Usage { runs: 4, failures: 2, fuel: 40, time };
         assert_eq!(telemetry.usage(), [("m".to_owned(), Export::Call, usage)]);
@@ -235,12 +211,12 @@ mod tests {
     #[test]
     fn forgotten_module_restarts_at_line_zero() {
         let telemetry = Telemetry::default();
-        telemetry.record("back", run(1, 3));
+        run(&telemetry, "back", 1, 3);
         assert_eq!(telemetry.modules(), ["back"]);
         telemetry.forget("back");
         assert_eq!((telemetry.modules().len(), telemetry.usage().len()), (0, 0));
         let next = telemetry.lines("back", 3, 9).next;
-        telemetry.record("back", run(2, 1));
+        run(&telemetry, "back", 2, 1);
         assert_eq!(telemetry.lines("back", next, 9).lines.len(), 1);
     }
 
@@ -248,9 +224,9 @@ mod tests {
     fn subscribers_wake_only_for_new_lines() {
         let telemetry = Telemetry::default();
         let mut grown = telemetry.subscribe();
-        telemetry.record("m", run(1, 0));
+        run(&telemetry, "m", 1, 0);
         assert!(!grown.has_changed().unwrap());
-        telemetry.record("m", run(2, 1));
+        run(&telemetry, "m", 2, 1);
         assert!(grown.has_changed().unwrap());
         grown.mark_unchanged();
         assert!(!grown.has_changed().unwrap());

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_storage::{TableId, View};
+use instar_storage::{TableId, Tables};
 
-use crate::runtime::CallError;
+use crate::runtime::{QueryError, Rejection};
 
 /// A module's validated self-description.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub struct ModuleDescription {
     pub name: String,
     pub version: String,
     pub serves: Hooks,
+    /// The version of the module interface, 1 or 2.
+    pub interface: u32,
 }
 
 /// The exports that the module wants called.
@@ -30,6 +32,78 @@ pub struct Moment {
     pub index: u64,
     pub time_ms: u64,
     pub revision: u64,
+}
+
+/// An export that serves requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Export {
+    Call,
+    Admit,
+    React,
+    Query,
+    Timer,
+}
+
+impl Export {
+    pub const ALL: [Self; 5] = [Self::Call, Self::Admit, Self::React, Self::Query, Self::Timer];
+
+    /// The name in the WIT interface.
+    pub fn name(self) -> &'static str {
+        match self {
+            Export::Call => "call",
+            Export::Admit => "admit",
+            Export::React => "react",
+            Export::Query => "query",
+            Export::Timer => "on-timer",
+        }
+    }
+
+    pub(super) fn may_write(self) -> bool {
+        !matches!(self, Export::Admit | Export::Query)
+    }
+}
+
+/// An export with its arguments.
+#[derive(Debug, Clone, Copy)]
+pub enum Hook<'a> {
+    Call { procedure: &'a str, argument: &'a [u8] },
+    Query { procedure: &'a str, argument: &'a [u8], cursor: &'a [u8] },
+    Admit(&'a [Operation]),
+    React(&'a [TouchedKey]),
+    Timer { name: &'a [u8], payload: &'a [u8] },
+}
+
+impl Hook<'_> {
+    pub fn export(self) -> Export {
+        match self {
+            Hook::Call { .. } => Export::Call,
+            Hook::Query { .. } => Export::Query,
+            Hook::Admit(_) => Export::Admit,
+            Hook::React(_) => Export::React,
+            Hook::Timer { .. } => Export::Timer,
+        }
+    }
+}
+
+/// What a hook returns unless it rejects. Each hook sets only its own fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reply {
+    /// Of `call` and `query`.
+    pub body: Bytes,
+    /// Of `query`: the cursor of the next page, or empty.
+    pub next: Bytes,
+    /// Of `admit`.
+    pub warnings: Vec<String>,
+}
+
+/// The result of a hook that did not fail.
+#[derive(Debug)]
+pub struct Finished {
+    pub reply: Result<Reply, Rejection>,
+    /// To be discarded if the reply is a rejection.
+    pub written: Written,
+    /// The wall-clock time, if the module asked for it.
+    pub wall_time_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,39 +140,87 @@ pub struct TouchedKey {
     pub previous: Option<KeyValue>,
 }
 
-/// Reads the state machine's keys as of before the entry. The caller implements it, because the
-/// runtime does not know the request format.
-pub trait Keys: Send {
-    /// Returns up to `limit` keys in `start..end` in order, or only `start` if `end` is `None`.
-    /// Uses at most `fuel`, and returns the amount used.
-    ///
-    /// # Errors
-    ///
-    /// A fault of the state machine, which counts as the module's, or a local failure.
-    fn range(
-        &mut self,
-        start: &[u8],
-        end: Option<&[u8]>,
-        limit: u32,
-        fuel: u64,
-    ) -> Result<(Vec<KeyValue>, u64), CallError>;
+/// On whose behalf a module runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Actor {
+    Anonymous,
+    User {
+        name: String,
+        roles: Vec<String>,
+    },
+    LeaseExpiry,
+    /// A timer of the module with this name.
+    Timer(String),
 }
 
-/// What a module may access in one entry.
+/// A read of the first `limit` keys in `start..end`, or of `start` alone if `end` is `None`. An
+/// empty `end` is unbounded.
+#[derive(Debug, Clone, Copy)]
+pub struct Read<'a> {
+    pub start: &'a [u8],
+    pub end: Option<&'a [u8]>,
+    pub limit: u32,
+    pub keys_only: bool,
+}
+
+impl<'a> Read<'a> {
+    pub fn key(key: &'a [u8]) -> Self {
+        Read { start: key, end: None, limit: 1, keys_only: false }
+    }
+}
+
+/// Answers a module's questions about the state before the entry. The caller of the module
+/// implements it, because the runtime does not know the state machine's request format.
+///
+/// A rejection from any method ends the call with that rejection. A fault of the state machine
+/// counts as the module's.
+pub trait StateReader: Send {
+    /// Returns the keys in order, and the fuel to charge. It may stop once that exceeds `fuel`.
+    fn range(&mut self, read: Read<'_>, fuel: u64) -> Result<(Vec<KeyValue>, u64), QueryError>;
+
+    /// The keys that are attached to a lease, or `None` if it does not exist.
+    fn lease_keys(&mut self, id: i64) -> Result<Option<Vec<Bytes>>, QueryError>;
+
+    fn caller(&mut self) -> Result<Actor, QueryError>;
+
+    fn wall_time_ms(&mut self) -> Result<u64, QueryError>;
+
+    /// Checks that the module's private rows may be read.
+    fn check_rows(&mut self) -> Result<(), QueryError>;
+}
+
+/// What a module may access in one call.
 pub struct Access {
     pub prefixes: Arc<[Bytes]>,
-    pub keys: Box<dyn Keys>,
-    /// The state before the entry. The module's own rows are in `table`, under `row_prefix`.
-    pub view: Arc<View>,
+    pub reader: Box<dyn StateReader>,
+    /// The module's own rows are in `table`, under `row_prefix`.
+    pub tables: Arc<dyn Tables + Send + Sync>,
     pub table: TableId,
-    pub row_prefix: Vec<u8>,
+    pub row_prefix: Bytes,
+    /// Determines the call's random bytes and lease IDs.
+    pub seed: u128,
 }
 
-/// A module's buffered writes in one entry.
+/// A timer that a module sets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Timer {
+    pub after_ms: u64,
+    /// 0 if it does not repeat.
+    pub every_ms: u64,
+    pub payload: Bytes,
+}
+
+/// A module's buffered writes in one call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Written {
     /// Keys with their values and leases. `None` is a deletion.
     pub keys: BTreeMap<Bytes, Option<(Bytes, i64)>>,
     /// The module's own rows.
     pub rows: BTreeMap<Bytes, Option<Bytes>>,
+    /// By name. `None` cancels the timer.
+    pub timers: BTreeMap<Bytes, Option<Timer>>,
+    /// The IDs and TTLs, in seconds, of the leases to grant before the keys are written.
+    pub granted: Vec<(i64, u32)>,
+    /// The leases to revoke afterwards.
+    pub revoked: Vec<i64>,
 }

@@ -148,6 +148,11 @@ fn classify(abort: Option<Abort>, error: &wasmtime::Error) -> Option<CallError> 
         Some(Abort::Local(failure)) => return Some(failure.into()),
         None => {}
     }
+    classify_trap(error)
+}
+
+/// Like [`classify`], for a call that the host did not abort.
+pub(crate) fn classify_trap(error: &wasmtime::Error) -> Option<CallError> {
     if error.is::<wasmtime::OutOfMemory>() || error.is::<wasmtime::PoolConcurrencyLimitError>() {
         return Some(LocalFailure::Resources(format!("{error:#}")).into());
     }

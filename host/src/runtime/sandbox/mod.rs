@@ -7,4 +7,4 @@ mod instance;
 
 pub(crate) use call_state::{Abort, CallState, StoreData};
 pub(crate) use imports::{charge, or_abort, spend};
-pub(crate) use instance::Instance;
+pub(crate) use instance::{Instance, classify_trap};

@@ -22,10 +22,10 @@ use serde::Serialize;
 use thiserror::Error;
 
 use self::wire::{Answer, Done, Export, Request};
-use crate::apply::{MachineKeys, row_prefix};
+use crate::apply::{MachineReader, Origin, ReadMode, SharedQuerier, row_prefix};
 use crate::runtime::{
-    Access, BUILT_IN, CallError, LocalFailure, Machine, Module, Runtime, RuntimeError, StepError,
-    Telemetry, Written,
+    Access, BUILT_IN, CallError, Hook, LocalFailure, Machine, Module, Runtime, RuntimeError, StepError,
+    Telemetry,
 };
 
 /// The state machine's key table, named after etcd's bucket.
@@ -110,32 +110,41 @@ impl Harness {
     fn run(&self, request: Request) -> Result<Answer, ModuleTestError> {
         let Request { export, moment, grants, keys, rows } = request;
         let state = self.state(keys, &rows)?;
+        let (moment, mut fuel): (crate::runtime::Moment, _) = (moment.into(), MODULE_FUEL);
+        let reader = MachineReader {
+            tables: state.view(),
+            querier: SharedQuerier::new(&self.machine),
+            mode: ReadMode::Metered,
+            revision: moment.revision,
+            origin: Origin::Client(None),
+            wall_time_ms: 0,
+        };
         let access = Access {
             prefixes: grants.into_iter().map(Bytes::from).collect(),
-            keys: Box::new(MachineKeys { view: state.view(), reader: self.machine.reader() }),
-            view: state.view(),
+            reader: Box::new(reader),
+            tables: state.view(),
             table: HOST_TABLE,
-            row_prefix: row_prefix(self.name()),
+            row_prefix: row_prefix(self.name()).into(),
+            seed: 0,
         };
-        let (module, moment, mut fuel) = (&self.module, moment.into(), MODULE_FUEL);
         let first_line = self.telemetry.tail(self.name(), 0);
+        let module = self.module.configure(&Bytes::new(), 64 << 20);
+        let module = module.map_err(|error| RuntimeError::from(error.into_failure()))?;
+        let run = |hook| module.run(hook, access, moment, &mut fuel);
+        let (operations, events): (Vec<_>, Vec<_>);
         let done = match export {
-            Export::Call(procedure, argument) => {
-                module.call(access, (procedure, &*argument), moment, &mut fuel)
+            Export::Call(ref procedure, ref argument) => run(Hook::Call { procedure, argument }),
+            Export::Admit(given) => {
+                operations = given.into_iter().map(Into::into).collect();
+                run(Hook::Admit(&operations))
             }
-            Export::Admit(operations) => {
-                let operations = operations.into_iter().map(Into::into).collect();
-                let admitted = module.admit(access, operations, moment, &mut fuel);
-                admitted.map(|answer| (answer.map(|()| Bytes::new()), Written::default()))
-            }
-            Export::React(events) => {
-                let events = events.into_iter().map(Into::into).collect();
-                let written = module.react(access, events, moment, &mut fuel);
-                written.map(|written| (Ok(Bytes::new()), written))
+            Export::React(given) => {
+                events = given.into_iter().map(Into::into).collect();
+                run(Hook::React(&events))
             }
         };
         let ended = match done {
-            Ok((answer, written)) => Ok(Done::new(answer, written)),
+            Ok(finished) => Ok(Done::new(finished.reply.map(|it| it.body), finished.written)),
             Err(CallError::Fault(fault)) => Err(fault.to_string()),
             Err(CallError::Local(failure)) => return Err(failure.into()),
         };

@@ -51,7 +51,7 @@ use self::database::{
 };
 pub use self::defragment::Defragmentation;
 use self::defragment::DirtyKeys;
-pub use self::overlay::{Overlay, Writes};
+pub use self::overlay::{Overlay, Savepoint, Writes};
 use self::pages::DamageListener;
 pub use self::rebuild::Rebuild;
 use self::row_set::RowSet;

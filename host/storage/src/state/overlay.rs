@@ -34,13 +34,21 @@ pub struct Overlay {
     fresh: Vec<(TableId, TableKind)>,
     /// The sequence number of the current entry within the batch.
     entry: u64,
-    /// The rows that the current entry replaced, in order.
+    /// The rows that were replaced, in order: by the current entry, and by all entries since the
+    /// first savepoint.
     undo: Vec<(TableId, Bytes, Option<Written>)>,
+    /// Where the current entry begins in `undo`.
+    entry_start: usize,
+    has_savepoints: bool,
     digest: Xxh3,
     /// An arena for keys and values, so that many rows share one allocation.
     arena: BytesMut,
     next_arena_bytes: usize,
 }
+
+/// A position between two entries of an [`Overlay`], to which it can be rolled back.
+#[derive(Debug, Clone, Copy)]
+pub struct Savepoint(usize);
 
 /// The writes of a whole batch.
 #[derive(Clone, Default)]
@@ -72,6 +80,8 @@ impl Overlay {
             fresh: Vec::new(),
             entry: 0,
             undo: Vec::new(),
+            entry_start: 0,
+            has_savepoints: false,
             digest: Xxh3::new(),
             arena: BytesMut::new(),
             next_arena_bytes: limits::OVERLAY_FIRST_ARENA_BYTES,
@@ -154,7 +164,7 @@ impl Overlay {
 
     /// Whether the current entry has written nothing.
     pub fn entry_is_empty(&self) -> bool {
-        self.undo.is_empty()
+        self.undo.len() == self.entry_start
     }
 
     /// Adds the current entry to the batch. Returns the XXH3-128 of its writes, in call order.
@@ -166,7 +176,20 @@ impl Overlay {
 
     /// Rolls back the writes of the current entry.
     pub fn discard_entry(&mut self) {
-        for (table, key, before) in std::mem::take(&mut self.undo).into_iter().rev() {
+        self.roll_back(Savepoint(self.entry_start));
+    }
+
+    /// The position before the current entry.
+    pub fn savepoint(&mut self) -> Savepoint {
+        self.has_savepoints = true;
+        Savepoint(self.entry_start)
+    }
+
+    /// Undoes all writes since the savepoint, and returns whether there were any. Later savepoints
+    /// become invalid.
+    pub fn roll_back(&mut self, Savepoint(position): Savepoint) -> bool {
+        let has_writes = position < self.undo.len();
+        for (table, key, before) in self.undo.drain(position..).rev() {
             let Some((_, writes)) = self.tables.iter_mut().find(|(id, _)| *id == table) else {
                 continue;
             };
@@ -176,6 +199,7 @@ impl Overlay {
             };
         }
         self.begin_entry();
+        has_writes
     }
 
     pub fn into_writes(self) -> Writes {
@@ -191,7 +215,10 @@ impl Overlay {
 
     fn begin_entry(&mut self) {
         self.entry += 1;
-        self.undo.clear();
+        if !self.has_savepoints {
+            self.undo.clear();
+        }
+        self.entry_start = self.undo.len();
         self.digest.reset();
     }
 

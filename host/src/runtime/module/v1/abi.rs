@@ -2,7 +2,8 @@
 
 use wasmtime::component::{ComponentType, Lift, Lower, flags};
 
-use super::{KeyValue, Operation, TouchedKey};
+use crate::runtime::module::session;
+use crate::runtime::module::types::{KeyValue, Operation, TouchedKey};
 
 flags! {
     Served {
@@ -87,6 +88,26 @@ pub(in crate::runtime) enum RowRefusal {
     TooMuch,
     #[component(name = "read-only")]
     ReadOnly,
+}
+
+impl From<session::KeyRefusal> for KeyRefusal {
+    fn from(refusal: session::KeyRefusal) -> Self {
+        match refusal {
+            session::KeyRefusal::NotGranted => KeyRefusal::NotGranted,
+            session::KeyRefusal::TooMuch => KeyRefusal::TooMuch,
+            session::KeyRefusal::ReadOnly => KeyRefusal::ReadOnly,
+            session::KeyRefusal::NoKey => KeyRefusal::NoKey,
+        }
+    }
+}
+
+impl From<session::RowRefusal> for RowRefusal {
+    fn from(refusal: session::RowRefusal) -> Self {
+        match refusal {
+            session::RowRefusal::TooMuch => RowRefusal::TooMuch,
+            session::RowRefusal::ReadOnly => RowRefusal::ReadOnly,
+        }
+    }
 }
 
 #[derive(ComponentType, Lower)]

@@ -1,0 +1,240 @@
+//! The enabled modules, compiled and initialised, and which entries involve them.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use instar_storage::host_table::HOST_TABLE;
+use instar_storage::{Overlay, Tables, View};
+use proto::instar::log as pb;
+use proto::instar::log::host_command::Kind;
+use proto::instar::v1::{FailurePolicy, ModuleSettings};
+
+use super::commands::{module_slot, module_slots, row_prefix};
+use super::kv_access::{Effects, effects, touches};
+use super::reader::SharedQuerier;
+use super::settings::{self, Settings};
+use crate::apply::compile::compile;
+use crate::apply::entries::{command_of, host_command_of, kind_of};
+use crate::apply::failure::ApplyFailure;
+use crate::apply::host_table::{self, MachineDigest};
+use crate::metrics::metrics;
+use crate::raft::types::Entry;
+use crate::runtime::{
+    Access, CallError, ComponentRegistry, Configured, Hooks, Machine, Module, Operation,
+    QueryError, Rejection, StateReader,
+};
+
+/// The enabled modules, in name order.
+#[derive(Default)]
+pub struct ActiveModules {
+    modules: Vec<ActiveModule>,
+    /// The instance that serves their reads, and the machine that it belongs to.
+    querier: Mutex<Option<(MachineDigest, SharedQuerier)>>,
+}
+
+pub(super) struct ActiveModule {
+    pub slot: pb::ModuleSlot,
+    pub settings: Settings,
+    pub code: Configured,
+    pub prefixes: Arc<[Bytes]>,
+    pub row_prefix: Bytes,
+}
+
+/// What an entry asks of the modules.
+pub(super) enum Work {
+    /// A request for the machine, with its possible effects.
+    Request(Bytes, Effects),
+    Call(pb::CallModule),
+    Timer(pb::FireTimer),
+}
+
+impl ActiveModules {
+    /// Loads the modules that the state lists as enabled. After a restart or a snapshot install
+    /// they are compiled and initialised here, which blocks applying.
+    pub fn load(
+        tables: &impl Tables,
+        registry: &Arc<ComponentRegistry>,
+    ) -> Result<Self, ApplyFailure> {
+        let mut modules = Vec::new();
+        for slot in module_slots(tables)? {
+            metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
+            if slot.enabled {
+                // `init` succeeded when the slot was written, so a failure now is this member's.
+                let active = ActiveModule::load(tables, registry, slot)?;
+                modules.push(active.map_err(|it| ApplyFailure::CannotRun(it.message))?);
+            }
+        }
+        Ok(Self { modules, querier: Mutex::default() })
+    }
+
+    /// Loads the enabled modules of `overlay`, if they differ from these.
+    pub fn reload(
+        &self,
+        overlay: &Overlay,
+        registry: &Arc<ComponentRegistry>,
+    ) -> Result<Option<Self>, ApplyFailure> {
+        let mut slots = module_slots(overlay)?;
+        slots.retain(|slot| slot.enabled);
+        if slots.iter().eq(self.iter().map(|it| &it.slot)) {
+            return Ok(None);
+        }
+        Self::load(overlay, registry).map(Some)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveModule> + Clone {
+        self.modules.iter()
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<&ActiveModule> {
+        self.iter().find(|it| it.name() == name)
+    }
+
+    /// The modules that export `react`.
+    pub(super) fn reacting(&self) -> impl Iterator<Item = &ActiveModule> {
+        self.iter().filter(|it| it.serves().react)
+    }
+
+    /// A warm querier of `machine`.
+    pub(super) fn querier(&self, machine: &Machine) -> SharedQuerier {
+        let mut kept = self.querier.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.take_if(|(digest, _)| *digest != machine.digest());
+        kept.get_or_insert_with(|| (machine.digest(), SharedQuerier::new(machine))).1.clone()
+    }
+
+    /// Whether a module must see this entry.
+    pub(crate) fn are_involved_in(&self, entry: &Entry) -> bool {
+        self.work_of(entry).is_some()
+    }
+
+    /// The number of leading entries that concern only the machine.
+    pub(crate) fn plain_entries(&self, entries: &[Entry]) -> usize {
+        let is_plain = |entry| host_command_of(entry).is_none() && !self.are_involved_in(entry);
+        entries.iter().take_while(|entry| is_plain(entry)).count()
+    }
+
+    /// Depends only on the entry and on the enabled modules.
+    pub(super) fn work_of(&self, entry: &Entry) -> Option<Work> {
+        let command = command_of(entry)?;
+        if command.for_host {
+            return match kind_of(command)? {
+                Kind::CallModule(call) => Some(Work::Call(call)),
+                Kind::FireTimer(timer) => Some(Work::Timer(timer)),
+                _ => None,
+            };
+        }
+        let mut watching =
+            self.iter().filter(|it| it.serves().admit || it.serves().react).peekable();
+        watching.peek()?;
+        let effects = effects(&command.request);
+        let is_involved = match &effects {
+            Effects::Nothing => false,
+            Effects::OfLeases { .. } => self.reacting().next().is_some(),
+            Effects::Operations(requested) => {
+                watching.any(|module| requested.iter().any(|it| module.sees(&it.operation)))
+            }
+        };
+        is_involved.then(|| Work::Request(command.request.clone(), effects))
+    }
+}
+
+impl ActiveModule {
+    /// Compiles and initialises a module. The rejection is that of its `init`.
+    pub fn load(
+        tables: &impl Tables,
+        registry: &Arc<ComponentRegistry>,
+        slot: pb::ModuleSlot,
+    ) -> Result<Result<Self, Rejection>, ApplyFailure> {
+        let settings = Settings::of(slot.settings.as_ref());
+        let module = obtain(tables, registry, &slot)?;
+        let code = match module.configure(&settings.config, settings.memory_bytes) {
+            Ok(code) => code,
+            Err(QueryError::Rejected(rejection)) => return Ok(Err(rejection)),
+            Err(QueryError::Failed(CallError::Local(failure))) => return Err(failure.into()),
+            Err(error) => return Err(ApplyFailure::CannotRun(error.to_string())),
+        };
+        let (prefixes, row_prefix) = (slot.prefixes.clone().into(), row_prefix(&slot.name).into());
+        Ok(Ok(ActiveModule { slot, settings, code, prefixes, row_prefix }))
+    }
+
+    pub fn name(&self) -> &str {
+        &self.slot.name
+    }
+
+    pub fn serves(&self) -> Hooks {
+        self.code.description().serves
+    }
+
+    pub fn is_version_1(&self) -> bool {
+        self.code.description().interface == 1
+    }
+
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub fn sees(&self, operation: &Operation) -> bool {
+        self.prefixes.iter().any(|prefix| touches(operation, prefix))
+    }
+
+    /// Whether a request proceeds when this module fails in `admit` or `react`.
+    pub fn is_optional(&self) -> bool {
+        self.slot.failure_policy() == FailurePolicy::Ignore
+    }
+
+    pub fn access(
+        &self,
+        reader: Box<dyn StateReader>,
+        tables: Arc<dyn Tables + Send + Sync>,
+        seed: u128,
+    ) -> Access {
+        let (prefixes, row_prefix) = (self.prefixes.clone(), self.row_prefix.clone());
+        Access { prefixes, reader, tables, table: HOST_TABLE, row_prefix, seed }
+    }
+}
+
+fn obtain(
+    tables: &impl Tables,
+    registry: &Arc<ComponentRegistry>,
+    slot: &pb::ModuleSlot,
+) -> Result<Module, ApplyFailure> {
+    let lost = || {
+        ApplyFailure::CannotRun(format!("the component of the module {:?} is missing", slot.name))
+    };
+    let digest: MachineDigest = slot.digest.as_ref().try_into().map_err(|_| lost())?;
+    if let Some(module) = registry.compiled_module(&digest) {
+        return Ok(module);
+    }
+    let component = host_table::component(tables, &digest)?.ok_or_else(lost)?;
+    let registry = registry.clone();
+    let what = format!("the module {:?}", slot.name);
+    compile(&what, move || registry.compile_module(&component))
+}
+
+/// Runs `init` for a module whose slot was just written. If that rejects, so must the command.
+pub(crate) fn try_init(
+    overlay: &Overlay,
+    registry: &Arc<ComponentRegistry>,
+    name: &str,
+) -> Result<Result<(), Rejection>, ApplyFailure> {
+    let Some(slot) = module_slot(overlay, name)? else { return Ok(Ok(())) };
+    Ok(ActiveModule::load(overlay, registry, slot)?.map(drop))
+}
+
+/// Checks changes to a module's settings before they are proposed, so that an `init` that fails or
+/// never ends does not block every member. Blocks while `init` runs.
+///
+/// # Errors
+/// [`QueryError::Rejected`] if the settings are invalid or the module rejects them.
+pub fn check_module_settings(
+    view: &View,
+    module: &Module,
+    changes: Option<&ModuleSettings>,
+) -> Result<(), QueryError> {
+    let description = module.description();
+    if let Some(changes) = changes.filter(|_| description.interface == 1) {
+        settings::check_for_version_1(changes)?;
+    }
+    let stored = module_slot(view, &description.name)?.and_then(|slot| slot.settings);
+    let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
+    module.configure(&settings.config, settings.memory_bytes).map(drop)
+}

@@ -1,0 +1,95 @@
+//! Executes a batch of entries that begins with one that involves modules.
+//!
+//! The entries run one after another on one overlay, and are committed together. Where the batch
+//! ends does not affect any result.
+
+use std::slice;
+
+use instar_config::limits::MODULE_BATCH_FUEL;
+
+use super::active::{ActiveModule, ActiveModules, Work};
+use super::draft::Draft;
+use super::entry::{EntryContext, Executed};
+use super::hooks::apply_request;
+use super::kv_access::Effects;
+use super::procedures;
+use super::reader::Origin;
+use crate::apply::entries::{command_of, commands_of};
+use crate::apply::execution::Execution;
+use crate::apply::failure::ApplyFailure;
+use crate::apply::machine::context::MachineContext;
+use crate::raft::types::Entry;
+use crate::runtime::{self, LocalFailure};
+
+/// Executes at least the first entry, and at most those before the next barrier. Also returns the
+/// enabled modules after them, if they changed.
+pub(crate) fn execute(
+    context: MachineContext<'_>,
+    modules: &ActiveModules,
+    entries: &[Entry],
+) -> Result<(Execution, Option<ActiveModules>), ApplyFailure> {
+    // Version 1 modules read the committed view, and a rollback must be committed before the next
+    // entry.
+    let is_alone = context.slots.on_probation
+        || !context.environment().has_module_settings()
+        || modules.iter().any(ActiveModule::is_version_1);
+    let mut time_ms = context.view().applied_state().time_ms;
+    let (mut draft, mut rest) = (Draft::new(context), entries);
+    let (mut commands, mut outcomes) = (Vec::<runtime::Entry>::new(), Vec::new());
+    let (mut fuel_used, mut has_changed_modules) = (0, false);
+    while let Some(entry) = rest.first() {
+        time_ms = commands.last().map_or(time_ms, |command| command.time_ms);
+        let Some(work) = modules.work_of(entry) else {
+            let plain;
+            (plain, rest) = rest.split_at(modules.plain_entries(rest));
+            if plain.is_empty() {
+                break;
+            }
+            let plain = commands_of(plain, time_ms);
+            draft.run_machine(&plain)?;
+            commands.extend(plain);
+            outcomes.append(&mut draft.steps);
+            continue;
+        };
+        let command = commands_of(slice::from_ref(entry), time_ms).pop();
+        let command = command.ok_or(LocalFailure::Broken)?;
+        let wall_time_ms = command_of(entry).map_or(0, |command| command.wall_time_ms);
+        let executed = execute_entry(&mut draft, modules, (&command, wall_time_ms), &work)?;
+        rest = &rest[1..];
+        commands.push(command);
+        outcomes.push(executed.outcome);
+        fuel_used += executed.fuel_used;
+        has_changed_modules = executed.has_changed_modules;
+        if is_alone || has_changed_modules || fuel_used >= MODULE_BATCH_FUEL {
+            break;
+        }
+    }
+    let (applied, switch) = draft.finish(outcomes)?;
+    let modules = match has_changed_modules {
+        true => modules.reload(&applied.overlay, context.registry)?,
+        false => None,
+    };
+    let entries = entries.len() - rest.len();
+    Ok((Execution { entries, commands, applied, switch, has_modules: true }, modules))
+}
+
+fn execute_entry<'a>(
+    draft: &mut Draft<'a>,
+    modules: &'a ActiveModules,
+    (command, wall_time_ms): (&runtime::Entry, u64),
+    work: &Work,
+) -> Result<Executed, ApplyFailure> {
+    let origin = match work {
+        Work::Request(_, Effects::OfLeases { is_expiry: true }) => Origin::LeaseExpiry,
+        Work::Request(request, _) => Origin::ClientOf(request.clone()),
+        Work::Call(call) => Origin::Client(call.identity.clone()),
+        Work::Timer(timer) => Origin::Timer(timer.name.clone()),
+    };
+    let mut entry = EntryContext::new(draft, modules, command, (origin, wall_time_ms))?;
+    let result = match work {
+        Work::Request(request, effects) => apply_request(&mut entry, (request, effects), None),
+        Work::Call(call) => procedures::call(&mut entry, call),
+        Work::Timer(timer) => procedures::fire_timer(&mut entry, &timer.name),
+    };
+    entry.finish(result)
+}

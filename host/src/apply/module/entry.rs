@@ -1,0 +1,347 @@
+//! The execution state of one entry that involves modules: their fuel and failures, and the entry's
+//! outcome.
+//!
+//! A module that fails changes nothing except its failure count.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use instar_config::limits;
+use instar_storage::{Overlay, StorageError, Tables};
+use proto::instar::log as pb;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use super::active::{ActiveModule, ActiveModules};
+use super::commands::{self, after_failure, write_slot};
+use super::draft::{Checkpoint, Draft};
+use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
+use super::timers;
+use crate::apply::command::{INTERNAL, RESOURCE_EXHAUSTED, reject};
+use crate::apply::failure::ApplyFailure;
+use crate::runtime::{
+    self, Access, CallError, Fault, Finished, Hook, LocalFailure, Moment, Outcome, QueryError,
+    Rejection, TouchedKey, Written,
+};
+
+/// A version 1 module that runs out of fuel is charged with a failure only if it started with at
+/// least this much.
+const ENOUGH_FUEL: u64 = limits::MODULE_FUEL / 2;
+
+/// Why an entry stopped early.
+pub(super) enum Stop {
+    /// By a module or by the host.
+    Rejected(Rejection),
+    /// By the machine, in the last step.
+    RejectedByMachine(Rejection),
+    /// A failure that is local to this member.
+    Failed(ApplyFailure),
+}
+
+impl From<ApplyFailure> for Stop {
+    fn from(failure: ApplyFailure) -> Self {
+        Stop::Failed(failure)
+    }
+}
+
+impl From<StorageError> for Stop {
+    fn from(error: StorageError) -> Self {
+        Stop::Failed(error.into())
+    }
+}
+
+impl From<LocalFailure> for Stop {
+    fn from(failure: LocalFailure) -> Self {
+        Stop::Failed(failure.into())
+    }
+}
+
+impl From<Rejection> for Stop {
+    fn from(rejection: Rejection) -> Self {
+        Stop::Rejected(rejection)
+    }
+}
+
+/// For the host's own queries to the machine.
+impl From<QueryError> for Stop {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Rejected(rejection) => rejection.into(),
+            QueryError::Failed(CallError::Fault(fault)) => {
+                reject(INTERNAL, format!("what modules are told of cannot be read: {fault}")).into()
+            }
+            QueryError::Failed(CallError::Local(failure)) => failure.into(),
+        }
+    }
+}
+
+/// Rejects a request that exceeds a limit on module work.
+pub(super) fn over_limit(what: String) -> Stop {
+    reject(RESOURCE_EXHAUSTED, format!("this request touches {what}")).into()
+}
+
+/// One run of a hook.
+struct Usage<'a> {
+    module: &'a ActiveModule,
+    fuel_used: u64,
+    end: End,
+}
+
+enum End {
+    Succeeded,
+    Failed(Fault),
+    /// It ran out of fuel that others had used, which says nothing about this module.
+    Starved,
+}
+
+pub(super) struct EntryContext<'a, 'b> {
+    pub draft: &'b mut Draft<'a>,
+    pub modules: &'a ActiveModules,
+    pub index: u64,
+    pub time_ms: u64,
+    pub origin: Origin,
+    /// Whether the entry ends leases. If so, modules cannot reject it, and miss events beyond the
+    /// limits.
+    pub ends_leases: bool,
+    /// The state before the entry.
+    pub start: Checkpoint,
+    /// The leader's stamp.
+    wall_time_ms: u64,
+    /// The wall-clock time, if a module asked for it.
+    told_wall_time_ms: Option<u64>,
+    usage: Vec<Usage<'a>>,
+}
+
+/// An executed entry.
+pub(super) struct Executed {
+    pub outcome: Outcome,
+    pub fuel_used: u64,
+    /// Whether a module's slot was written, so that the modules must be reloaded.
+    pub has_changed_modules: bool,
+}
+
+impl<'a, 'b> EntryContext<'a, 'b> {
+    pub fn new(
+        draft: &'b mut Draft<'a>,
+        modules: &'a ActiveModules,
+        command: &runtime::Entry,
+        (origin, wall_time_ms): (Origin, u64),
+    ) -> Result<Self, LocalFailure> {
+        Ok(EntryContext {
+            start: draft.checkpoint()?,
+            draft,
+            modules,
+            index: command.index,
+            time_ms: command.time_ms,
+            origin,
+            ends_leases: false,
+            wall_time_ms,
+            told_wall_time_ms: None,
+            usage: Vec::new(),
+        })
+    }
+
+    pub fn has_module_settings(&self) -> bool {
+        self.draft.context.environment().has_module_settings()
+    }
+
+    /// The revision that clients would be told now.
+    pub fn revision(&self) -> u64 {
+        self.draft.revision.max(self.has_module_settings().into())
+    }
+
+    /// Runs one step of the machine, and returns its response.
+    pub fn run_machine(&mut self, command: Bytes) -> Result<Bytes, Stop> {
+        let command = runtime::Entry { index: self.index, time_ms: self.time_ms, command };
+        self.draft.run_machine(&[command])?;
+        let outcome = self.draft.steps.last().ok_or(LocalFailure::Broken)?;
+        outcome.response.clone().map_err(Stop::RejectedByMachine)
+    }
+
+    /// A reader of the state after the last step.
+    pub fn reader(&self, mode: ReadMode) -> Result<MachineReader<Overlay>, Stop> {
+        self.reader_of(self.draft.tables()?.clone(), mode)
+    }
+
+    /// Modules never read through a machine on probation, because its faults would be charged to
+    /// them.
+    pub fn reader_of<T: Tables>(
+        &self,
+        tables: Arc<T>,
+        mode: ReadMode,
+    ) -> Result<MachineReader<T>, Stop> {
+        let context = self.draft.context;
+        let previous = context.slots.on_probation.then(|| context.previous()).transpose()?;
+        let machine = previous.as_ref().unwrap_or(context.machine);
+        let querier = match mode {
+            // The machine's fuel is the same on all members only in a fresh instance.
+            ReadMode::Metered => SharedQuerier::new(machine),
+            _ => self.modules.querier(machine),
+        };
+        let (revision, origin) = (self.revision(), self.origin.clone());
+        Ok(MachineReader {
+            tables,
+            querier,
+            mode,
+            revision,
+            origin,
+            wall_time_ms: self.wall_time_ms,
+        })
+    }
+
+    fn access(
+        &self,
+        module: &ActiveModule,
+        changes: Option<&Arc<BTreeMap<Bytes, TouchedKey>>>,
+    ) -> Result<Access, Stop> {
+        let tables = self.draft.tables()?.clone();
+        if module.is_version_1() {
+            // Such an entry is alone in its batch, so the committed view is the state before it.
+            let reader = self.reader_of(self.draft.context.view(), ReadMode::Metered)?;
+            return Ok(module.access(Box::new(reader), tables, 0));
+        }
+        let earlier_runs = self.usage.len() as u64;
+        let seed =
+            [self.index, self.time_ms, self.wall_time_ms, earlier_runs].map(u64::to_le_bytes);
+        let seed = xxh3_128(seed.as_flattened());
+        Ok(module.access(Box::new(self.reader(ReadMode::Before(changes.cloned()))?), tables, seed))
+    }
+
+    /// Modules of version 1 share one budget. Others have their own.
+    fn fuel_left(&self, module: &ActiveModule) -> u64 {
+        let (budget, is_shared) = match module.is_version_1() {
+            true => (limits::MODULE_FUEL, true),
+            false => (module.settings.fuel, false),
+        };
+        let counts = |it: &&Usage| match is_shared {
+            true => it.module.is_version_1(),
+            false => std::ptr::eq(it.module, module),
+        };
+        budget - self.usage.iter().filter(counts).map(|it| it.fuel_used).sum::<u64>()
+    }
+
+    /// Runs a hook that reads the state after the last step.
+    pub fn run(&mut self, module: &'a ActiveModule, hook: Hook<'_>) -> Result<Finished, Stop> {
+        self.run_checked(module, hook, (self.revision(), None), |_| Ok(()))
+    }
+
+    /// Runs a hook that reads `revision`, which `changes` have followed, and records whether it
+    /// failed. It also fails if `check` finds fault with its writes.
+    pub fn run_checked(
+        &mut self,
+        module: &'a ActiveModule,
+        hook: Hook<'_>,
+        (revision, changes): (u64, Option<&Arc<BTreeMap<Bytes, TouchedKey>>>),
+        check: impl FnOnce(&Written) -> Result<(), Fault>,
+    ) -> Result<Finished, Stop> {
+        let (access, before) = (self.access(module, changes)?, self.fuel_left(module));
+        let (moment, mut fuel) =
+            (Moment { index: self.index, time_ms: self.time_ms, revision }, before);
+        let result = module.code.run(hook, access, moment, &mut fuel).and_then(|finished| {
+            self.told_wall_time_ms = self.told_wall_time_ms.or(finished.wall_time_ms);
+            Ok(check(&finished.written).map(|()| finished)?)
+        });
+        let (name, fuel_used) = (module.name(), before - fuel);
+        let fault = match result {
+            Ok(finished) => {
+                self.usage.push(Usage { module, fuel_used, end: End::Succeeded });
+                return Ok(finished);
+            }
+            Err(CallError::Local(failure)) => return Err(failure.into()),
+            Err(CallError::Fault(fault)) if module.is_version_1() => fault,
+            Err(CallError::Fault(fault)) => {
+                fault.with_budget_advice(name, "--fuel", module.settings.fuel)
+            }
+        };
+        // The module is not at fault if earlier modules left it little fuel.
+        if module.is_version_1() && fault.is_out_of_fuel() && before < ENOUGH_FUEL {
+            self.usage.push(Usage { module, fuel_used, end: End::Starved });
+            return Err(over_limit(format!(
+                "several modules, which compute longer than they may in one entry; the last of them is {name:?}"
+            )));
+        }
+        tracing::warn!(module = name, index = self.index, "module failed: {fault}");
+        let rejection = commands::failed(name, &fault);
+        self.usage.push(Usage { module, fuel_used, end: End::Failed(fault) });
+        Err(rejection.into())
+    }
+
+    /// Writes a module's private rows and timers.
+    pub fn store(&mut self, module: &ActiveModule, written: Written) -> Result<(), Stop> {
+        let overlay = self.draft.overlay()?;
+        commands::write_rows(overlay, &module.row_prefix, written.rows)?;
+        for timer in written.timers {
+            timers::write(overlay, module.name(), timer, self.time_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the entry with this response, or undoes it. Adds the modules' failure counts.
+    pub fn finish(mut self, result: Result<Bytes, Stop>) -> Result<Executed, ApplyFailure> {
+        let response = match result {
+            Ok(body) => Ok(body),
+            // The machine has written nothing, and its outcome may have rolled it back.
+            Err(Stop::RejectedByMachine(rejection)) if self.draft.steps.len() == 1 => {
+                Err(rejection)
+            }
+            Err(Stop::Rejected(rejection) | Stop::RejectedByMachine(rejection)) => {
+                self.draft.roll_back(self.start)?;
+                self.draft.host_step(Err(rejection.clone()))?;
+                Err(rejection)
+            }
+            Err(Stop::Failed(failure)) => return Err(failure),
+        };
+        let has_changed_modules = self.write_failure_counts()?;
+        let overlay = self.draft.overlay()?;
+        if let Some(time_ms) = self.told_wall_time_ms {
+            commands::write_wall_clock(overlay, time_ms)?;
+        }
+        let written = overlay.finish_entry();
+        let mut digest = Xxh3::new();
+        self.draft.steps.iter().for_each(|step| digest.update(&step.digest.to_le_bytes()));
+        digest.update(&written.to_le_bytes());
+        digest.update(response.as_deref().unwrap_or_default());
+        let merged = self.draft.steps.drain(..).reduce(|mut earlier, mut later| {
+            earlier.events.append(&mut later.events);
+            let task_pending = earlier.task_pending || later.task_pending;
+            Outcome { events: earlier.events, task_pending, ..later }
+        });
+        let merged = merged.ok_or(LocalFailure::Broken)?;
+        Ok(Executed {
+            outcome: Outcome { response, digest: digest.digest128(), ..merged },
+            fuel_used: self.usage.iter().map(|it| it.fuel_used).sum(),
+            has_changed_modules,
+        })
+    }
+
+    /// Counts a failure for each module that failed, even if it later succeeded, and resets the
+    /// count of the others that ran. Returns whether a slot changed.
+    fn write_failure_counts(&mut self) -> Result<bool, ApplyFailure> {
+        let (environment, mut has_changed) = (self.draft.context.environment(), false);
+        for module in self.modules.iter() {
+            let mut own = self.usage.iter().filter(|it| std::ptr::eq(it.module, module));
+            let has_succeeded = own.clone().any(|it| matches!(it.end, End::Succeeded));
+            let fault = own.find_map(|it| match &it.end {
+                End::Failed(fault) => Some(fault),
+                End::Succeeded | End::Starved => None,
+            });
+            let slot = match fault {
+                Some(fault) => after_failure(&module.slot, fault.stored(environment)),
+                None if has_succeeded && module.slot.failures > 0 => {
+                    pb::ModuleSlot { failures: 0, ..module.slot.clone() }
+                }
+                None => continue,
+            };
+            if !slot.enabled {
+                tracing::error!(
+                    module = slot.name,
+                    failures = slot.failures,
+                    "module disabled after repeated failures"
+                );
+            }
+            write_slot(self.draft.overlay()?, &slot)?;
+            has_changed = true;
+        }
+        Ok(has_changed)
+    }
+}

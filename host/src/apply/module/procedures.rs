@@ -1,0 +1,139 @@
+//! Runs a module's own code as an entry: a client's call, or a timer.
+//!
+//! ```text
+//! module -> grant its leases -> its keys as one request (`hooks`) -> its rows -> revoke its leases
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use instar_storage::Tables;
+use proto::instar::log as pb;
+
+use super::active::ActiveModule;
+use super::commands::{module_slot, not_enabled};
+use super::entry::{EntryContext, Stop};
+use super::hooks::{apply_request, grant_leases};
+use super::kv_access::{self, effects};
+use super::reader::ReadMode;
+use super::{permissions, timers};
+use crate::apply::auth_state;
+use crate::apply::command::{FAILED_PRECONDITION, reject, unknown_command};
+use crate::runtime::{Hook, Written};
+
+/// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
+const ALARMS: &str = "alarm";
+
+fn enabled<'a>(entry: &EntryContext<'a, '_>, name: &str) -> Result<&'a ActiveModule, Stop> {
+    match entry.modules.named(name) {
+        Some(module) => Ok(module),
+        None => {
+            Err(not_enabled(name, module_slot(&**entry.draft.tables()?, name)?.as_ref()).into())
+        }
+    }
+}
+
+/// Executes a client's call, and returns the module's result.
+pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> Result<Bytes, Stop> {
+    let pb::CallModule { name, procedure, argument, identity } = call;
+    // In older environments the API admits only root.
+    let tables = entry.draft.tables()?;
+    let roles =
+        match entry.has_module_settings() && auth_state::is_enabled_in(tables.base(), &**tables)? {
+            true => {
+                Some(permissions::roles(&entry.reader(ReadMode::Before(None))?, identity.as_ref())?)
+            }
+            false => None,
+        };
+    let module = enabled(entry, name)?;
+    if let Some(roles) = roles {
+        permissions::check(&roles, &module.settings, procedure)?;
+    }
+    if !module.serves().call {
+        let message = format!("the module {name:?} has no procedures to call");
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    let finished = entry.run(module, Hook::Call { procedure, argument })?;
+    let reply = finished.reply?;
+    apply_writes(entry, module, finished.written)?;
+    Ok(reply.body)
+}
+
+/// Fires a module's earliest timer. The entry is rejected if none has fired.
+pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result<Bytes, Stop> {
+    if !entry.has_module_settings() {
+        return Err(unknown_command().into());
+    }
+    let module = enabled(entry, name)?;
+    let due = timers::take_due(entry.draft.overlay()?, name, entry.time_ms)?;
+    let (timer, payload) = due.ok_or_else(|| reject(FAILED_PRECONDITION, "no timer is due"))?;
+    let fired = entry.draft.checkpoint()?;
+    let handled = entry.run(module, Hook::Timer { name: &timer, payload: &payload });
+    let applied = handled.and_then(|finished| {
+        finished.reply?;
+        apply_writes(entry, module, finished.written)
+    });
+    match applied {
+        Ok(()) => {}
+        // Rejecting the entry restores the timer, which then fires after the alarm.
+        Err(Stop::RejectedByMachine(rejection)) if has_alarm(entry)? => {
+            return Err(rejection.into());
+        }
+        Err(Stop::Rejected(rejection) | Stop::RejectedByMachine(rejection)) => {
+            let (timer, reason) = (timer.escape_ascii(), rejection.message);
+            module
+                .code
+                .log_error(entry.index, &format!("timer \"{timer}\" had no effect: {reason}"));
+            entry.draft.roll_back(fired)?;
+        }
+        Err(stop @ Stop::Failed(_)) => return Err(stop),
+    }
+    Ok(Bytes::new())
+}
+
+fn apply_writes(
+    entry: &mut EntryContext<'_, '_>,
+    module: &ActiveModule,
+    mut written: Written,
+) -> Result<(), Stop> {
+    if written.rows.values().any(Option::is_some) || written.timers.values().any(Option::is_some) {
+        check_alarms(entry)?;
+    }
+    grant_leases(entry, &written)?;
+    match written.keys.is_empty() {
+        true => entry.draft.host_step(Ok(Bytes::new()))?,
+        false => apply_own(entry, module, &kv_access::txn(&written))?,
+    }
+    let revoked = std::mem::take(&mut written.revoked);
+    entry.store(module, written)?;
+    revoked.into_iter().try_for_each(|id| apply_own(entry, module, &kv_access::lease_revoke(id)))
+}
+
+fn apply_own(
+    entry: &mut EntryContext<'_, '_>,
+    module: &ActiveModule,
+    request: &Bytes,
+) -> Result<(), Stop> {
+    apply_request(entry, (request, &effects(request)), Some(module.name())).map(drop)
+}
+
+fn has_alarm(entry: &EntryContext<'_, '_>) -> Result<bool, Stop> {
+    let tables = entry.draft.tables()?;
+    let Some(alarms) = tables.base().table_named(ALARMS) else { return Ok(false) };
+    Ok(tables.count(alarms, b"", b"")? > 0)
+}
+
+/// Private rows use space like keys. If an alarm makes the machine reject a put, a call that writes
+/// rows gets the same rejection. Reactions are exempt, because they may follow a deletion, which
+/// frees space.
+fn check_alarms(entry: &mut EntryContext<'_, '_>) -> Result<(), Stop> {
+    if !has_alarm(entry)? {
+        return Ok(());
+    }
+    let key = (Bytes::from_static(b"any"), Some((Bytes::new(), 0)));
+    let put = Written { keys: BTreeMap::from([key]), ..Written::default() };
+    let before = entry.draft.checkpoint()?;
+    let probe = entry.run_machine(kv_access::txn(&put));
+    entry.draft.roll_back(before)?;
+    probe.map(drop)
+}

@@ -1,0 +1,251 @@
+//! Answers a module's questions by querying the KV machine.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use instar_storage::Tables;
+use prost::Message;
+use proto::etcdserverpb::{self as pb, InternalRaftRequest};
+use proto::instar::kv;
+use proto::instar::kv::auth_check::Right;
+use proto::instar::kv::request::Kind;
+
+use super::commands::wall_clock_ms;
+use super::kv_access::{NO_END, key_value};
+use crate::apply::command::{FAILED_PRECONDITION, NOT_FOUND, reject};
+use crate::apply::host_table::after_prefix;
+use crate::apply::internal_request::internal_request;
+use crate::runtime::{
+    Actor, Fault, KeyValue, Machine, PER_KEY_READ, PER_ROW_READ, Querier, QueryError, Read,
+    StateReader, TouchedKey,
+};
+
+/// A querier that successive calls reuse. They never overlap, so the lock is not contended.
+#[derive(Clone)]
+pub struct SharedQuerier(Arc<Mutex<Querier>>);
+
+impl SharedQuerier {
+    pub fn new(machine: &Machine) -> Self {
+        SharedQuerier(Arc::new(Mutex::new(machine.reader())))
+    }
+}
+
+/// On whose behalf a module runs.
+#[derive(Debug, Clone)]
+pub enum Origin {
+    /// A client, with its user if it has one.
+    Client(Option<kv::Identity>),
+    /// The client that this encoded request names. Few modules ask, so it is decoded on demand.
+    ClientOf(Bytes),
+    LeaseExpiry,
+    Timer(String),
+}
+
+/// How keys are read and charged.
+#[derive(Clone)]
+pub enum ReadMode {
+    /// For version 1: a plain range request, charged at the machine's own fuel. That includes
+    /// counting the keys beyond the limit.
+    Metered,
+    /// The latest keys, as they were before these changes.
+    Before(Option<Arc<BTreeMap<Bytes, TouchedKey>>>),
+    /// For a query.
+    Query {
+        /// Whether the client chose the revision, at which private rows cannot be read.
+        is_historical: bool,
+        /// The user whose permissions limit the reads, and the module's prefixes.
+        restriction: Option<(kv::Identity, Arc<[Bytes]>)>,
+    },
+}
+
+pub struct MachineReader<T> {
+    pub tables: Arc<T>,
+    pub querier: SharedQuerier,
+    pub mode: ReadMode,
+    /// The revision to read at.
+    pub revision: u64,
+    pub origin: Origin,
+    /// The clock of the leader, or for a query that of this member.
+    pub wall_time_ms: u64,
+}
+
+impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
+    /// Sends a query with at most `fuel`. Returns the response and the machine's fuel.
+    fn ask_within<R: Message + Default>(
+        &self,
+        request: &[u8],
+        fuel: u64,
+    ) -> Result<(R, u64), QueryError> {
+        let mut querier = self.querier.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (reply, used) = querier.query_within(&self.tables, request, fuel)?;
+        let malformed = |_| Fault::new("the machine gave no keys for it to read");
+        Ok((R::decode(reply.body).map_err(malformed)?, used))
+    }
+
+    /// Sends a query as the host.
+    pub(super) fn ask<R: Message + Default>(&self, kind: Kind) -> Result<R, QueryError> {
+        Ok(self.ask_within(&internal_request(kind), u64::MAX)?.0)
+    }
+
+    /// Sends a query as the user whose permissions limit the reads, if there is one.
+    fn ask_restricted<R: Message + Default>(&self, kind: Kind) -> Result<R, QueryError> {
+        let ReadMode::Query { restriction: Some((identity, _)), .. } = &self.mode else {
+            return self.ask(kind);
+        };
+        let mut request = kv::Request { kind: Some(kind) }.encode_to_vec();
+        request
+            .extend(kv::Asker { identity: Some(identity.clone()), by_host: false }.encode_to_vec());
+        Ok(self.ask_within(&request, u64::MAX)?.0)
+    }
+
+    /// A user's roles. A user that does not exist has none.
+    pub(super) fn roles(&self, user: &str) -> Result<Vec<String>, QueryError> {
+        let auth_user_get = Some(pb::AuthUserGetRequest { name: user.to_owned() });
+        let request = InternalRaftRequest { auth_user_get, ..Default::default() };
+        match self.ask::<pb::AuthUserGetResponse>(Kind::Etcd(request)) {
+            Err(QueryError::Rejected(it)) if it.code == FAILED_PRECONDITION => Ok(Vec::new()),
+            response => Ok(response?.roles),
+        }
+    }
+
+    /// One key at `self.revision`.
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, QueryError> {
+        Ok(self.fetch(Read::key(key))?.pop())
+    }
+
+    /// Reads at `self.revision`. A range is one step of a stream, which does not count the keys
+    /// beyond it.
+    fn fetch(&self, read: Read<'_>) -> Result<Vec<KeyValue>, QueryError> {
+        let revision = self.revision as i64;
+        let range = Some(pb::RangeRequest { revision, limit: 0, ..range_request(read) });
+        let kind = match read.end {
+            None => Kind::Etcd(InternalRaftRequest { range, ..Default::default() }),
+            Some(_) => Kind::RangeStreamStep(kv::RangeStreamStep {
+                range,
+                pinned_revision: revision,
+                chunk_limit: read.limit.into(),
+                ..Default::default()
+            }),
+        };
+        let response: pb::RangeResponse = self.ask_restricted(kind)?;
+        Ok(response.kvs.into_iter().map(key_value).collect())
+    }
+
+    /// Reads the latest keys, and undoes `changes` in the result. A read at the earlier revision
+    /// would also pass over every key that was deleted since the last compaction. Returns the keys
+    /// and the fuel to charge.
+    fn fetch_before(
+        &self,
+        read: Read<'_>,
+        changes: &BTreeMap<Bytes, TouchedKey>,
+    ) -> Result<(Vec<KeyValue>, u64), QueryError> {
+        let end = match read.end {
+            None => Bound::Included(read.start),
+            Some([]) => Bound::Unbounded,
+            Some(end) => Bound::Excluded(end),
+        };
+        let changed: Vec<_> =
+            changes.range::<[u8], _>((Bound::Included(read.start), end)).collect();
+        let mut found = match read.end.is_none() && !changed.is_empty() {
+            true => Vec::new(),
+            false => self.fetch(Read { limit: read.limit + changed.len() as u32, ..read })?,
+        };
+        let used = charge(&found) + changed.len() as u64 * PER_ROW_READ;
+        found.retain(|kv| !changes.contains_key(&kv.key));
+        found.extend(changed.into_iter().filter_map(|(_, change)| change.previous.clone()));
+        found.sort_by(|a, b| a.key.cmp(&b.key));
+        found.truncate(read.limit as usize);
+        Ok((found, used))
+    }
+}
+
+fn range_request(read: Read<'_>) -> pb::RangeRequest {
+    let range_end = match read.end {
+        None => &[],
+        Some([]) => NO_END,
+        Some(end) => end,
+    };
+    pb::RangeRequest {
+        key: Bytes::copy_from_slice(if read.start.is_empty() { NO_END } else { read.start }),
+        range_end: Bytes::copy_from_slice(range_end),
+        limit: read.limit.into(),
+        keys_only: read.keys_only,
+        ..Default::default()
+    }
+}
+
+/// The fuel for fetching these keys. It depends only on them, not on the machine's own fuel, which
+/// varies with the age of its instance.
+fn charge(found: &[KeyValue]) -> u64 {
+    let units = |kv: &KeyValue| PER_ROW_READ + (kv.key.len() + kv.value.len()) as u64;
+    PER_KEY_READ + found.iter().map(units).sum::<u64>()
+}
+
+impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
+    fn range(&mut self, read: Read<'_>, fuel: u64) -> Result<(Vec<KeyValue>, u64), QueryError> {
+        if read.limit == 0 {
+            return Ok((Vec::new(), 0));
+        }
+        match &self.mode {
+            ReadMode::Metered => {
+                let range = Some(range_request(read));
+                let kind = Kind::Etcd(InternalRaftRequest { range, ..Default::default() });
+                let (response, used): (pb::RangeResponse, _) =
+                    self.ask_within(&internal_request(kind), fuel)?;
+                Ok((response.kvs.into_iter().map(key_value).collect(), used))
+            }
+            ReadMode::Before(Some(changes)) => self.fetch_before(read, changes),
+            ReadMode::Before(None) | ReadMode::Query { .. } => {
+                let found = self.fetch(read)?;
+                let used = charge(&found);
+                Ok((found, used))
+            }
+        }
+    }
+
+    fn lease_keys(&mut self, id: i64) -> Result<Option<Vec<Bytes>>, QueryError> {
+        let request = Kind::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys: true });
+        match self.ask::<pb::LeaseTimeToLiveResponse>(request) {
+            Err(QueryError::Rejected(it)) if it.code == NOT_FOUND => Ok(None),
+            response => Ok(Some(response?.keys)),
+        }
+    }
+
+    fn caller(&mut self) -> Result<Actor, QueryError> {
+        let identity = match &self.origin {
+            Origin::Client(identity) => identity.clone(),
+            Origin::ClientOf(request) => super::kv_access::asker(request).identity,
+            Origin::LeaseExpiry => return Ok(Actor::LeaseExpiry),
+            Origin::Timer(module) => return Ok(Actor::Timer(module.clone())),
+        };
+        let Some(kv::Identity { user, .. }) = identity else { return Ok(Actor::Anonymous) };
+        Ok(Actor::User { roles: self.roles(&user)?, name: user })
+    }
+
+    fn wall_time_ms(&mut self) -> Result<u64, QueryError> {
+        Ok(self.wall_time_ms.max(wall_clock_ms(&*self.tables)?))
+    }
+
+    /// Rows may hold anything that the module derived from its keys, so a caller needs permission
+    /// to read them all.
+    fn check_rows(&mut self) -> Result<(), QueryError> {
+        let ReadMode::Query { is_historical, restriction } = &self.mode else { return Ok(()) };
+        if *is_historical {
+            let message = "this query reads the module's private rows, which have no history: \
+                           omit the revision";
+            return Err(reject(FAILED_PRECONDITION, message).into());
+        }
+        for prefix in restriction.iter().flat_map(|(_, prefixes)| prefixes.iter()) {
+            let end = after_prefix(prefix);
+            let all = Read { start: prefix, end: Some(&end), limit: 0, keys_only: false };
+            let pb::RangeRequest { key, range_end, .. } = range_request(all);
+            let right = Some(Right::Read(kv::KeyRange { key, range_end }));
+            let () = self.ask_restricted(Kind::AuthCheck(kv::AuthCheck { right }))?;
+        }
+        // Having passed, the user may read every key that the module may.
+        self.mode = ReadMode::Query { is_historical: false, restriction: None };
+        Ok(())
+    }
+}

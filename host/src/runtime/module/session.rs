@@ -1,0 +1,466 @@
+//! One call's view of the state: its grants, its reads, and its buffered writes. Both versions of
+//! the interface use it.
+//!
+//! Writes are only buffered here, so a call that fails leaves no trace in the state. Methods that
+//! read return the fuel to charge, and may stop early once that exceeds the `fuel` passed in.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use instar_config::limits::{
+    MODULE_LEASES, MODULE_READ_ROWS, MODULE_TIMER_BYTES, MODULE_V2_WRITE_BYTES, MODULE_V2_WRITES,
+    MODULE_WRITE_BYTES, MODULE_WRITES,
+};
+
+use super::types::{Access, Export, KeyValue, Read, StateReader, Timer, Written};
+use crate::runtime::engine::fuel::{PER_KEY_READ, PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::runtime::{Fault, QueryError};
+
+/// The refusals of the WIT interfaces `kv`, `store` (and `timer`) and `lease`, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeyRefusal {
+    NotGranted,
+    TooMuch,
+    ReadOnly,
+    NoKey,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowRefusal {
+    TooMuch,
+    ReadOnly,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaseRefusal {
+    NotGranted,
+    TooMuch,
+    ReadOnly,
+    NotFound,
+}
+
+/// How much one call may write.
+#[derive(Clone, Copy)]
+pub(super) struct WriteLimits {
+    /// Keys, and separately rows and timers.
+    count: usize,
+    bytes: usize,
+}
+
+impl WriteLimits {
+    pub const VERSION_1: Self = Self { count: MODULE_WRITES, bytes: MODULE_WRITE_BYTES };
+    pub const VERSION_2: Self = Self { count: MODULE_V2_WRITES, bytes: MODULE_V2_WRITE_BYTES };
+}
+
+pub(super) struct Session {
+    /// `None` during `describe` and `init`.
+    access: Option<Access>,
+    export: Export,
+    limits: WriteLimits,
+    written: Written,
+    written_bytes: usize,
+}
+
+/// Whether `key` sorts before `end`. An empty `end` is unbounded.
+fn is_before(key: &[u8], end: &[u8]) -> bool {
+    end.is_empty() || key < end
+}
+
+impl Session {
+    pub fn new(access: Access, export: Export, limits: WriteLimits) -> Self {
+        Session { access: Some(access), export, limits, ..Self::without_state() }
+    }
+
+    /// A session in which every use of the state is a fault.
+    pub fn without_state() -> Self {
+        Session {
+            access: None,
+            export: Export::Query,
+            limits: WriteLimits::VERSION_1,
+            written: Written::default(),
+            written_bytes: 0,
+        }
+    }
+
+    pub fn has_state(&self) -> bool {
+        self.access.is_some()
+    }
+
+    pub fn into_written(self) -> Written {
+        self.written
+    }
+
+    fn access(&mut self) -> Result<&mut Access, Fault> {
+        self.access.as_mut().ok_or_else(|| Fault::new("it used the state in `describe` or `init`"))
+    }
+
+    pub fn reader(&mut self) -> Result<&mut dyn StateReader, Fault> {
+        Ok(&mut *self.access()?.reader)
+    }
+
+    fn check_key(&mut self, key: &[u8]) -> Result<Result<(), KeyRefusal>, Fault> {
+        let granted = self.access()?.prefixes.iter().any(|prefix| key.starts_with(prefix));
+        Ok(match (key.is_empty(), granted) {
+            (true, _) => Err(KeyRefusal::NoKey),
+            (false, true) => Ok(()),
+            (false, false) => Err(KeyRefusal::NotGranted),
+        })
+    }
+
+    /// A range is granted if it starts under a granted prefix and ends no later than that prefix
+    /// does.
+    fn check_range(&mut self, start: &[u8], end: &[u8]) -> Result<Result<(), KeyRefusal>, Fault> {
+        let inside = |prefix: &Bytes| {
+            let limit = prefix_end(prefix);
+            start.starts_with(prefix)
+                && (limit.is_empty() || (!end.is_empty() && end <= limit.as_slice()))
+        };
+        let granted = self.access()?.prefixes.iter().any(inside);
+        Ok(if granted { Ok(()) } else { Err(KeyRefusal::NotGranted) })
+    }
+
+    pub fn get(
+        &mut self,
+        key: &[u8],
+        fuel: u64,
+    ) -> Result<(Result<Option<KeyValue>, KeyRefusal>, u64), QueryError> {
+        if let Err(refusal) = self.check_key(key)? {
+            return Ok((Err(refusal), 0));
+        }
+        if let Some(written) = self.written.keys.get(key) {
+            let key = Bytes::copy_from_slice(key);
+            let own = written.clone().map(|written| own(key, written));
+            let used = PER_ROW_READ + own.as_ref().map_or(0, |kv| kv.value.len() as u64);
+            return Ok((Ok(own), used));
+        }
+        let (mut found, used) = self.reader()?.range(Read::key(key), fuel)?;
+        let found = found.pop();
+        Ok((Ok(found.clone()), used + found.as_ref().map_or(0, units_of)))
+    }
+
+    /// Reads a range of keys, merged with the buffered writes.
+    pub fn range(
+        &mut self,
+        (start, end): (&[u8], &[u8]),
+        limit: u32,
+        keys_only: bool,
+        fuel: u64,
+    ) -> Result<(Result<Vec<KeyValue>, KeyRefusal>, u64), QueryError> {
+        if let Err(refusal) = self.check_range(start, end)? {
+            return Ok((Err(refusal), 0));
+        }
+        if !end.is_empty() && start >= end {
+            return Ok((Ok(Vec::new()), 0));
+        }
+        let limit = limit.min(MODULE_READ_ROWS);
+        let mut rows = first_written(&self.written.keys, start, end, limit);
+        let own_units = rows.len() as u64 * PER_ROW_READ;
+        // Each buffered write may hide a stored key.
+        let fetch_limit = limit.saturating_add(rows.len() as u32);
+        let read = Read { start, end: Some(end), limit: fetch_limit, keys_only };
+        let (found, used) = self.reader()?.range(read, fuel)?;
+        let mut merged: Vec<KeyValue> = Vec::with_capacity(found.len());
+        let complete = found.len() < fetch_limit as usize;
+        let last = found.last().map(|kv| kv.key.clone());
+        for kv in found {
+            if !rows.contains_key(&kv.key) {
+                merged.push(kv);
+            }
+        }
+        if !complete && let Some(last) = last {
+            rows.retain(|key, _| *key <= last);
+        }
+        merged.extend(rows.into_iter().filter_map(|(key, row)| row.map(|row| own(key, row))));
+        merged.sort_by(|a, b| a.key.cmp(&b.key));
+        merged.truncate(limit as usize);
+        if keys_only {
+            merged.iter_mut().for_each(|kv| (kv.value, kv.lease) = (Bytes::new(), 0));
+        }
+        let units = merged.iter().map(units_of).sum::<u64>();
+        Ok((Ok(merged), used + own_units + units))
+    }
+
+    pub fn write_key(
+        &mut self,
+        key: Vec<u8>,
+        value: Option<(Vec<u8>, i64)>,
+    ) -> Result<Result<(), KeyRefusal>, QueryError> {
+        if let Err(refusal) = self.check_key(&key)? {
+            return Ok(Err(refusal));
+        }
+        if !self.export.may_write() {
+            return Ok(Err(KeyRefusal::ReadOnly));
+        }
+        let bytes = key.len() + value.as_ref().map_or(0, |(value, _)| value.len());
+        let is_new = !self.written.keys.contains_key(key.as_slice());
+        if !self.has_room(self.written.keys.len() + usize::from(is_new), bytes) {
+            return Ok(Err(KeyRefusal::TooMuch));
+        }
+        let value = value.map(|(value, lease)| (Bytes::from(value), lease));
+        self.written.keys.insert(key.into(), value);
+        Ok(Ok(()))
+    }
+
+    pub fn stored(&mut self, key: &[u8]) -> Result<Option<Bytes>, QueryError> {
+        if let Some(written) = self.written.rows.get(key) {
+            return Ok(written.clone());
+        }
+        let access = self.access()?;
+        access.reader.check_rows()?;
+        let key = [&access.row_prefix, key].concat();
+        let mut row = None;
+        access.tables.get(access.table, &key, &mut |value| {
+            row = Some(Bytes::copy_from_slice(value));
+        })?;
+        Ok(row)
+    }
+
+    /// Reads a range of the module's own rows, merged with the buffered writes.
+    pub fn stored_rows(
+        &mut self,
+        start: &[u8],
+        end: &[u8],
+        limit: u32,
+        fuel: u64,
+    ) -> Result<(Vec<(Bytes, Bytes)>, u64), QueryError> {
+        let limit = limit.min(MODULE_READ_ROWS);
+        if limit == 0 || (!end.is_empty() && start >= end) {
+            return Ok((Vec::new(), 0));
+        }
+        let mut rows = first_written(&self.written.rows, start, end, limit);
+        let access = self.access()?;
+        access.reader.check_rows()?;
+        let prefix = &*access.row_prefix;
+        let first = [prefix, start].concat();
+        let scan_end = if end.is_empty() { prefix_end(prefix) } else { [prefix, end].concat() };
+        // Scan extra rows, so that buffered deletions do not shorten the page.
+        let mut left = limit as usize + rows.len();
+        let units = |key: &[u8], value: &[u8]| PER_ROW_READ + (key.len() + value.len()) as u64;
+        let own = rows.iter().map(|(key, value)| units(key, value.as_deref().unwrap_or_default()));
+        let mut used: u64 = own.sum();
+        access.tables.scan(access.table, &first, &scan_end, false, &mut |key, value| {
+            let key = Bytes::copy_from_slice(&key[prefix.len()..]);
+            used += units(&key, value);
+            rows.entry(key).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
+            left -= 1;
+            // Once the fuel is exceeded the call traps, so the guest never sees the truncated
+            // result.
+            let is_done = left == 0 || used > fuel;
+            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        let alive = rows.into_iter().filter_map(|(key, row)| Some((key, row?)));
+        Ok((alive.take(limit as usize).collect(), used))
+    }
+
+    pub fn write_row(
+        &mut self,
+        key: Vec<u8>,
+        value: Option<Vec<u8>>,
+    ) -> Result<Result<(), RowRefusal>, QueryError> {
+        self.access()?;
+        if !self.export.may_write() {
+            return Ok(Err(RowRefusal::ReadOnly));
+        }
+        let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
+        let is_new = !self.written.rows.contains_key(key.as_slice());
+        if !self.has_room(self.rows_written() + usize::from(is_new), bytes) {
+            return Ok(Err(RowRefusal::TooMuch));
+        }
+        self.written.rows.insert(key.into(), value.map(Bytes::from));
+        Ok(Ok(()))
+    }
+
+    /// Deletes the first `limit` keys of a range, or none if they exceed the limits.
+    pub fn delete_keys(
+        &mut self,
+        (start, end): (&[u8], &[u8]),
+        limit: u32,
+        fuel: u64,
+    ) -> Result<(Result<u32, KeyRefusal>, u64), QueryError> {
+        if let Err(refusal) = self.check_range(start, end)? {
+            return Ok((Err(refusal), 0));
+        }
+        if !self.export.may_write() {
+            return Ok((Err(KeyRefusal::ReadOnly), 0));
+        }
+        let (keys, used) = self.first_keys(start, limit, fuel, |this, from, limit, fuel| {
+            // A page after the last granted key is refused, and is empty anyway.
+            let (page, used) = this.range((from, end), limit, true, fuel)?;
+            Ok((page.unwrap_or_default().into_iter().map(|kv| kv.key).collect(), used))
+        })?;
+        let new = keys.iter().filter(|key| !self.written.keys.contains_key(*key)).count();
+        if !self.has_room(self.written.keys.len() + new, keys.iter().map(Bytes::len).sum()) {
+            return Ok((Err(KeyRefusal::TooMuch), used));
+        }
+        let count = keys.len() as u32;
+        self.written.keys.extend(keys.into_iter().map(|key| (key, None)));
+        Ok((Ok(count), used + u64::from(count) * PER_ROW_WRITTEN))
+    }
+
+    /// Like [`Self::delete_keys`], for the module's own rows.
+    pub fn delete_rows(
+        &mut self,
+        (start, end): (&[u8], &[u8]),
+        limit: u32,
+        fuel: u64,
+    ) -> Result<(Result<u32, RowRefusal>, u64), QueryError> {
+        self.access()?;
+        if !self.export.may_write() {
+            return Ok((Err(RowRefusal::ReadOnly), 0));
+        }
+        let (keys, used) = self.first_keys(start, limit, fuel, |this, from, limit, fuel| {
+            let (page, used) = this.stored_rows(from, end, limit, fuel)?;
+            Ok((page.into_iter().map(|(key, _)| key).collect(), used))
+        })?;
+        let new = keys.iter().filter(|key| !self.written.rows.contains_key(*key)).count();
+        if !self.has_room(self.rows_written() + new, keys.iter().map(Bytes::len).sum()) {
+            return Ok((Err(RowRefusal::TooMuch), used));
+        }
+        let count = keys.len() as u32;
+        self.written.rows.extend(keys.into_iter().map(|key| (key, None)));
+        Ok((Ok(count), used + u64::from(count) * PER_ROW_WRITTEN))
+    }
+
+    /// Collects up to `limit` keys page by page, but at most one more than a call may write.
+    fn first_keys(
+        &mut self,
+        start: &[u8],
+        limit: u32,
+        fuel: u64,
+        page: impl Fn(&mut Self, &[u8], u32, u64) -> Result<(Vec<Bytes>, u64), QueryError>,
+    ) -> Result<(Vec<Bytes>, u64), QueryError> {
+        let limit = (limit as usize).min(self.limits.count + 1);
+        let (mut keys, mut from, mut used) = (Vec::new(), start.to_vec(), 0);
+        while keys.len() < limit && used <= fuel {
+            let wanted = ((limit - keys.len()) as u32).min(MODULE_READ_ROWS);
+            let (found, units) = page(self, &from, wanted, fuel - used)?;
+            used += units;
+            let last = found.last().filter(|_| found.len() == wanted as usize).cloned();
+            keys.extend(found);
+            let Some(last) = last else { break };
+            from = [&*last, &[0]].concat();
+        }
+        Ok((keys, used))
+    }
+
+    /// Sets a timer, or cancels it.
+    pub fn write_timer(
+        &mut self,
+        name: Vec<u8>,
+        timer: Option<Timer>,
+    ) -> Result<Result<(), RowRefusal>, QueryError> {
+        self.access()?;
+        if !self.export.may_write() {
+            return Ok(Err(RowRefusal::ReadOnly));
+        }
+        let payload_bytes = timer.as_ref().map_or(0, |timer| timer.payload.len());
+        let is_new = !self.written.timers.contains_key(name.as_slice());
+        if name.len().max(payload_bytes) > MODULE_TIMER_BYTES
+            || !self.has_room(self.rows_written() + usize::from(is_new), name.len() + payload_bytes)
+        {
+            return Ok(Err(RowRefusal::TooMuch));
+        }
+        self.written.timers.insert(name.into(), timer);
+        Ok(Ok(()))
+    }
+
+    pub fn grant_lease(
+        &mut self,
+        id: i64,
+        ttl_s: u32,
+    ) -> Result<Result<(), LeaseRefusal>, QueryError> {
+        self.access()?;
+        Ok(self.check_lease_change().map(|()| self.written.granted.push((id, ttl_s))))
+    }
+
+    pub fn revoke_lease(&mut self, id: i64) -> Result<(Result<(), LeaseRefusal>, u64), QueryError> {
+        self.access()?;
+        // A revocation has its own revision and reactions, which a reaction cannot start.
+        if self.export == Export::React {
+            return Ok((Err(LeaseRefusal::ReadOnly), 0));
+        }
+        if let Err(refusal) = self.check_lease_change() {
+            return Ok((Err(refusal), 0));
+        }
+        let keys = match self.written.granted.iter().any(|(granted, _)| *granted == id) {
+            true => Some(Vec::new()),
+            false => self.reader()?.lease_keys(id)?,
+        };
+        let Some(keys) = keys.filter(|_| !self.written.revoked.contains(&id)) else {
+            return Ok((Err(LeaseRefusal::NotFound), PER_KEY_READ));
+        };
+        let used = PER_KEY_READ + keys.len() as u64 * PER_ROW_WRITTEN;
+        for key in &keys {
+            if self.check_key(key)?.is_err() {
+                return Ok((Err(LeaseRefusal::NotGranted), used));
+            }
+        }
+        self.written.revoked.push(id);
+        Ok((Ok(()), used))
+    }
+
+    fn check_lease_change(&self) -> Result<(), LeaseRefusal> {
+        if !self.export.may_write() {
+            return Err(LeaseRefusal::ReadOnly);
+        }
+        match self.written.granted.len() + self.written.revoked.len() < MODULE_LEASES {
+            true => Ok(()),
+            false => Err(LeaseRefusal::TooMuch),
+        }
+    }
+
+    fn rows_written(&self) -> usize {
+        self.written.rows.len() + self.written.timers.len()
+    }
+
+    /// Checks a write against the limits, and counts its bytes if it fits.
+    fn has_room(&mut self, rows: usize, bytes: usize) -> bool {
+        let fits = rows <= self.limits.count && self.written_bytes + bytes <= self.limits.bytes;
+        if fits {
+            self.written_bytes += bytes;
+        }
+        fits
+    }
+}
+
+/// The buffered writes in a range that can be among its first `limit` rows, or can hide one of
+/// them.
+fn first_written<T: Clone>(
+    written: &BTreeMap<Bytes, Option<T>>,
+    start: &[u8],
+    end: &[u8],
+    limit: u32,
+) -> BTreeMap<Bytes, Option<T>> {
+    let from = Bytes::copy_from_slice(start);
+    let mut alive = 0;
+    let range = written.range(from..).take_while(|(key, _)| is_before(key, end));
+    let first = range.take_while(|(_, value)| {
+        let is_needed = alive < limit;
+        alive += u32::from(value.is_some());
+        is_needed
+    });
+    first.map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+/// The fuel cost of returning a key to the guest.
+fn units_of(kv: &KeyValue) -> u64 {
+    PER_ROW_READ + (kv.key.len() + kv.value.len()) as u64
+}
+
+/// A key as the call that wrote it sees it. Its revisions are not known yet.
+fn own(key: Bytes, (value, lease): (Bytes, i64)) -> KeyValue {
+    KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease }
+}
+
+/// The first key after all keys with this prefix, or empty if there is none.
+fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    let mut end = prefix.to_vec();
+    while let Some(last) = end.pop() {
+        if last < u8::MAX {
+            end.push(last + 1);
+            break;
+        }
+    }
+    end
+}
