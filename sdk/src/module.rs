@@ -118,7 +118,8 @@ pub trait Module {
         }
     }
 
-    /// Runs a procedure for a client. A rejection discards all of the call's writes.
+    /// Runs a procedure for a client. A rejection discards all of the call's writes. Otherwise its
+    /// keys pass through other modules' `admit`, and every module's `react`, including this one's.
     fn call(procedure: &str, argument: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
         let _ = (argument, moment);
         Err(Rejection::no_procedure(procedure))

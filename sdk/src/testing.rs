@@ -5,7 +5,9 @@
 //!
 //! Calls run in the test process, so a debugger works. But there a `static` keeps its value between
 //! calls, and there is no fuel limit. `instarctl module test` therefore also runs each call on the
-//! real engine, as a cluster would, and requires the same result (see `engine`).
+//! real engine, as a cluster would, and requires the same result (see `engine`). Random bytes,
+//! the IDs of new leases and the fuel left are different there, so a call that uses one of them
+//! only has to finish without failing.
 
 mod clock;
 mod engine;

@@ -185,7 +185,8 @@ fn range_delete_fits_entirely_or_deletes_nothing() {
     host.put::<Sample>("/a/last", "").expect("it is admitted");
     assert_eq!(host.call::<Sample>("clear", "20000"), Err(kv::Refusal::TooMuch.into()));
     assert_eq!(call(&mut host, "clear", "10000"), "10000");
-    assert_eq!(host.contents(), [("/a/last".to_owned(), String::new())]);
+    let keys: Vec<String> = host.contents().into_iter().map(|(key, _)| key).collect();
+    assert_eq!(keys, ["/a/last", "/b/deleted-by"], "the module reacts to its own call");
 }
 
 #[test]

@@ -148,8 +148,8 @@ pub fn grant_lease(ttl_seconds: u32) -> Result<i64, lease::Refusal> {
     in_call(|it| {
         it.check_lease_change(it.hook != Hook::ReadOnly)?;
         it.is_engine_specific = true;
-        // Far above the IDs that tests choose.
-        let mut id = (1 << 62) | (it.moment.index << 16) as i64;
+        // Far above the IDs that tests choose, and different for a call and the reaction to it.
+        let mut id = (1 << 62) | (it.moment.index << 16) as i64 | ((it.hook as i64) << 12);
         while it.has_lease(id) {
             id += 1;
         }

@@ -3,7 +3,7 @@
 use std::mem;
 
 use super::Host;
-use super::run::Export;
+use super::run::{Export, Ran};
 use super::state::{Effects, Expiry, KeyChanges};
 use crate::context::Caller;
 use crate::error::Rejection;
@@ -13,7 +13,8 @@ use crate::module::{Module, Moment, Operation, Page};
 const MAX_PAGES: usize = 100_000;
 
 impl Host {
-    /// Calls a procedure as a client. A rejected call changes nothing.
+    /// Calls a procedure as a client. As on a cluster, its writes skip the module's own `admit`,
+    /// and reach its `react`. A rejected call changes nothing.
     ///
     /// # Errors
     ///
@@ -164,11 +165,19 @@ impl Host {
         caller: &Caller,
     ) -> Result<Vec<u8>, Rejection> {
         let moment = self.next_entry();
-        let mut ran = self.run::<M>(export, moment, caller);
-        let reply = ran.reply?;
-        self.state.check_leases(&ran.effects)?;
-        let revoked = mem::take(&mut ran.effects.revoked);
-        self.state_mut().write(ran.effects, moment.time_ms);
+        let Ran { reply, effects: mut own, .. } = self.run::<M>(export, moment, caller);
+        let reply = reply?;
+        self.state.check_leases(&own)?;
+        own.keys.retain(|key, change| change.is_some() || self.state.keys.contains_key(key));
+        let revoked = mem::take(&mut own.revoked);
+        let mut effects = self.react::<M>(&own.keys, moment, caller);
+        // The rows and timers of a call are stored after those of the reaction to its keys.
+        effects.keys.append(&mut own.keys);
+        effects.rows.append(&mut own.rows);
+        effects.timers.append(&mut own.timers);
+        effects.granted.append(&mut own.granted);
+        self.state.check_leases(&effects)?;
+        self.state_mut().write(effects, moment.time_ms);
         for lease in revoked {
             self.end_lease::<M>(lease, self.moment(), caller);
         }

@@ -19,6 +19,9 @@ use crate::warnings;
 const FUEL: u64 = 1_000_000_000;
 const QUERY_FUEL: u64 = 10_000_000_000;
 const INIT_FUEL: u64 = 20_000_000_000;
+/// The real host drops further warnings, and cuts longer ones.
+const MAX_WARNINGS: usize = 16;
+const MAX_WARNING_BYTES: usize = 4 << 10;
 
 thread_local! {
     /// What `init` has stored, by the module's type and its configuration. The values need not be
@@ -157,6 +160,11 @@ fn invoke<M: Module>(invocation: Invocation<'_>) -> Result<Reply, Rejection> {
         }
         Export::Admit(operations) => {
             reply.warnings = warnings::collect(|| M::admit(operations, moment))?;
+            reply.warnings.truncate(MAX_WARNINGS);
+            for warning in &mut reply.warnings {
+                let kept = &warning.as_bytes()[..warning.len().min(MAX_WARNING_BYTES)];
+                *warning = String::from_utf8_lossy(kept).into_owned();
+            }
         }
         Export::React(events) => M::react(events, moment),
         Export::Timer(name, payload) => M::on_timer(name, payload, moment)?,

@@ -2,10 +2,13 @@
 //! binary in this mode.
 //!
 //! A test sends one line of JSON with a call and the state that it sees, and reads one line with
-//! the result ([`wire`]). Each call gets a fresh instance and a state built from that line alone,
-//! so nothing carries over between calls. Everything else is as in a cluster: the engine, the
-//! limits, and key reads through the state machine with their fuel cost.
+//! the result ([`wire`]). Each call gets a state built from that line alone, so nothing carries
+//! over between calls. Everything else is as in a cluster: the engine, `init`, the limits, and key
+//! reads through the state machine with their fuel cost.
 
+mod reader;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 use std::fs;
@@ -14,18 +17,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{LOG_LINES_PER_CALL, MODULE_FUEL};
+use instar_config::limits::{
+    LOG_LINES_PER_CALL, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
+    MODULE_DEFAULT_QUERY_FUEL, MODULE_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES,
+    MODULE_MAX_QUERY_FUEL,
+};
 use instar_storage::host_table::{HOST_TABLE, with_host_tables};
 use instar_storage::{AppliedState, State, in_memory};
 use prost::Message;
 use serde::Serialize;
 use thiserror::Error;
 
+use self::reader::{TestReader, keys_by_lease};
 use self::wire::{Answer, Done, Export, Request};
 use crate::apply::{MachineReader, Origin, ReadMode, SharedQuerier, row_prefix};
 use crate::runtime::{
-    Access, BUILT_IN, CallError, Hook, LocalFailure, Machine, Module, Runtime, RuntimeError, StepError,
-    Telemetry,
+    Access, BUILT_IN, CallError, Configured, Fault, Hook, LocalFailure, Machine, Module, Moment,
+    QueryError, Rejection, Reply, Runtime, RuntimeError, StepError, Telemetry, Written,
 };
 
 /// The state machine's key table, named after etcd's bucket.
@@ -108,49 +116,119 @@ impl Harness {
     }
 
     fn run(&self, request: Request) -> Result<Answer, ModuleTestError> {
-        let Request { export, moment, grants, keys, rows } = request;
-        let state = self.state(keys, &rows)?;
-        let (moment, mut fuel): (crate::runtime::Moment, _) = (moment.into(), MODULE_FUEL);
-        let reader = MachineReader {
-            tables: state.view(),
-            querier: SharedQuerier::new(&self.machine),
-            mode: ReadMode::Metered,
-            revision: moment.revision,
-            origin: Origin::Client(None),
-            wall_time_ms: 0,
-        };
-        let access = Access {
-            prefixes: grants.into_iter().map(Bytes::from).collect(),
-            reader: Box::new(reader),
-            tables: state.view(),
-            table: HOST_TABLE,
-            row_prefix: row_prefix(self.name()).into(),
-            seed: 0,
-        };
         let first_line = self.telemetry.tail(self.name(), 0);
-        let module = self.module.configure(&Bytes::new(), 64 << 20);
-        let module = module.map_err(|error| RuntimeError::from(error.into_failure()))?;
-        let run = |hook| module.run(hook, access, moment, &mut fuel);
+        let (flag, budget) = self.fuel_budget(&request);
+        let mut fuel = budget;
+        let ended = match self.configure(&request)? {
+            Err(ended) => ended,
+            Ok(module) => match self.run_hook(&module, request, &mut fuel)? {
+                Ok(done) => Ok(done),
+                Err(fault) if self.is_version_1() => Err(fault.to_string()),
+                Err(fault) => Err(fault.with_budget_advice(self.name(), flag, budget).to_string()),
+            },
+        };
+        // `init` may have logged as well.
+        let lines = 2 * LOG_LINES_PER_CALL as usize;
+        let logged = self.telemetry.lines(self.name(), first_line, lines);
+        let log = logged.lines.into_iter().map(|line| line.text).collect();
+        Ok(Answer { ended, log, fuel: budget - fuel })
+    }
+
+    fn is_version_1(&self) -> bool {
+        self.module.description().interface == 1
+    }
+
+    /// The call's fuel, and the flag with which an operator sets it.
+    fn fuel_budget(&self, request: &Request) -> (&'static str, u64) {
+        match request.export {
+            _ if self.is_version_1() => ("", MODULE_FUEL),
+            Export::Query(..) => (
+                "--query-fuel",
+                budget(request.fuel, MODULE_DEFAULT_QUERY_FUEL, MODULE_MAX_QUERY_FUEL),
+            ),
+            _ => ("--fuel", budget(request.fuel, MODULE_DEFAULT_FUEL, MODULE_MAX_FUEL)),
+        }
+    }
+
+    /// Runs `init`, unless its result is cached. The inner error is the request's result if `init`
+    /// rejects the configuration or fails.
+    fn configure(
+        &self,
+        request: &Request,
+    ) -> Result<Result<Configured, Result<Done, String>>, ModuleTestError> {
+        let (default, maximum) =
+            (MODULE_DEFAULT_MEMORY_BYTES as u64, MODULE_MAX_MEMORY_BYTES as u64);
+        let memory_bytes = budget(request.memory_bytes, default, maximum) as usize;
+        let rejection = match self.module.configure(&request.config.clone().into(), memory_bytes) {
+            Ok(module) => return Ok(Ok(module)),
+            Err(QueryError::Rejected(rejection)) => rejection,
+            Err(QueryError::Failed(CallError::Fault(fault))) => {
+                return Ok(Err(Err(fault.to_string())));
+            }
+            Err(QueryError::Failed(CallError::Local(failure))) => return Err(failure.into()),
+        };
+        // The test compares the module's own message, without the server's introduction.
+        let introduction =
+            format!("instar: the module {:?} rejects its configuration: ", self.name());
+        Ok(Err(match rejection.message.strip_prefix(&introduction) {
+            Some(message) => {
+                let own = Rejection { code: rejection.code, message: message.to_owned() };
+                Ok(Done::new(Err(own), Written::default(), 0))
+            }
+            None => Err(rejection.message),
+        }))
+    }
+
+    fn run_hook(
+        &self,
+        module: &Configured,
+        request: Request,
+        fuel: &mut u64,
+    ) -> Result<Result<Done, Fault>, ModuleTestError> {
+        let Request { export, moment, grants, keys, rows, leases, caller, wall_time_ms, .. } =
+            request;
         let (operations, events): (Vec<_>, Vec<_>);
-        let done = match export {
-            Export::Call(ref procedure, ref argument) => run(Hook::Call { procedure, argument }),
+        let hook = match export {
+            Export::Init => return Ok(Ok(Done::new(Ok(Reply::default()), Written::default(), 0))),
+            Export::Call(ref procedure, ref argument) => Hook::Call { procedure, argument },
+            Export::Query(ref procedure, ref argument, ref cursor) => {
+                Hook::Query { procedure, argument, cursor }
+            }
             Export::Admit(given) => {
                 operations = given.into_iter().map(Into::into).collect();
-                run(Hook::Admit(&operations))
+                Hook::Admit(&operations)
             }
             Export::React(given) => {
                 events = given.into_iter().map(Into::into).collect();
-                run(Hook::React(&events))
+                Hook::React(&events)
             }
+            Export::Timer(ref name, ref payload) => Hook::Timer { name, payload },
         };
-        let ended = match done {
-            Ok(finished) => Ok(Done::new(finished.reply.map(|it| it.body), finished.written)),
-            Err(CallError::Fault(fault)) => Err(fault.to_string()),
-            Err(CallError::Local(failure)) => return Err(failure.into()),
+        let (moment, leases) = (Moment::from(moment), keys_by_lease(&leases, &keys));
+        // The state has only these keys, so its revision can be lower than the test's.
+        let revision = keys.iter().map(|kv| kv.mod_revision).fold(1, u64::max);
+        let state = self.state(keys, &rows)?;
+        let keys = MachineReader {
+            tables: state.view(),
+            querier: SharedQuerier::new(&self.machine),
+            mode: if self.is_version_1() { ReadMode::Metered } else { ReadMode::Before(None) },
+            revision,
+            origin: Origin::Client(None),
+            wall_time_ms,
         };
-        let logged = self.telemetry.lines(self.name(), first_line, LOG_LINES_PER_CALL as usize);
-        let log = logged.lines.into_iter().map(|line| line.text).collect();
-        Ok(Answer { ended, log, fuel: MODULE_FUEL - fuel })
+        let access = Access {
+            prefixes: grants.into_iter().map(Bytes::from).collect(),
+            reader: Box::new(TestReader { keys, leases, caller: caller.into() }),
+            tables: state.view(),
+            table: HOST_TABLE,
+            row_prefix: row_prefix(self.name()).into(),
+            seed: moment.index.into(),
+        };
+        match module.run(hook, access, moment, fuel) {
+            Ok(finished) => Ok(Ok(Done::new(finished.reply, finished.written, moment.time_ms))),
+            Err(CallError::Fault(fault)) => Ok(Err(fault)),
+            Err(CallError::Local(failure)) => Err(failure.into()),
+        }
     }
 
     /// Builds a state that holds only the given keys and rows.
@@ -180,81 +258,7 @@ impl Harness {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    /// Sends the requests in order, and returns the responses without the initial name line.
-    fn responses(component: &[u8], requests: &[Value]) -> Vec<Value> {
-        let directory = tempfile::tempdir().expect("a directory");
-        let file = directory.path().join("module.wasm");
-        fs::write(&file, component).expect("a file");
-        let requests: Vec<String> = requests.iter().map(ToString::to_string).collect();
-        let mut responses = Vec::new();
-        let ended = test_module(&file, requests.join("\n").as_bytes(), &mut responses);
-        ended.expect("all requests are served");
-        let responses = String::from_utf8(responses).expect("text");
-        responses.lines().skip(1).map(|line| serde_json::from_str(line).expect("JSON")).collect()
-    }
-
-    fn call(procedure: &str, argument: &str) -> Value {
-        let kv = |key: &str, value: &str| {
-            json!({
-                "key": key.as_bytes(), "value": value.as_bytes(),
-                "create_revision": 2, "mod_revision": 3, "version": 2, "lease": 0,
-            })
-        };
-        json!({
-            "export": { "Call": [procedure, argument.as_bytes()] },
-            "moment": { "index": 7, "time_ms": 1_000, "revision": 3 },
-            "grants": ["/hostile/".as_bytes(), "/queue/".as_bytes()],
-            "keys": [kv("/queue/jobs/2", "b"), kv("/queue/jobs/1", "a")],
-            "rows": [["half".as_bytes(), "of it".as_bytes()]],
-        })
-    }
-
-    /// As in a cluster, a `static` does not survive a call, and fuel and memory are limited.
-    #[test]
-    fn cluster_limits_and_isolation_apply() {
-        let methods = ["remember", "remember", "half", "write-and-reject"];
-        let ended = ["loop", "memory", "huge-answer", "panic"];
-        let requests: Vec<Value> = methods.iter().chain(&ended).map(|it| call(it, "")).collect();
-        let responses = responses(::modules::HOSTILE, &requests);
-        let done = |at: usize| &responses[at]["ended"]["Ok"];
-        for (at, answer) in ["0", "0", "of it"].into_iter().enumerate() {
-            assert_eq!(done(at)["answer"]["Ok"], json!(answer.as_bytes()), "{}", methods[at]);
-        }
-        assert_eq!(done(3)["answer"]["Err"], json!([9, "after writing"]));
-        let written = json!([["/hostile/half".as_bytes(), ["done".as_bytes(), 0]]]);
-        assert_eq!(done(3)["keys"], written);
-        assert_eq!(done(3)["rows"], json!([["half".as_bytes(), "done".as_bytes()]]));
-        for (answer, how) in responses[methods.len()..].iter().zip(ended) {
-            assert!(answer["ended"]["Err"].is_string(), "{how}: {answer}");
-        }
-        assert_eq!(responses[methods.len()]["fuel"], MODULE_FUEL);
-        let panic = responses.last().expect("a response")["log"].to_string();
-        assert!(panic.contains("on demand"), "{panic}");
-    }
-
-    #[test]
-    fn module_reads_the_given_keys() {
-        let take = call("take", r#"{"queue":"jobs","for_ms":1000}"#);
-        let responses = responses(::modules::FENCED_QUEUE, &[take]);
-        let taken = r#"{"id":"1","item":"a","token":7}"#;
-        assert_eq!(responses[0]["ended"]["Ok"]["answer"]["Ok"], json!(taken.as_bytes()));
-        assert!(responses[0]["fuel"].as_u64().is_some_and(|fuel| fuel > 0));
-    }
-
-    #[test]
-    fn invalid_module_is_reported() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let file = directory.path().join("module.wasm");
-        fs::write(&file, "no module").expect("a file");
-        let mut responses = Vec::new();
-        let error = test_module(&file, &b""[..], &mut responses).expect_err("an invalid module");
-        let reported: Result<String, String> = serde_json::from_slice(&responses).expect("JSON");
-        assert_eq!(reported, Err(error.to_string()));
-    }
+/// The budget that a test has set, within what an operator may set.
+fn budget(given: Option<u64>, default: u64, maximum: u64) -> u64 {
+    given.filter(|given| *given != 0).unwrap_or(default).min(maximum)
 }

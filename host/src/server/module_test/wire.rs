@@ -1,10 +1,16 @@
 //! The module test protocol: one line of JSON per request and response. Byte strings are arrays of
-//! numbers. The other end is `sdk/src/testing/engine.rs`.
+//! numbers. The other end is `sdk/src/testing/wire.rs`.
+//!
+//! A project keeps its copy of the SDK, so earlier forms of a request must stay valid. New fields
+//! need a default, and the SDK ignores fields of a response that it does not know.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use instar_config::limits::MODULE_TIMER_INTERVAL_MS;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{self, Rejection, TouchedKey, Written};
+use crate::runtime::{self, Actor, Rejection, Reply, Timer, TouchedKey, Written};
 
 /// The call to run, and all the state that it sees.
 #[derive(Deserialize)]
@@ -16,14 +22,45 @@ pub struct Request {
     pub keys: Vec<KeyValue>,
     /// The module's own rows.
     pub rows: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The IDs of all leases.
+    #[serde(default)]
+    pub leases: Vec<i64>,
+    #[serde(default)]
+    pub config: Vec<u8>,
+    #[serde(default)]
+    pub caller: Caller,
+    #[serde(default)]
+    pub wall_time_ms: u64,
+    /// For the two budgets, `None` and 0 select the default.
+    pub fuel: Option<u64>,
+    pub memory_bytes: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Caller {
+    #[default]
+    Anonymous,
+    User {
+        name: String,
+        roles: Vec<String>,
+    },
+    LeaseExpiry,
+    Timer(String),
 }
 
 /// An export and its arguments.
 #[derive(Deserialize)]
 pub enum Export {
+    Init,
+    /// The procedure and its argument.
     Call(String, Vec<u8>),
+    /// The procedure, its argument and the cursor.
+    Query(String, Vec<u8>, Vec<u8>),
     Admit(Vec<Operation>),
     React(Vec<Event>),
+    /// The timer's name and payload.
+    Timer(Vec<u8>, Vec<u8>),
 }
 
 #[derive(Deserialize)]
@@ -35,12 +72,12 @@ pub struct Moment {
 
 #[derive(Deserialize)]
 pub struct KeyValue {
-    key: Vec<u8>,
+    pub key: Vec<u8>,
     value: Vec<u8>,
     create_revision: u64,
     pub mod_revision: u64,
     version: u64,
-    lease: i64,
+    pub lease: i64,
 }
 
 #[derive(Deserialize)]
@@ -69,22 +106,56 @@ pub struct Answer {
 #[derive(Serialize)]
 pub struct Done {
     answer: Result<Vec<u8>, (u32, String)>,
+    /// A query's cursor.
+    next: Vec<u8>,
+    warnings: Vec<String>,
     /// Values with their leases.
     keys: Vec<(Vec<u8>, Option<(Vec<u8>, i64)>)>,
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The replicated time at which each is due, its interval and its payload.
+    timers: Vec<(Vec<u8>, Option<(u64, u64, Vec<u8>)>)>,
+    /// The ID and TTL of each new lease. This and the next list are in order of ID.
+    granted: Vec<(i64, u32)>,
+    revoked: Vec<i64>,
 }
 
 impl Done {
-    pub fn new(answer: Result<Bytes, Rejection>, written: Written) -> Self {
-        let value = |(value, lease): (Bytes, i64)| (value.into(), lease);
+    pub fn new(reply: Result<Reply, Rejection>, written: Written, time_ms: u64) -> Self {
+        let Written { keys, rows, timers, mut granted, mut revoked } = written;
+        granted.sort_unstable();
+        revoked.sort_unstable();
+        let Reply { body, next, warnings } = reply.clone().unwrap_or_default();
+        let timer = |Timer { after_ms, every_ms, payload }| {
+            let every_ms = if every_ms == 0 { 0 } else { every_ms.max(MODULE_TIMER_INTERVAL_MS) };
+            (time_ms.saturating_add(after_ms), every_ms, payload.into())
+        };
         Done {
-            answer: answer.map(Vec::from).map_err(|it| (it.code, it.message)),
-            keys: written.keys.into_iter().map(|(key, it)| (key.into(), it.map(value))).collect(),
-            rows: written
-                .rows
-                .into_iter()
-                .map(|(key, it)| (key.into(), it.map(Vec::from)))
-                .collect(),
+            answer: reply.map(|_| body.into()).map_err(|it| (it.code, it.message)),
+            next: next.into(),
+            warnings,
+            keys: changes(keys, |(value, lease)| (value.into(), lease)),
+            rows: changes(rows, Vec::from),
+            timers: changes(timers, timer),
+            granted,
+            revoked,
+        }
+    }
+}
+
+fn changes<T, U>(
+    written: BTreeMap<Bytes, Option<T>>,
+    convert: impl Fn(T) -> U,
+) -> Vec<(Vec<u8>, Option<U>)> {
+    written.into_iter().map(|(key, change)| (key.into(), change.map(&convert))).collect()
+}
+
+impl From<Caller> for Actor {
+    fn from(caller: Caller) -> Self {
+        match caller {
+            Caller::Anonymous => Self::Anonymous,
+            Caller::User { name, roles } => Self::User { name, roles },
+            Caller::LeaseExpiry => Self::LeaseExpiry,
+            Caller::Timer(module) => Self::Timer(module),
         }
     }
 }

@@ -117,6 +117,8 @@ pub async fn guide_works_in_rust(ctx: TestContext) -> Result<Verdict> {
     let client = cluster.client(2);
     ensure!(cli.module(&ctx.directory, &["call", "call", "add", "5"]).await? == "5");
     ensure!(value(&client, "/call/count").await?.as_deref() == Some("5"));
+    let status = cli.module(&ctx.directory, &["query", "call", "get"]).await?;
+    ensure!(status == r#"{"count":5,"added_by_you":5}"#, "{status}");
     client.put("/admit/a", "7").await?;
     let reason = "/admit/a takes numbers only";
     expect_rejected(&client, "/admit/a", "seven", Code::FailedPrecondition, reason).await?;
@@ -242,14 +244,12 @@ pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
     }
     let tested = cli.module(&directory, &["test"]).await?;
     ensure!(tested.contains("0 failed"), "{tested}");
-    let probe = |program: &str| std::process::Command::new(program).arg("--version").output();
-    match (probe("clang"), probe("wasm-ld")) {
-        (Ok(_), Ok(_)) => {
-            std::fs::remove_file(directory.join("json-shape.wasm"))?;
-            cli.module(&directory, &["build"]).await?;
-            ctx.note("tested with cc, built with clang");
-        }
-        _ => ctx.note("tested with cc; clang not found, using the checked-in json-shape.wasm"),
+    if has_clang() {
+        std::fs::remove_file(directory.join("json-shape.wasm"))?;
+        cli.module(&directory, &["build"]).await?;
+        ctx.note("tested with cc, built with clang");
+    } else {
+        ctx.note("tested with cc; clang not found, using the checked-in json-shape.wasm");
     }
     cli.module(&directory, &["put", "json-shape.wasm"]).await?;
     cli.module(&directory, &["activate", "json-shape", "--grant", "/config/"]).await?;
@@ -285,8 +285,49 @@ pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
     let delete = pb::DeleteRangeRequest { key: "/config/db/.shape".into(), ..Default::default() };
     client.kv.clone().delete_range(delete).await?;
     client.put("/config/db/main", "anything again").await?;
+    check_c_templates(&ctx, &cli, &client).await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
+}
+
+fn has_clang() -> bool {
+    let runs = |program| std::process::Command::new(program).arg("--version").output().is_ok();
+    runs("clang") && runs("wasm-ld")
+}
+
+/// Each template passes its own test and, if clang is installed, serves unchanged. The templates
+/// use version 2 of the interface, and the example version 1.
+async fn check_c_templates(ctx: &TestContext, cli: &Cli<'_>, client: &Client) -> Result<()> {
+    let config = ctx.directory.join("maximum");
+    std::fs::write(&config, "10\n")?;
+    for (template, flags) in [
+        ("call", &["--grant", "/call/", "--config", config.to_str().context("a path")?][..]),
+        ("admit", &["--grant", "/admit/"]),
+        ("react", &["--grant", "/react/", "--grant", "/react-before/"]),
+    ] {
+        let new = ["new", template, "--lang", "c", "--template", template];
+        cli.module(&ctx.directory, &new).await?;
+        let directory = ctx.directory.join(template);
+        cli.module(&directory, &["test"]).await?;
+        if has_clang() {
+            cli.module(&directory, &[&["deploy"], flags].concat()).await?;
+        }
+    }
+    if !has_clang() {
+        return Ok(());
+    }
+    ensure!(cli.module(&ctx.directory, &["call", "call", "add", "7"]).await? == "7");
+    let added = cli.module(&ctx.directory, &["call", "call", "add", "4"]).await;
+    let error = added.err().context("the configured maximum was ignored")?.to_string();
+    ensure!(error.contains("would exceed the maximum"), "{error}");
+    ensure!(cli.module(&ctx.directory, &["query", "call", "get"]).await? == "7");
+    client.put("/admit/a", "7").await?;
+    let reason = "this key takes whole numbers only";
+    expect_rejected(client, "/admit/a", "seven", Code::FailedPrecondition, reason).await?;
+    client.put("/react/a", "1").await?;
+    client.put("/react/a", "2").await?;
+    ensure!(value(client, "/react-before/a").await?.as_deref() == Some("1"));
+    Ok(())
 }
 
 fn put_operation((key, value): (&'static str, &'static str)) -> pb::RequestOp {
