@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::Alarm;
+use proto::instar::kv::Identity;
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, FailurePolicy, Machines, Modules, ShadowReport,
-    ShadowRequest, UpgradeStatus,
+    CallModuleRequest, CallModuleResponse, FailurePolicy, Machines, ModuleSettings, Modules,
+    QueryModuleRequest, QueryModuleResponse, ShadowReport, ShadowRequest, UpgradeStatus,
 };
 use tokio::sync::mpsc;
 
-use crate::apply::{Standby, TokenKey, WatchEvent};
+use crate::apply::{MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::metrics::MachineGauge;
 use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Telemetry};
@@ -198,7 +199,7 @@ pub trait Backend: Send + Sync + 'static {
         )))
     }
 
-    /// Serves a request of the Module service, other than Call.
+    /// Serves an admin request of the Module service.
     fn module(
         &self,
         _request: ModuleRequest,
@@ -206,12 +207,37 @@ pub trait Backend: Send + Sync + 'static {
         std::future::ready(Err(RequestError::Unavailable("modules are not supported".to_owned())))
     }
 
-    /// Calls a module's procedure.
+    /// Whether applying a call checks it against the module's permissions. In an older execution
+    /// environment it does not, and the API must require the root role.
+    fn has_module_permissions(&self) -> Result<bool, RequestError> {
+        Ok(false)
+    }
+
+    /// Calls a module's procedure on behalf of a user, or of an unauthenticated client.
     fn call_module(
         &self,
         _call: CallModuleRequest,
+        _identity: Option<Identity>,
     ) -> impl Future<Output = Result<CallModuleResponse, RequestError>> + Send {
         std::future::ready(Err(RequestError::Unavailable("modules are not supported".to_owned())))
+    }
+
+    /// Authorises a module query and computes one page from this member's state. For a linearizable
+    /// query, the caller has already awaited `read_index`.
+    fn query_module(
+        &self,
+        _query: QueryModuleRequest,
+        _identity: Option<Identity>,
+    ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send {
+        std::future::ready(Err(RequestError::Unavailable("modules are not supported".to_owned())))
+    }
+
+    /// Returns the digest and the bytes of a state machine or module.
+    fn component(
+        &self,
+        _request: ComponentRequest,
+    ) -> impl Future<Output = Result<(MachineDigest, Bytes), RequestError>> + Send {
+        std::future::ready(Err(RequestError::Unavailable("downloads are not supported".to_owned())))
     }
 
     /// Logs and usage of modules on this member.
@@ -241,15 +267,39 @@ pub enum MachineRequest {
     Finalise { expected_active: Bytes },
 }
 
-/// The requests of the Module service, other than Call. An empty digest means the most recently
-/// uploaded component. Empty grants mean the stored ones.
+/// A component to download. An empty digest means the current one.
 #[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ComponentRequest {
+    Machine { digest: Bytes },
+    Module { name: String, digest: Bytes },
+}
+
+/// The admin requests of the Module service. An empty digest means the most recently uploaded
+/// component. Empty grants mean the stored ones.
+#[derive(Debug, Clone, PartialEq)]
 pub enum ModuleRequest {
     List,
-    Put { component: Bytes, grants: Vec<Bytes> },
-    Activate { name: String, digest: Bytes, grants: Vec<Bytes>, policy: FailurePolicy },
-    Disable { name: String },
-    Remove { name: String },
+    Put {
+        component: Bytes,
+        grants: Vec<Bytes>,
+    },
+    Activate {
+        name: String,
+        digest: Bytes,
+        grants: Vec<Bytes>,
+        policy: FailurePolicy,
+        settings: Option<ModuleSettings>,
+    },
+    Configure {
+        name: String,
+        settings: ModuleSettings,
+    },
+    Disable {
+        name: String,
+    },
+    Remove {
+        name: String,
+    },
 }
 
 /// A complete snapshot, positioned at its start. The file is deleted when this is dropped.

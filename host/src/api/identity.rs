@@ -73,6 +73,11 @@ impl Principal {
         Principal { encoded: principal.encode_to_vec().into() }
     }
 
+    /// The user, if the client is authenticated.
+    fn identity(&self) -> Option<kv::Identity> {
+        kv::Asker::decode(self.encoded.clone()).ok()?.identity
+    }
+
     /// Appends this identity to a request.
     pub(crate) fn attach(&self, request: Bytes) -> Bytes {
         match self.encoded.is_empty() {
@@ -289,6 +294,25 @@ pub(crate) async fn require_authenticated<C: Backend>(
     caller: Caller<'_>,
 ) -> Result<(), Status> {
     require(service, caller, Right::BeKnown(true)).await
+}
+
+/// Identifies the caller of a module's procedure, which the module's permissions then admit or not.
+/// Rejects an unauthenticated client while authentication is on, so that it cannot fill the log.
+pub(crate) async fn of_module_caller<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<Option<kv::Identity>, Status> {
+    let principal = principal(service, caller).await?;
+    let identity = principal.identity();
+    if !service.backend.is_authentication_on()? {
+        return Ok(identity);
+    }
+    if !service.backend.has_module_permissions()? {
+        check(service, Authority::Active, &principal, Right::Administer(true))?;
+    } else if identity.is_none() {
+        check(service, Authority::Active, &principal, Right::BeKnown(true))?;
+    }
+    Ok(identity)
 }
 
 #[cfg(test)]

@@ -29,8 +29,8 @@ mod workers;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
 pub use backend::{
-    Backend, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus, ReadResponse,
-    RequestError, SnapshotFile, WriteResponse,
+    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus,
+    ReadResponse, RequestError, SnapshotFile, WriteResponse,
 };
 pub use net::listener::{BindError, Listeners, Protocols};
 pub use settings::Settings;

@@ -45,6 +45,7 @@ pub(crate) enum Method {
     MachineActivate,
     MachineRollback,
     MachineFinalise,
+    MachineGet,
     UpgradeStatus,
     UpgradeFinalise,
     ModulePut,
@@ -53,6 +54,9 @@ pub(crate) enum Method {
     ModuleDisable,
     ModuleRemove,
     ModuleCall,
+    ModuleQuery,
+    ModuleConfigure,
+    ModuleGet,
     ModuleLogs,
     ModuleStatistics,
     HealthCheck,
@@ -103,6 +107,7 @@ impl Method {
             "/instar.v1.Machine/Activate" => Method::MachineActivate,
             "/instar.v1.Machine/Rollback" => Method::MachineRollback,
             "/instar.v1.Machine/Finalise" => Method::MachineFinalise,
+            "/instar.v1.Machine/Get" => Method::MachineGet,
             "/instar.v1.Upgrade/Status" => Method::UpgradeStatus,
             "/instar.v1.Upgrade/Finalise" => Method::UpgradeFinalise,
             "/instar.v1.Module/Put" => Method::ModulePut,
@@ -111,6 +116,9 @@ impl Method {
             "/instar.v1.Module/Disable" => Method::ModuleDisable,
             "/instar.v1.Module/Remove" => Method::ModuleRemove,
             "/instar.v1.Module/Call" => Method::ModuleCall,
+            "/instar.v1.Module/Query" => Method::ModuleQuery,
+            "/instar.v1.Module/Configure" => Method::ModuleConfigure,
+            "/instar.v1.Module/Get" => Method::ModuleGet,
             "/instar.v1.Module/Logs" => Method::ModuleLogs,
             "/instar.v1.Module/Statistics" => Method::ModuleStatistics,
             "/grpc.health.v1.Health/Check" => Method::HealthCheck,
@@ -120,8 +128,8 @@ impl Method {
         })
     }
 
-    /// Whether the method uses `Requests` and `Responses`: it streams requests, or runs until the
-    /// client or the server ends it.
+    /// Whether the method uses `Requests` and `Responses`: it streams requests or a component, or
+    /// runs until the client or the server ends it.
     pub(crate) fn is_stream(self) -> bool {
         matches!(
             self,
@@ -133,6 +141,8 @@ impl Method {
                 | Method::MachineShadow
                 | Method::ModulePut
                 | Method::ModuleLogs
+                | Method::MachineGet
+                | Method::ModuleGet
         )
     }
 
@@ -140,7 +150,12 @@ impl Method {
     pub(crate) fn requires_root(self) -> bool {
         matches!(
             self,
-            Method::MachinePut | Method::MachineShadow | Method::ModulePut | Method::ModuleLogs
+            Method::MachinePut
+                | Method::MachineShadow
+                | Method::MachineGet
+                | Method::ModulePut
+                | Method::ModuleLogs
+                | Method::ModuleGet
         )
     }
 

@@ -1,8 +1,11 @@
-//! Calls a module's procedure over HTTP.
+//! Calls and queries of a module's procedures over HTTP. The request body is the argument, and the
+//! response body is the result.
 
-use std::sync::Arc;
-
-use http::{Method, Request, StatusCode};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use http::header::ACCESS_CONTROL_EXPOSE_HEADERS;
+use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use instar_config::limits;
 use percent_encoding::percent_decode_str;
@@ -10,50 +13,140 @@ use proto::instar::v1 as pb;
 
 use super::body::RequestBody;
 use super::gateway;
+use super::query::Query;
 use super::response::{HttpResponse, JSON, reply};
 use crate::api::backend::Backend;
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::identity::{self, Caller};
 use crate::api::services::checks::reject_learner;
-use crate::api::services::module::call;
+use crate::api::services::procedure;
 
-/// `POST /instar/v1/modules/<name>/<procedure>`: the request body is the argument, and the response
-/// body is the result.
-pub(crate) async fn serve<C: Backend>(
-    service: &Arc<Service<C>>,
+const REVISION: HeaderName = HeaderName::from_static("instar-revision");
+const NEXT_PAGE_TOKEN: HeaderName = HeaderName::from_static("instar-next-page-token");
+/// Lets the scripts of an origin that `--cors` allows read those headers.
+const EXPOSED: HeaderValue = HeaderValue::from_static("instar-revision, instar-next-page-token");
+
+/// `POST /instar/v1/modules/<name>/<procedure>`.
+pub(crate) async fn call<C: Backend>(
+    service: &Service<C>,
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
-    let Some((name, procedure)) = path.split_once('/') else {
-        return gateway::reject(&Status::new(Code::NotFound, "Not Found"));
-    };
-    if request.method() != Method::POST {
-        return gateway::reject(&Status::new(Code::Unimplemented, "Method Not Allowed"));
-    }
+    let (head, body) = request.into_parts();
     let served = async {
+        let (name, procedure) = target(path, &head.method)?;
         reject_learner(service.backend.raft_status())?;
-        identity::require_root(service, Caller::of_http1(request.headers())).await?;
-        let max_bytes = service.settings.max_request_bytes as usize;
-        let body = Limited::new(request.into_body(), max_bytes).collect();
-        let body = tokio::time::timeout(limits::RECEIVE_STALL, body).await;
-        let body = match body {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(_)) => {
-                let message = "instar: the argument is too large or truncated";
-                return Err(Status::new(Code::InvalidArgument, message));
-            }
-            Err(_) => {
-                let message = "instar: the argument took too long to arrive";
-                return Err(Status::new(Code::DeadlineExceeded, message));
-            }
-        };
-        let decoded = |part| percent_decode_str(part).decode_utf8_lossy().into_owned();
-        let (name, procedure) = (decoded(name), decoded(procedure));
-        call(service, pb::CallModuleRequest { name, procedure, argument: body }).await
+        let identity = identity::of_module_caller(service, Caller::of_http1(&head.headers)).await?;
+        let argument = argument(service, body).await?;
+        let request = pb::CallModuleRequest { name, procedure, argument };
+        let response = procedure::call(service, request, identity).await?;
+        Ok(result(response.result, response.revision))
     };
-    match served.await {
-        Ok(response) => reply(StatusCode::OK, JSON, response.result),
-        Err(status) => gateway::reject(&status),
+    served.await.unwrap_or_else(|status: Status| gateway::reject(&status))
+}
+
+/// `POST /instar/v1/queries/<name>/<procedure>?revision=N&serializable=true&page_token=T`. All
+/// parameters are optional. The token of the next page, if there is one, is in a response header.
+pub(crate) async fn query<C: Backend>(
+    service: &Service<C>,
+    path: &str,
+    request: Request<RequestBody>,
+) -> HttpResponse {
+    let (head, body) = request.into_parts();
+    let served = async {
+        let (name, procedure) = target(path, &head.method)?;
+        let options = options(&Query::parse(head.uri.query().unwrap_or_default()))?;
+        if !options.serializable {
+            reject_learner(service.backend.raft_status())?;
+        }
+        let argument = argument(service, body).await?;
+        let request = pb::QueryModuleRequest { name, procedure, argument, ..options };
+        let page = procedure::query(service, Caller::of_http1(&head.headers), request).await?;
+        let mut response = result(page.result, page.revision);
+        if !page.next_page_token.is_empty() {
+            let token = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(page.next_page_token));
+            let token = token.map_err(|error| Status::new(Code::Internal, error.to_string()))?;
+            response.headers_mut().insert(NEXT_PAGE_TOKEN, token);
+        }
+        Ok(response)
+    };
+    served.await.unwrap_or_else(|status: Status| gateway::reject(&status))
+}
+
+/// The module and the procedure that a request names.
+fn target(path: &str, method: &Method) -> Result<(String, String), Status> {
+    let Some((name, procedure)) = path.split_once('/') else {
+        return Err(Status::new(Code::NotFound, "Not Found"));
+    };
+    if method != Method::POST {
+        return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
+    }
+    let decoded = |part| percent_decode_str(part).decode_utf8_lossy().into_owned();
+    Ok((decoded(name), decoded(procedure)))
+}
+
+/// The fields of a query that the URL's parameters set. An unknown parameter is an error: with a
+/// misspelt `page_token`, a client would get the first page forever.
+fn options(parameters: &Query) -> Result<pb::QueryModuleRequest, Status> {
+    let mut request = pb::QueryModuleRequest::default();
+    for (name, value) in parameters.pairs() {
+        let invalid = |expected: &str| {
+            let message = format!("instar: invalid parameter {name:?}: expected {expected}");
+            Status::new(Code::InvalidArgument, message)
+        };
+        match name {
+            "revision" => request.revision = value.parse().map_err(|_| invalid("a number"))?,
+            "serializable" => {
+                request.serializable = value.parse().map_err(|_| invalid("true or false"))?;
+            }
+            "page_token" => {
+                let token = URL_SAFE_NO_PAD.decode(value);
+                let expected = "the Instar-Next-Page-Token header of the previous page";
+                request.page_token = token.map_err(|_| invalid(expected))?.into();
+            }
+            _ => return Err(invalid("revision, serializable or page_token")),
+        }
+    }
+    Ok(request)
+}
+
+async fn argument<C: Backend>(service: &Service<C>, body: RequestBody) -> Result<Bytes, Status> {
+    let max_bytes = service.settings.max_request_bytes as usize;
+    let body = Limited::new(body, max_bytes).collect();
+    match tokio::time::timeout(limits::RECEIVE_STALL, body).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(_)) => {
+            let message = "instar: the argument is too large or truncated";
+            Err(Status::new(Code::InvalidArgument, message))
+        }
+        Err(_) => {
+            let message = "instar: the argument took too long to arrive";
+            Err(Status::new(Code::DeadlineExceeded, message))
+        }
+    }
+}
+
+fn result(body: Bytes, revision: i64) -> HttpResponse {
+    let mut response = reply(StatusCode::OK, JSON, body);
+    let headers = [(REVISION, revision.into()), (ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED)];
+    response.headers_mut().extend(headers);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_parameters_are_validated() {
+        let parsed = |text| options(&Query::parse(text));
+        let request = parsed("revision=7&serializable=true&page_token=_wA").unwrap();
+        assert_eq!((request.revision, request.serializable), (7, true));
+        assert_eq!(request.page_token, b"\xff\0"[..]);
+        assert_eq!(parsed("page_token="), Ok(pb::QueryModuleRequest::default()));
+        for invalid in ["revision=x", "serializable=1", "page_token=!", "pageToken=_wA"] {
+            assert_eq!(parsed(invalid).unwrap_err().code, Code::InvalidArgument as u32);
+        }
     }
 }

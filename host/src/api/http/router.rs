@@ -64,7 +64,11 @@ async fn route<C: Backend>(client: &Arc<Client<C>>, request: Request<RequestBody
     }
     if !is_for_metrics && let Some(path) = path.strip_prefix("/instar/v1/modules/") {
         let path = path.to_owned();
-        return module::serve(service, &path, request).await;
+        return module::call(service, &path, request).await;
+    }
+    if !is_for_metrics && let Some(path) = path.strip_prefix("/instar/v1/queries/") {
+        let path = path.to_owned();
+        return module::query(service, &path, request).await;
     }
     let checks = Check::under(path);
     match path {

@@ -32,7 +32,8 @@ use super::grpc::wire::Frame;
 use super::identity::{self, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::{
-    auth, cluster, election, health, kv, lease, lock, machine, maintenance, module, watch,
+    auth, cluster, election, health, kv, lease, lock, machine, maintenance, module, procedure,
+    watch,
 };
 use crate::metrics::Call;
 
@@ -293,6 +294,8 @@ async fn serve_rare<C: Backend>(
         Method::HealthWatch => health::watch(service, requests, responses).await,
         Method::MachinePut => machine::put(service, requests, responses).await,
         Method::MachineShadow => machine::shadow(service, requests, responses).await,
+        Method::MachineGet => machine::get(service, requests, responses).await,
+        Method::ModuleGet => module::get(service, requests, responses).await,
         Method::ModulePut => module::put(service, requests, responses).await,
         Method::ModuleLogs => module::logs(service, requests, responses).await,
         Method::Observe => election::observe(service, caller, requests, responses).await,
@@ -355,8 +358,10 @@ async fn dispatch_rare<C: Backend>(
         | Method::ModuleActivate
         | Method::ModuleDisable
         | Method::ModuleRemove
-        | Method::ModuleStatistics
-        | Method::ModuleCall => module::unary(service, method, caller, message).await,
+        | Method::ModuleConfigure
+        | Method::ModuleStatistics => module::unary(service, method, caller, message).await,
+        Method::ModuleCall => procedure::unary_call(service, caller, message).await,
+        Method::ModuleQuery => procedure::unary_query(service, caller, message, permit).await,
         Method::Lock | Method::Unlock => lock::unary(service, method, caller, message).await,
         Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {
             election::unary(service, method, caller, message).await

@@ -9,7 +9,7 @@ use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::quota;
-use crate::api::backend::{Backend, MachineRequest};
+use crate::api::backend::{Backend, ComponentRequest, MachineRequest};
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::{decode, decode_streamed};
@@ -136,6 +136,38 @@ pub(crate) async fn put<C: Backend>(
     };
     let response = pb::PutResponse { digest, machines: Some(machines) };
     responses.send(Frame::message(&response)).await?;
+    Ok(Ok(()))
+}
+
+/// Machine.Get.
+pub(crate) async fn get<C: Backend>(
+    service: &Service<C>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    match requests.only().await {
+        Ok(pb::GetRequest { digest }) => {
+            send(service, ComponentRequest::Machine { digest }, responses).await
+        }
+        Err(status) => Ok(Err(status)),
+    }
+}
+
+/// Sends a component in chunks.
+pub(crate) async fn send<C: Backend>(
+    service: &Service<C>,
+    request: ComponentRequest,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let (digest, mut rest) = match service.backend.component(request).await {
+        Ok((digest, component)) => (Bytes::copy_from_slice(&digest), component),
+        Err(error) => return Ok(Err(error.into())),
+    };
+    while !rest.is_empty() {
+        let data = rest.split_to(rest.len().min(limits::MACHINE_CHUNK_BYTES));
+        // A module's chunk has the same encoding.
+        responses.send(Frame::message(&pb::GetResponse { data, digest: digest.clone() })).await?;
+    }
     Ok(Ok(()))
 }
 

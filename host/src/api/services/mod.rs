@@ -12,5 +12,6 @@ pub(crate) mod lock;
 pub(crate) mod machine;
 pub(crate) mod maintenance;
 pub(crate) mod module;
+pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(crate) mod watch;

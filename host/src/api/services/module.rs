@@ -1,4 +1,4 @@
-//! The Module service: manages and calls the operator's Wasm modules.
+//! The admin methods of the Module service, which require the root role.
 
 use bytes::Bytes;
 use instar_config::limits;
@@ -6,9 +6,8 @@ use instar_storage::component_digest;
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
-use super::machine::{check_upgrades_allowed, receive};
-use super::quota;
-use crate::api::backend::{Backend, ModuleRequest};
+use super::machine::{check_upgrades_allowed, receive, send};
+use crate::api::backend::{Backend, ComponentRequest, ModuleRequest};
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
@@ -28,19 +27,21 @@ pub(crate) async fn unary<C: Backend>(
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
     let request = match method {
-        Method::ModuleCall => {
-            let response = call(service, decode(message)?).await?;
-            return Ok(Frame::message(&response));
-        }
         Method::ModuleActivate => {
             check_upgrades_allowed(service)?;
-            let pb::ActivateModuleRequest { name, digest, grants, failure_policy } =
+            let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings } =
                 decode(message)?;
             let policy = pb::FailurePolicy::try_from(failure_policy).map_err(|_| {
                 let message = format!("instar: unknown failure policy {failure_policy}");
                 Status::new(Code::InvalidArgument, message)
             })?;
-            ModuleRequest::Activate { name, digest, grants, policy }
+            let settings = settings.filter(|it| *it != pb::ModuleSettings::default());
+            ModuleRequest::Activate { name, digest, grants, policy, settings }
+        }
+        Method::ModuleConfigure => {
+            check_upgrades_allowed(service)?;
+            let pb::ConfigureModuleRequest { name, settings } = decode(message)?;
+            ModuleRequest::Configure { name, settings: settings.unwrap_or_default() }
         }
         Method::ModuleDisable => {
             check_upgrades_allowed(service)?;
@@ -79,6 +80,20 @@ pub(crate) async fn put<C: Backend>(
     let response = pb::PutModuleResponse { digest, modules: Some(modules) };
     responses.send(Frame::message(&response)).await?;
     Ok(Ok(()))
+}
+
+/// Module.Get.
+pub(crate) async fn get<C: Backend>(
+    service: &Service<C>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    match requests.only().await {
+        Ok(pb::GetModuleRequest { name, digest }) => {
+            send(service, ComponentRequest::Module { name, digest }, responses).await
+        }
+        Err(status) => Ok(Err(status)),
+    }
 }
 
 fn statistics<C: Backend>(service: &Service<C>) -> pb::ModuleStatistics {
@@ -152,18 +167,4 @@ fn lines(page: Page) -> pb::ModuleLogLines {
         index: line.index,
     };
     pb::ModuleLogLines { lines: page.lines.into_iter().map(line).collect(), dropped: page.dropped }
-}
-
-/// Calls a module's procedure. The caller has checked the client's permission.
-pub(crate) async fn call<C: Backend>(
-    service: &Service<C>,
-    request: pb::CallModuleRequest,
-) -> Result<pb::CallModuleResponse, Status> {
-    if request.procedure.len() > limits::MODULE_PROCEDURE_BYTES {
-        let limit = limits::MODULE_PROCEDURE_BYTES;
-        let message = format!("instar: the procedure name exceeds the limit of {limit} bytes");
-        return Err(Status::new(Code::InvalidArgument, message));
-    }
-    quota::check_procedure(service, &request.argument).await;
-    Ok(service.backend.call_module(request).await?)
 }

@@ -156,6 +156,7 @@ async fn replacing_components_requires_machine_upgrades() {
         "/instar.v1.Machine/Finalise",
         "/instar.v1.Module/Put",
         "/instar.v1.Module/Activate",
+        "/instar.v1.Module/Configure",
         "/instar.v1.Module/Disable",
         "/instar.v1.Module/Remove",
     ] {

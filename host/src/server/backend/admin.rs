@@ -10,7 +10,7 @@ use proto::instar::log::host_command::Kind;
 use super::shared::Shared;
 use crate::api::RequestError;
 use crate::apply::{self, Handle, MachineDigest};
-use crate::runtime::Rejection;
+use crate::runtime::{Rejection, RuntimeError};
 
 /// The polling interval while waiting for voters to become ready.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -37,6 +37,45 @@ pub(super) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
     bytes
         .try_into()
         .map_err(|_| reject(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
+}
+
+/// Runs slow work, such as compiling, off the client's runtime.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RequestError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| RequestError::Stopped)
+}
+
+/// Converts the error of compiling an upload. A failure of this member says nothing about the
+/// component.
+pub(super) fn compile_error(error: RuntimeError) -> RequestError {
+    match error.is_local() {
+        true => unavailable(error),
+        false => reject(INVALID_ARGUMENT, error),
+    }
+}
+
+/// Reads a fully uploaded module or state machine from the state.
+pub(super) async fn stored_component(
+    shared: &Shared,
+    digest: MachineDigest,
+    for_module: bool,
+) -> Result<Bytes, RequestError> {
+    let view = shared.views.latest();
+    let read = blocking(move || match apply::blobs(&*view)?.get(&digest) {
+        Some(blob) if blob.for_module == for_module => apply::component(&*view, &digest),
+        _ => Ok(None),
+    });
+    let component = read.await?.map_err(|error| shared.storage_error(&error))?;
+    component.map(Bytes::from).ok_or_else(|| {
+        let kind = if for_module { "module" } else { "machine" };
+        let name = instar_storage::host_table::digest_name(&digest);
+        let message = format!(
+            "the {kind} {name} is missing or not fully uploaded: `instarctl {kind} list` shows \
+             those there are"
+        );
+        reject(NOT_FOUND, message)
+    })
 }
 
 pub(super) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestError> {

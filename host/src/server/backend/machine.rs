@@ -1,4 +1,4 @@
-//! Admin requests for state machines: upload, prepare, activate, roll back and finalise.
+//! Admin requests for state machines: upload, download, prepare, activate, roll back and finalise.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
 use super::admin::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
-    PREPARE_TIMEOUT, digest_of, propose, reject, unavailable, upload,
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, blocking,
+    compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
 use super::shared::Shared;
 use super::upgrade;
 use crate::api::{MachineRequest, RequestError};
 use crate::apply::{self, Handle, MachineDigest};
 use crate::node::kv_requests;
-use crate::runtime::{ComponentRegistry, Fault};
+use crate::runtime::Fault;
 
 /// Serves one request. Every response lists the resulting state.
 pub async fn serve(
@@ -83,8 +83,8 @@ async fn or_active(
 /// Validates and compiles the component locally before uploading it through the log. The active
 /// state machine's component is uploaded first if it is missing, so that rollback is possible.
 async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), RequestError> {
-    let machines = shared.machines.clone();
-    check(machines, component.clone()).await?;
+    let (registry, checked) = (shared.machines.clone(), component.clone());
+    blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
     handle.read_index().await?;
     let active = shared.machines.active().digest();
     if let Some(component) = shared.machines.component(&active) {
@@ -93,13 +93,25 @@ async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), R
     upload(shared, handle, component_digest(&component), &component, false).await
 }
 
-async fn check(machines: Arc<ComponentRegistry>, component: Bytes) -> Result<(), RequestError> {
-    let compiling = tokio::task::spawn_blocking(move || machines.compile_untrusted(component));
-    match compiling.await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(reject(INVALID_ARGUMENT, error)),
-        Err(_) => Err(RequestError::Stopped),
+/// Returns a state machine's component. An empty digest means the active one.
+pub async fn component(
+    shared: &Shared,
+    digest: &[u8],
+) -> Result<(MachineDigest, Bytes), RequestError> {
+    let digest = match digest.is_empty() {
+        true => active_digest(shared, &apply::slots(&*shared.views.latest()).map_err(unavailable)?),
+        false => digest_of(digest)?,
+    };
+    match shared.machines.component(&digest) {
+        Some(bundled) => Ok((digest, bundled)),
+        None => Ok((digest, stored_component(shared, digest, false).await?)),
     }
+}
+
+/// Before the first activation no slot is set, and the active component may not be in the state.
+fn active_digest(shared: &Shared, slots: &log_pb::Slots) -> MachineDigest {
+    let stored = MachineDigest::try_from(&slots.active[..]);
+    stored.unwrap_or_else(|_| shared.machines.active().digest())
 }
 
 /// Waits until every voter has reported that it is ready.
@@ -154,9 +166,7 @@ pub(super) fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result
 fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let view = shared.views.latest();
     let slots = apply::slots(&*view).map_err(unavailable)?;
-    // Before the first activation no slot is set, and the active component may not be in the state.
-    let active = MachineDigest::try_from(&slots.active[..]);
-    let active = active.unwrap_or_else(|_| shared.machines.active().digest());
+    let active = active_digest(shared, &slots);
     let mut blobs = apply::blobs(&*view).map_err(unavailable)?;
     blobs.entry(active).or_insert_with(|| {
         let size_bytes = shared.machines.component(&active).map_or(0, |it| it.len() as u64);
@@ -173,7 +183,7 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
         let is_current = |ready: &log_pb::Ready| {
             digest == active || apply::check_dry_runs(&slots, ready).is_ok()
         };
-        components.push(component(&digest, &blob, &readiness, &voters, is_current));
+        components.push(listing(&digest, &blob, &readiness, &voters, is_current));
     }
     Ok(pb::Machines {
         active: Bytes::copy_from_slice(&active),
@@ -192,7 +202,7 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
 
 /// The listing of one component, with each voter's readiness. `is_current` says whether a report is
 /// valid for the current schema.
-fn component(
+fn listing(
     digest: &MachineDigest,
     blob: &log_pb::Blob,
     readiness: &BTreeMap<u64, log_pb::Ready>,

@@ -4,6 +4,8 @@ mod admin;
 pub mod backup;
 mod machine;
 mod module;
+mod module_queries;
+mod procedure;
 mod query_pool;
 mod shadow;
 mod shared;
@@ -14,21 +16,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use instar_config::limits;
-use instar_storage::{StorageError, free_bytes};
+use instar_storage::free_bytes;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, Machines, Modules, ShadowReport, ShadowRequest,
-    UpgradeStatus,
+    CallModuleRequest, CallModuleResponse, Machines, Modules, QueryModuleRequest,
+    QueryModuleResponse, ShadowReport, ShadowRequest, UpgradeStatus,
 };
 use proto::instar::{kv, log as log_pb};
 use proto::{Alarm, AlarmKind};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::api::{
-    Backend, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus, ReadResponse,
-    RequestError, SnapshotFile, WriteResponse,
+    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus,
+    ReadResponse, RequestError, SnapshotFile, WriteResponse,
 };
 use crate::apply::{self, Handle, MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::lease::LeaseClient;
@@ -37,10 +39,9 @@ use crate::node::kv_requests;
 use crate::panics;
 use crate::raft::error::MoveLeaderError;
 use crate::raft::{self, ChangeError, MembershipChange, OutOfService};
-use crate::runtime::{
-    ActiveQuerier, Admission, CallError, LocalFailure, QueryError, QueryResponse, Telemetry,
-};
+use crate::runtime::{ActiveQuerier, Admission, QueryError, QueryResponse, Telemetry};
 use crate::watch::{History, HistoryCache, HistoryError, Hub};
+use module_queries::ModuleQueries;
 use query_pool::QueryPool;
 pub use shared::Shared;
 
@@ -54,6 +55,7 @@ pub struct NodeBackend {
     /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
     reader: Mutex<ActiveQuerier>,
     query_pool: QueryPool,
+    module_queries: ModuleQueries,
     leases: LeaseClient,
     /// Limits the number of snapshots written concurrently.
     snapshots: Arc<Semaphore>,
@@ -61,13 +63,14 @@ pub struct NodeBackend {
 }
 
 impl NodeBackend {
-    /// Creates one backend per worker thread. They share a query pool and a history cache.
+    /// Creates one backend per worker thread. They share the query threads and a history cache.
     pub fn for_all_workers(
         shared: &Shared,
         leases: impl Fn() -> LeaseClient,
     ) -> std::io::Result<Vec<Arc<Self>>> {
         let handle_count = shared.node.handle_count();
         let query_pool = QueryPool::start(&shared.machines, handle_count)?;
+        let module_queries = ModuleQueries::start(&shared.machines)?;
         let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
         let history = Arc::<HistoryCache>::default();
         let backend = |(number, handle)| {
@@ -77,6 +80,7 @@ impl NodeBackend {
                 handle,
                 reader: Mutex::new(shared.machines.reader()),
                 query_pool: query_pool.clone(),
+                module_queries: module_queries.clone(),
                 leases: leases(),
                 snapshots: snapshots.clone(),
             })
@@ -91,26 +95,6 @@ impl NodeBackend {
         work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Converts a query error. After a storage error the member stops, or goes out of service until
-    /// it is repaired.
-    fn rejected(&self, error: QueryError) -> RequestError {
-        match error {
-            QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
-            QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
-                self.storage_error(&error)
-            }
-            other => RequestError::Unavailable(other.to_string()),
-        }
-    }
-
-    fn storage_error(&self, error: &StorageError) -> RequestError {
-        self.shared.node.status.storage_failed(error);
-        match error.is_damage() {
-            true => RequestError::Unavailable(error.to_string()),
-            false => RequestError::Stopped,
-        }
-    }
-
     /// Fails while this member is out of service.
     fn check_service(&self) -> Result<(), RequestError> {
         self.shared.node.status.out_of_service().map_or(Ok(()), |why| Err(why.into()))
@@ -122,7 +106,7 @@ impl NodeBackend {
         let view = self.shared.views.latest();
         let query = kv_requests::list_alarms();
         let reply = self.with_reader(|reader| reader.query(&view, &query));
-        let mut alarms = match reply.map_err(|error| self.rejected(error)) {
+        let mut alarms = match reply.map_err(|error| self.shared.query_error(error)) {
             Ok(reply) => kv_requests::alarms(&reply.body),
             Err(error) => {
                 tracing::warn!(error = %error, "cannot read the alarms");
@@ -145,7 +129,7 @@ impl NodeBackend {
         let view = self.shared.views.latest();
         let query = kv_requests::compaction_progress();
         let reply = self.with_reader(|reader| reader.query(&view, &query));
-        let body = reply.map_err(|error| self.rejected(error))?.body;
+        let body = reply.map_err(|error| self.shared.query_error(error))?.body;
         kv_requests::finished_compaction(&body).ok_or_else(|| {
             RequestError::Unavailable("the state machine does not support compaction".to_owned())
         })
@@ -206,7 +190,7 @@ fn member_info(member: raft::MemberRecord) -> MemberInfo {
 impl Backend for NodeBackend {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
         self.with_reader(|reader| reader.admit(request, self.shared.max_txn_ops))
-            .map_err(|error| self.rejected(error))
+            .map_err(|error| self.shared.query_error(error))
     }
 
     async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
@@ -224,11 +208,12 @@ impl Backend for NodeBackend {
         self.check_service()?;
         let view = self.shared.views.latest();
         let reply = if heavy {
-            self.query_pool.query(view, request.clone()).await?
+            self.query_pool.query(view.clone(), request.clone()).await?
         } else {
             self.with_reader(|reader| reader.query(&view, &request))
         };
-        let reply = reply.map_err(|error| self.rejected(error))?;
+        self.shared.node.shadows.observe_query(&view, &request, &reply);
+        let reply = reply.map_err(|error| self.shared.query_error(error))?;
         apply::count_query(&request, &reply.body);
         Ok(read_response(reply))
     }
@@ -343,7 +328,7 @@ impl Backend for NodeBackend {
     fn machine_metrics(&self) -> Vec<MachineGauge> {
         let view = self.shared.views.latest();
         let figures = self.with_reader(|reader| reader.figures(&view));
-        figures.map_err(|error| self.rejected(error)).unwrap_or_else(|error| {
+        figures.map_err(|error| self.shared.query_error(error)).unwrap_or_else(|error| {
             tracing::warn!(error = %error, "cannot read the state machine's metrics");
             Vec::new()
         })
@@ -380,18 +365,18 @@ impl Backend for NodeBackend {
 
     fn is_authentication_on(&self) -> Result<bool, RequestError> {
         let view = self.shared.views.latest();
-        apply::is_authentication_enabled(&view).map_err(|error| self.storage_error(&error))
+        apply::is_authentication_enabled(&view).map_err(|error| self.shared.storage_error(&error))
     }
 
     fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {
         let view = self.shared.views.latest();
         let reply = self.with_reader(|reader| reader.query(&view, request));
-        Ok(reply.map_err(|error| self.rejected(error))?.body)
+        Ok(reply.map_err(|error| self.shared.query_error(error))?.body)
     }
 
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
         let view = self.shared.views.latest();
-        apply::token_key(&*view).map_err(|error| self.storage_error(&error))
+        apply::token_key(&*view).map_err(|error| self.shared.storage_error(&error))
     }
 
     async fn make_token_key(&self) -> Result<(), RequestError> {
@@ -406,10 +391,10 @@ impl Backend for NodeBackend {
 
     fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
         let view = self.shared.views.latest();
-        let slots = apply::slots(&*view).map_err(|error| self.storage_error(&error))?;
+        let slots = apply::slots(&*view).map_err(|error| self.shared.storage_error(&error))?;
         let Ok(previous) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(()) };
         let is_known = apply::is_authentication_known(&*view, &previous);
-        if is_known.map_err(|error| self.storage_error(&error))? {
+        if is_known.map_err(|error| self.shared.storage_error(&error))? {
             return Ok(());
         }
         let message = "cannot enable authentication while the cluster can roll back to a machine that does not \
@@ -477,9 +462,36 @@ impl Backend for NodeBackend {
     async fn call_module(
         &self,
         call: CallModuleRequest,
+        identity: Option<kv::Identity>,
     ) -> Result<CallModuleResponse, RequestError> {
         self.check_service()?;
-        module::call(&self.shared, &self.handle, call).await
+        procedure::call(&self.shared, &self.handle, call, identity).await
+    }
+
+    async fn query_module(
+        &self,
+        query: QueryModuleRequest,
+        identity: Option<kv::Identity>,
+    ) -> Result<QueryModuleResponse, RequestError> {
+        self.check_service()?;
+        procedure::query(&self.shared, &self.module_queries, query, identity).await
+    }
+
+    fn has_module_permissions(&self) -> Result<bool, RequestError> {
+        Ok(upgrade::environment(&self.shared)?.has_module_settings())
+    }
+
+    async fn component(
+        &self,
+        request: ComponentRequest,
+    ) -> Result<(MachineDigest, Bytes), RequestError> {
+        self.read_index().await?;
+        match request {
+            ComponentRequest::Machine { digest } => machine::component(&self.shared, &digest).await,
+            ComponentRequest::Module { name, digest } => {
+                module::component(&self.shared, &name, digest).await
+            }
+        }
     }
 
     fn module_telemetry(&self) -> Option<Arc<Telemetry>> {

@@ -1,4 +1,4 @@
-//! Requests for modules: upload, activate, disable, remove and call.
+//! Admin requests for modules: upload, download, activate, configure, disable and remove.
 
 use bytes::Bytes;
 use instar_storage::component_digest;
@@ -6,15 +6,15 @@ use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
 use super::admin::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
-    PREPARE_TIMEOUT, digest_of, propose, reject, unavailable, upload,
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, blocking,
+    compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
 use super::shared::Shared;
 use super::upgrade;
 use crate::api::{ModuleRequest, RequestError};
-use crate::apply::{self, Handle};
+use crate::apply::{self, Handle, MachineDigest};
 use crate::raft::MemberRecord;
-use crate::runtime::{Fault, OUT_OF_FUEL, Rejection};
+use crate::runtime::{Fault, Module};
 
 /// Serves one request. Every response lists the resulting state.
 pub async fn serve(
@@ -35,20 +35,30 @@ pub async fn serve(
                 propose(handle, Kind::GrantModule(grant)).await?;
             }
         }
-        ModuleRequest::Activate { name, digest, grants, policy } => {
+        ModuleRequest::Activate { name, digest, grants, policy, settings } => {
             check_policy(shared, policy)?;
+            if settings.is_some() {
+                upgrade::require_module_settings(shared, "module settings")?;
+            }
             let digest = match digest.is_empty() {
                 true => newest(shared, &name).await?,
                 false => digest,
             };
             prepare(shared, &digest).await?;
+            if upgrade::environment(shared)?.has_module_settings() {
+                check_settings(shared, &name, &digest, settings.clone()).await?;
+            }
             let prefixes = match grants.is_empty() {
                 true => default_grants(shared, &name, &digest)?,
                 false => grants,
             };
+            let failure_policy = policy.into();
             let activate =
-                log_pb::ActivateModule { name, digest, prefixes, failure_policy: policy.into() };
+                log_pb::ActivateModule { name, digest, prefixes, failure_policy, settings };
             propose(handle, Kind::ActivateModule(activate)).await?;
+        }
+        ModuleRequest::Configure { name, settings } => {
+            configure(shared, handle, name, settings).await?;
         }
         ModuleRequest::Disable { name } => {
             propose(handle, Kind::DisableModule(log_pb::DisableModule { name })).await?;
@@ -74,49 +84,83 @@ fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), Reques
     Ok(())
 }
 
-/// Calls a procedure.
-pub async fn call(
+/// Changes the settings of a module that has been activated.
+async fn configure(
     shared: &Shared,
     handle: &Handle,
-    call: pb::CallModuleRequest,
-) -> Result<pb::CallModuleResponse, RequestError> {
-    let pb::CallModuleRequest { name, procedure, argument } = call;
-    let call = log_pb::CallModule { name: name.clone(), procedure, argument };
-    let outcome = handle.propose_for_host(Kind::CallModule(call)).await?;
-    let result = outcome.response.map_err(|rejection| with_advice(shared, &name, rejection))?;
-    Ok(pb::CallModuleResponse { result, revision: outcome.revision as i64 })
+    name: String,
+    settings: pb::ModuleSettings,
+) -> Result<(), RequestError> {
+    upgrade::require_module_settings(shared, "module settings")?;
+    let Some(slot) = slot(shared, &name)? else {
+        let message = format!(
+            "there is no activated module {name:?}: `instarctl module activate` takes the same \
+             settings"
+        );
+        return Err(reject(NOT_FOUND, message));
+    };
+    if slot.removing {
+        return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
+    }
+    let settings = Some(settings);
+    check_settings(shared, &name, &slot.digest, settings.clone()).await?;
+    propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
 }
 
-/// Appends advice to the rejection for a module that is inactive or ran out of fuel. The advice is
-/// not part of the applied result, because that is hashed into the state digest and must be
-/// identical across releases.
-fn with_advice(shared: &Shared, name: &str, mut rejection: Rejection) -> RequestError {
-    let slots = apply::module_slots(&*shared.views.latest()).unwrap_or_default();
-    let is_put = |modules: pb::Modules| modules.components.iter().any(|it| it.name == name);
-    if rejection.code == NOT_FOUND
-        && slots.iter().all(|slot| slot.name != name)
-        && list(shared).is_ok_and(is_put)
-    {
-        let advice =
-            format!("; it is uploaded but not active: run `instarctl module activate {name}`");
-        rejection.message.push_str(&advice);
+/// Validates the settings that the module would have and runs its `init`, so that an `init` that
+/// fails or does not end never blocks the apply thread.
+async fn check_settings(
+    shared: &Shared,
+    name: &str,
+    digest: &[u8],
+    changes: Option<pb::ModuleSettings>,
+) -> Result<(), RequestError> {
+    let digest = digest_of(digest)?;
+    let module = match shared.machines.compiled_module(&digest) {
+        Some(module) => module,
+        None => compile(shared, stored_component(shared, digest, true).await?).await?,
+    };
+    if module.description().name != name {
+        // Applying the command rejects it with that reason.
+        return Ok(());
     }
-    if rejection.code == INTERNAL && rejection.message.ends_with(OUT_OF_FUEL) {
-        rejection.message.push_str(
-            "; parsing and writing JSON uses fuel too: process less per call, or return the \
-             result in parts",
-        );
+    let view = shared.views.latest();
+    let checked = blocking(move || apply::check_module_settings(&view, &module, changes.as_ref()));
+    checked.await?.map_err(|error| shared.query_error(error))
+}
+
+/// Returns a component of the module: the given one, else the current one, else the newest upload.
+pub async fn component(
+    shared: &Shared,
+    name: &str,
+    digest: Bytes,
+) -> Result<(MachineDigest, Bytes), RequestError> {
+    let digest = match (digest.is_empty(), slot(shared, name)?) {
+        (true, Some(slot)) => slot.digest,
+        (true, None) => newest(shared, name).await?,
+        (false, _) => digest,
+    };
+    let digest = digest_of(&digest)?;
+    let listed = list(shared)?.components.into_iter().find(|it| it.digest == digest.as_slice());
+    // A component has no name until a voter has compiled it.
+    if let Some(other) = listed.filter(|it| !it.name.is_empty() && it.name != name) {
+        let message = format!("that component is the module {:?}, not {name:?}", other.name);
+        return Err(reject(NOT_FOUND, message));
     }
-    let is_rejected = |slot: &&log_pb::ModuleSlot| slot.name == name && !slot.enabled;
-    match slots.iter().find(is_rejected).filter(|_| rejection.code == FAILED_PRECONDITION) {
-        Some(slot) if slot.removing => rejection.message.push_str("; it is being removed"),
-        Some(_) => {
-            let advice = format!("; run `instarctl module activate {name}` to enable it again");
-            rejection.message.push_str(&advice);
-        }
-        None => {}
-    }
-    RequestError::Rejected(rejection)
+    Ok((digest, stored_component(shared, digest, true).await?))
+}
+
+/// The record of a module that has been activated.
+pub(super) fn slot(
+    shared: &Shared,
+    name: &str,
+) -> Result<Option<log_pb::ModuleSlot>, RequestError> {
+    let slots = apply::module_slots(&*shared.views.latest()).map_err(unavailable)?;
+    Ok(slots.into_iter().find(|slot| slot.name == name))
+}
+
+pub(super) fn is_uploaded(shared: &Shared, name: &str) -> Result<bool, RequestError> {
+    Ok(list(shared)?.components.iter().any(|it| it.name == name))
 }
 
 /// If the module is being removed, waits until its name is free.
@@ -147,34 +191,41 @@ fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Byt
     if let Some(prefixes) = put_with.filter(|prefixes| !prefixes.is_empty()) {
         return Ok(prefixes);
     }
-    let slots = apply::module_slots(&*view).map_err(unavailable)?;
-    let slot = slots.into_iter().find(|slot| slot.name == name);
-    Ok(slot.map(|slot| slot.prefixes).unwrap_or_default())
+    Ok(slot(shared, name)?.map(|slot| slot.prefixes).unwrap_or_default())
 }
 
 /// Validates and compiles the component locally, uploads it through the log, and returns its
 /// digest.
 async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
-    let machines = shared.machines.clone();
-    let compiled = component.clone();
-    let compiling =
-        tokio::task::spawn_blocking(move || machines.compile_untrusted_module(compiled));
-    let module = match compiling.await {
-        Ok(Ok(module)) => module,
-        Ok(Err(error)) => return Err(reject(INVALID_ARGUMENT, error)),
-        Err(_) => return Err(RequestError::Stopped),
+    let digest = component_digest(&component);
+    let module = match shared.machines.compiled_module(&digest) {
+        Some(module) => module,
+        None => compile(shared, component.clone()).await?,
     };
     handle.read_index().await?;
+    if module.description().interface > 1 {
+        upgrade::require_module_settings(shared, "modules for version 2 of the interface")?;
+    }
     // A removal in progress would delete the new component too.
     wait_removed(shared, &module.description().name).await?;
-    let digest = component_digest(&component);
     upload(shared, handle, digest, &component, true).await?;
     Ok(Bytes::copy_from_slice(&digest))
 }
 
+async fn compile(shared: &Shared, component: Bytes) -> Result<Module, RequestError> {
+    let registry = shared.machines.clone();
+    blocking(move || registry.compile_untrusted_module(component)).await?.map_err(compile_error)
+}
+
 /// The most recently uploaded component with this name.
 async fn newest(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
-    let found = wait_named(shared).await?.into_iter().rfind(|it| it.name == name);
+    let components = wait_named(shared).await?;
+    // The component without a name may be the version that the operator means.
+    if components.iter().any(is_unnamed) {
+        let message = "no voter has compiled the module in time: try again, or name its digest";
+        return Err(reject(DEADLINE_EXCEEDED, message));
+    }
+    let found = components.into_iter().rfind(|it| it.name == name);
     let message = format!("no component has been uploaded for module {name:?}: put one first");
     found.map(|it| it.digest).ok_or_else(|| reject(NOT_FOUND, message))
 }
@@ -185,14 +236,16 @@ async fn wait_named(shared: &Shared) -> Result<Vec<pb::ModuleComponent>, Request
     let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
     loop {
         let components = list(shared)?.components;
-        let is_unknown = |it: &pb::ModuleComponent| {
-            it.received_bytes == it.size_bytes && it.name.is_empty() && it.refusal.is_empty()
-        };
-        if !components.iter().any(is_unknown) || tokio::time::Instant::now() >= deadline {
+        if !components.iter().any(is_unnamed) || tokio::time::Instant::now() >= deadline {
             return Ok(components);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn is_unnamed(component: &pb::ModuleComponent) -> bool {
+    let is_uploaded = component.received_bytes == component.size_bytes;
+    is_uploaded && component.name.is_empty() && component.refusal.is_empty()
 }
 
 /// Waits until every voter has reported that it can run the module.
@@ -237,6 +290,7 @@ fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestErr
 
 fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
     let view = shared.views.latest();
+    let has_settings = upgrade::environment(shared)?.has_module_settings();
     let status = |slot: log_pb::ModuleSlot| pb::ModuleStatus {
         disabled_by_failures: apply::is_disabled_by_failures(&slot),
         failure_policy: slot.failure_policy,
@@ -247,6 +301,8 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
         failures: slot.failures,
         last_failure: Fault::explain(&slot.last_failure).to_owned(),
         removing: slot.removing,
+        // Always set where there are settings, so that a client can recognise an older server.
+        settings: has_settings.then(|| slot.settings.unwrap_or_default()),
     };
     let slots = apply::module_slots(&*view).map_err(unavailable)?;
     let mut components = Vec::new();

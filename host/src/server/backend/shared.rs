@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_storage::Views;
+use instar_storage::{StorageError, Views};
 
+use crate::api::RequestError;
 use crate::node::Node;
-use crate::runtime::ComponentRegistry;
+use crate::runtime::{CallError, ComponentRegistry, LocalFailure, QueryError};
 
 #[derive(Clone)]
 pub struct Shared {
@@ -20,4 +21,26 @@ pub struct Shared {
     pub snapshot_directory: PathBuf,
     pub max_txn_ops: u32,
     pub request_timeout: Duration,
+}
+
+impl Shared {
+    /// Converts a query error. After a storage error the member stops, or goes out of service until
+    /// it is repaired.
+    pub(super) fn query_error(&self, error: QueryError) -> RequestError {
+        match error {
+            QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
+            QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
+                self.storage_error(&error)
+            }
+            other => RequestError::Unavailable(other.to_string()),
+        }
+    }
+
+    pub(super) fn storage_error(&self, error: &StorageError) -> RequestError {
+        self.node.status.storage_failed(error);
+        match error.is_damage() {
+            true => RequestError::Unavailable(error.to_string()),
+            false => RequestError::Stopped,
+        }
+    }
 }

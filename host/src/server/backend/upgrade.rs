@@ -15,6 +15,15 @@ pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
     Ok(apply::environment_of(&apply::slots(&*shared.views.latest()).map_err(unavailable)?))
 }
 
+/// Rejects a request for `features`, a plural noun, in an environment without module settings.
+pub fn require_module_settings(shared: &Shared, features: &str) -> Result<(), RequestError> {
+    if environment(shared)?.has_module_settings() {
+        return Ok(());
+    }
+    let message = format!("{features} need a finalised upgrade: run `instarctl upgrade finalise`");
+    Err(reject(FAILED_PRECONDITION, message))
+}
+
 pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> {
     let members = shared.node.upgrade.survey().await;
     let slots = apply::slots(&*shared.views.latest()).map_err(unavailable)?;

@@ -1,0 +1,86 @@
+//! The threads that run module queries. They have a low priority, so that a long query delays
+//! neither writes nor other reads.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use instar_config::limits;
+use instar_storage::Views;
+use proto::instar::v1::QueryModuleResponse;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::api::RequestError;
+use crate::apply::{self, ModuleQuery};
+use crate::panics;
+use crate::runtime::{ComponentRegistry, QueryError};
+
+/// Added to the threads' nice value. On a busy core they get a tenth of another thread's time,
+/// which is enough to release a lock that the apply thread waits for.
+const NICE_INCREMENT: i32 = 10;
+/// Room for a guest's whole stack and the host calls that it makes, whatever `RUST_MIN_STACK` says.
+const STACK_BYTES: usize = 8 << 20;
+
+struct Job {
+    /// The view is taken when the query starts, so that a waiting query keeps no old state alive.
+    views: Views,
+    query: ModuleQuery,
+    reply: oneshot::Sender<Result<QueryModuleResponse, QueryError>>,
+}
+
+/// A handle to the threads. They exit when the last handle is dropped.
+#[derive(Clone)]
+pub struct ModuleQueries {
+    jobs: mpsc::Sender<Job>,
+}
+
+impl ModuleQueries {
+    pub fn start(registry: &Arc<ComponentRegistry>) -> io::Result<Self> {
+        let (jobs, queue) = mpsc::channel(limits::MODULE_WAITING_QUERIES);
+        let queue = Arc::new(Mutex::new(queue));
+        for number in 0..limits::MODULE_QUERIES {
+            let (registry, queue) = (registry.clone(), queue.clone());
+            std::thread::Builder::new()
+                .name(format!("module-query-{number}"))
+                .stack_size(STACK_BYTES)
+                .spawn(move || work(&registry, &queue))?;
+        }
+        Ok(Self { jobs })
+    }
+
+    /// Runs a query on the latest state. Fails if too many are waiting.
+    pub async fn run(
+        &self,
+        views: Views,
+        query: ModuleQuery,
+    ) -> Result<Result<QueryModuleResponse, QueryError>, RequestError> {
+        let (reply, response) = oneshot::channel();
+        self.jobs.try_send(Job { views, query, reply }).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => RequestError::TooManyRequests,
+            mpsc::error::TrySendError::Closed(_) => RequestError::Stopped,
+        })?;
+        response.await.map_err(|_| {
+            RequestError::Unavailable("the query was aborted; see the server log".to_owned())
+        })
+    }
+}
+
+fn work(registry: &Arc<ComponentRegistry>, queue: &Mutex<mpsc::Receiver<Job>>) {
+    panics::contain();
+    // On Linux, the nice value belongs to the calling thread.
+    if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
+        tracing::warn!(%error, "cannot lower the priority of module queries");
+    }
+    loop {
+        // The thread that holds the lock waits for the next job; the others wait for the lock.
+        let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
+        let Some(Job { views, query, reply }) = job else { return };
+        if reply.is_closed() {
+            continue;
+        }
+        // Sending fails if the client has disconnected. If the query panics, the caller sees the
+        // channel close.
+        let run = || drop(reply.send(apply::query_module(&views.latest(), registry, query)));
+        drop(catch_unwind(AssertUnwindSafe(run)));
+    }
+}
