@@ -160,6 +160,11 @@ impl Client {
         Self { deadline: None, ..self }
     }
 
+    /// Sets a new deadline for later calls.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { deadline: Instant::now().checked_add(timeout), ..self }
+    }
+
     /// Obtains a token, if there are credentials, and attaches it to later requests.
     pub async fn authenticate(&self) -> Result<(), Failure> {
         let token = match self.settings.credentials.clone() {

@@ -64,6 +64,21 @@ impl Failure {
         self
     }
 
+    /// Whether this is a gRPC status with that code, other than one of etcd's own errors.
+    pub fn has_code(&self, code: Code) -> bool {
+        self.message.starts_with(&format!("rpc error: code = {} ", code_name(code)))
+    }
+
+    /// Prints the message and the hint on stderr.
+    pub fn report(&self) {
+        if !self.message.is_empty() {
+            eprintln!("Error: {self}");
+        }
+        if !self.hint.is_empty() {
+            eprintln!("Hint: {}", self.hint);
+        }
+    }
+
     pub fn deadline() -> Self {
         Self::error("context deadline exceeded")
     }

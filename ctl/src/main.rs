@@ -44,12 +44,7 @@ fn main() {
     let code = match run(root, args) {
         Ok(()) => 0,
         Err(failure) => {
-            if !failure.message.is_empty() {
-                eprintln!("Error: {failure}");
-            }
-            if !failure.hint.is_empty() {
-                eprintln!("Hint: {}", failure.hint);
-            }
+            failure.report();
             failure.code
         }
     };

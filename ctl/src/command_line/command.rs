@@ -99,6 +99,8 @@ pub enum Kind {
     Duration,
     /// Comma-separated. Repeating the flag appends to the list.
     List,
+    /// A list with one element for each use of the flag, which may contain commas.
+    Repeated,
 }
 
 #[derive(Clone, Copy, Debug)]

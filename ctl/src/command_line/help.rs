@@ -97,7 +97,7 @@ fn head(flag: &Flag) -> String {
 pub(super) fn kind(kind: Kind) -> &'static str {
     match kind {
         Kind::Bool => "",
-        Kind::Text => " string",
+        Kind::Text | Kind::Repeated => " string",
         Kind::Integer => " int",
         Kind::Unsigned => " uint",
         Kind::Duration => " duration",

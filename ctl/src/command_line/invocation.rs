@@ -24,6 +24,7 @@ impl Value {
             Kind::Integer => Self::Integer(go::parse_signed(text, 10)?),
             Kind::Unsigned => Self::Unsigned(go::parse_unsigned(text, 10)?),
             Kind::Duration => Self::Duration(go::parse_duration(text)?),
+            Kind::Repeated => Self::List(vec![text.to_owned()]),
             Kind::List => Self::List(match text {
                 "" => Vec::new(),
                 text => fields(text),
@@ -94,6 +95,7 @@ impl Invocation {
         given.or_else(|| {
             let flag = self.flags.iter().find(|flag| flag.name == name)?;
             let default = match (flag.kind, flag.default) {
+                (Kind::Repeated, "") => return Some(Value::List(Vec::new())),
                 (Kind::Bool, "") => "false",
                 (Kind::Integer | Kind::Unsigned | Kind::Duration, "") => "0",
                 (_, default) => default,

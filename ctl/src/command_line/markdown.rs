@@ -77,7 +77,9 @@ fn flag_table(mut flags: Vec<&Flag>) -> String {
 fn flag_row(flag: &Flag) -> String {
     let short = flag.short.map(|short| format!("`-{short}`, ")).unwrap_or_default();
     let default = match (flag.kind, flag.default) {
-        (Kind::Text | Kind::List, "") | (Kind::Bool, "" | "false") => String::new(),
+        (Kind::Text | Kind::List | Kind::Repeated, "") | (Kind::Bool, "" | "false") => {
+            String::new()
+        }
         (_, "") => "`0`".to_owned(),
         (_, default) => format!("`{default}`"),
     };

@@ -1,6 +1,8 @@
 //! Text and JSON output for modules.
 
-use proto::instar::v1::{FailurePolicy, ModuleComponent, ModuleStatus, Modules};
+use proto::instar::v1::{
+    FailurePolicy, ModuleComponent, ModulePermission, ModuleSettings, ModuleStatus, Modules,
+};
 
 use super::digest_name;
 use super::json::{Object, array, base64, string};
@@ -32,6 +34,65 @@ pub fn policy_name(policy: FailurePolicy) -> &'static str {
     }
 }
 
+/// A budget that the operator has set. 0 selects the default.
+fn chosen(budget: Option<u64>) -> Option<u64> {
+    budget.filter(|budget| *budget != 0)
+}
+
+fn size(bytes: u64) -> String {
+    match bytes.trailing_zeros() {
+        20.. => format!("{} MiB", bytes >> 20),
+        10.. => format!("{} KiB", bytes >> 10),
+        _ => format!("{bytes} bytes"),
+    }
+}
+
+fn roles(settings: &ModuleSettings) -> impl Iterator<Item = &ModulePermission> {
+    settings.permissions.iter().flat_map(|permissions| &permissions.roles)
+}
+
+/// The lines for the settings that differ from the defaults. The configuration may be long, so only
+/// its size is shown.
+fn settings_text(settings: &ModuleSettings) -> Vec<String> {
+    let config_bytes = chosen(Some(settings.config().len() as u64));
+    let chosen = [
+        config_bytes.map(|bytes| format!("config of {}", size(bytes))),
+        chosen(settings.fuel).map(|fuel| format!("fuel {fuel}")),
+        chosen(settings.query_fuel).map(|fuel| format!("query fuel {fuel}")),
+        chosen(settings.memory_bytes).map(|bytes| format!("memory {}", size(bytes))),
+        settings.warn_only().then(|| "warn only".to_owned()),
+        settings.unrestricted_queries().then(|| "unrestricted queries".to_owned()),
+    ];
+    let role = |it: &ModulePermission| match it.procedures.is_empty() {
+        true => it.role.clone(),
+        false => format!("{} ({})", it.role, it.procedures.join(", ")),
+    };
+    let lists: [(_, Vec<_>); 2] = [
+        ("settings", chosen.into_iter().flatten().collect()),
+        ("allowed roles", roles(settings).map(role).collect()),
+    ];
+    let lists = lists.into_iter().filter(|(_, items)| !items.is_empty());
+    lists.map(|(label, items)| format!("  {label}: {}", items.join(", "))).collect()
+}
+
+/// A budget is `null` if it has its default, which depends on the module and on the server.
+fn settings_json(settings: &ModuleSettings) -> String {
+    let budget = |budget| chosen(budget).map_or_else(|| "null".to_owned(), |it| it.to_string());
+    let role = |it: &ModulePermission| {
+        let procedures = it.procedures.iter().map(|name| string(name.as_bytes())).collect();
+        Object::new().quoted("role", &it.role).raw("procedures", array(procedures)).end()
+    };
+    Object::new()
+        .raw("config_bytes", settings.config().len())
+        .raw("fuel", budget(settings.fuel))
+        .raw("query_fuel", budget(settings.query_fuel))
+        .raw("memory_bytes", budget(settings.memory_bytes))
+        .raw("warn_only", settings.warn_only())
+        .raw("unrestricted_queries", settings.unrestricted_queries())
+        .raw("permissions", array(roles(settings).map(role).collect()))
+        .end()
+}
+
 pub fn text(modules: &Modules) -> String {
     let mut lines = Vec::new();
     for module in &modules.modules {
@@ -42,6 +103,7 @@ pub fn text(modules: &Modules) -> String {
         let state = if module.enabled { "active" } else { "disabled" };
         let grants = match module.grants.is_empty() {
             true => "no keys".to_owned(),
+            false if module.grants.iter().any(|grant| grant.is_empty()) => "all keys".to_owned(),
             false => grants(module).join(" "),
         };
         let (name, digest) = (&module.name, digest_name(&module.digest));
@@ -54,6 +116,7 @@ pub fn text(modules: &Modules) -> String {
             ),
             policy => lines.push(format!("  on failure: {}", policy_name(policy))),
         }
+        lines.extend(module.settings.iter().flat_map(settings_text));
         if module.failures > 0 {
             let (failures, reason) = (module.failures, &module.last_failure);
             lines.push(format!("  failed {failures} times in a row: {reason}"));
@@ -91,6 +154,7 @@ pub fn json(modules: &Modules) -> String {
             .raw("removing", module.removing)
             .quoted("failure_policy", policy_name(module.failure_policy()))
             .raw("disabled_by_failures", module.disabled_by_failures)
+            .raw("settings", settings_json(&module.settings.clone().unwrap_or_default()))
             .end()
     };
     let component = |component: &ModuleComponent| {
@@ -124,6 +188,32 @@ pub fn result_json(result: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_are_listed_without_the_configuration() {
+        let role = |role: &str, procedures: &[&str]| ModulePermission {
+            role: role.to_owned(),
+            procedures: procedures.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let roles = vec![role("apps", &["take", "peek"]), role("ops", &[])];
+        let settings = ModuleSettings {
+            config: Some("secret: 1".into()),
+            fuel: Some(0),
+            memory_bytes: Some(128 << 20),
+            warn_only: Some(true),
+            permissions: Some(proto::instar::v1::ModulePermissions { roles }),
+            ..ModuleSettings::default()
+        };
+        let expected = [
+            "  settings: config of 9 bytes, memory 128 MiB, warn only",
+            "  allowed roles: apps (take, peek), ops",
+        ];
+        assert_eq!(settings_text(&settings), expected);
+        assert!(settings_text(&ModuleSettings::default()).is_empty());
+        let json: serde_json::Value = serde_json::from_str(&settings_json(&settings)).unwrap();
+        assert_eq!((&json["config_bytes"], &json["fuel"]), (&9.into(), &().into()));
+        assert_eq!(json["permissions"][0]["procedures"][1], "peek");
+    }
 
     #[test]
     fn any_result_is_valid_json() {

@@ -1,9 +1,10 @@
 //! instarctl's commands: those of etcdctl and etcdutl, plus Instar's own.
 
+use super::module::{MODULE, OUTPUT, SERVER};
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
-use crate::commands::module::{self, bench, monitor, project};
+use crate::commands::module::local_server::server_program;
 use crate::commands::{doctor, machine, migrate};
 
 pub static ROOT: Command =
@@ -86,6 +87,30 @@ const MACHINE: Command =
     Command::new("machine", "<subcommand>", "Manages and upgrades the state machine")
         .group(etcdctl::MAINTENANCE)
         .children(&[
+            Command::new("new", "<name>", "Creates a state machine project in a new directory")
+                .run(|invocation| Box::pin(async move { machine::project::new(&invocation) })),
+            Command::new(
+                "test",
+                "[file] [options]",
+                "Runs the conformance checks on a component, or on the project in this directory",
+            )
+            .flags(&[
+                flag(
+                    "prefix",
+                    Kind::List,
+                    "",
+                    "key prefixes with their own rules, to include in the determinism checks",
+                ),
+                SERVER,
+            ])
+            .run(|invocation| {
+                Box::pin(async move {
+                    let server = server_program(&invocation.text("server"))?;
+                    machine::project::test(&invocation, &server).await
+                })
+            }),
+            Command::new("build", "", "Builds the project in this directory into <name>.wasm")
+                .run(|invocation| Box::pin(async move { machine::project::build(&invocation) })),
             Command::new("list", "", "Lists the cluster's state machines")
                 .run(|invocation| Box::pin(machine::list(invocation))),
             Command::new("put", "<file> [options]", "Uploads a state machine component")
@@ -96,6 +121,13 @@ const MACHINE: Command =
                     "upload the server's built-in state machine instead of a file",
                 )])
                 .run(|invocation| Box::pin(machine::put(invocation))),
+            Command::new(
+                "get",
+                "[digest] [options]",
+                "Downloads a state machine; by default the active one",
+            )
+            .flags(&[OUTPUT])
+            .run(|invocation| Box::pin(machine::download::get(invocation))),
             Command::new(
                 "prepare",
                 "<digest> [options]",
@@ -131,105 +163,6 @@ const MACHINE: Command =
             ])
             .run(|invocation| Box::pin(machine::finalise(invocation))),
         ]);
-
-/// Without this flag, `activate` uses the grants given to `put`, or else the module's current
-/// grants.
-const GRANT: Flag = flag(
-    "grant",
-    Kind::List,
-    "",
-    "key prefixes that the module may read and write, and whose changes it receives",
-);
-
-const SERVER: Flag = flag(
-    "server",
-    Kind::Text,
-    "",
-    "path of the instar binary; by default next to this binary, or in PATH",
-);
-
-const MODULE: Command = Command::new(
-    "module",
-    "<subcommand>",
-    "Develops and manages modules: WebAssembly code that runs in the cluster",
-)
-.group(etcdctl::MAINTENANCE)
-.children(&[
-    Command::new("new", "<name> [options]", "Creates a module project in a new directory")
-        .flags(&[
-            flag("template", Kind::Text, "call", "project template: call, admit or react"),
-            flag(
-                "sdk",
-                Kind::Text,
-                "",
-                "path of an existing SDK to use instead of a copy in <name>/sdk",
-            ),
-        ])
-        .run(|invocation| Box::pin(async move { project::new(&invocation) })),
-    Command::new("test", "[options]", "Runs the tests of the module in this directory")
-        .flags(&[SERVER])
-        .run(|invocation| Box::pin(async move { project::test(&invocation) })),
-    Command::new("build", "", "Builds the module in this directory into a component")
-        .run(|invocation| Box::pin(async move { project::build(&invocation) })),
-    Command::new("bench", "[file] [options]", "Benchmarks a module on a temporary server")
-        .flags(&[
-            flag("prefix", Kind::Text, "/bench/", "key prefix to grant to the module"),
-            flag("value", Kind::Text, "", "value to put; 64 digits by default"),
-            flag("call", Kind::Text, "", "procedure to benchmark, in addition to puts"),
-            flag("argument", Kind::Text, "", "argument of the procedure"),
-            flag("clients", Kind::Integer, "16", "number of concurrent clients"),
-            flag("time", Kind::Duration, "3s", "duration of each workload"),
-            SERVER,
-        ])
-        .run(|invocation| Box::pin(bench::bench(invocation))),
-    Command::new("logs", "<name> [options]", "Prints a module's log from one member")
-        .flags(&[
-            flag("follow", Kind::Bool, "", "keep printing new lines until interrupted").short('f'),
-            flag("tail", Kind::Integer, "0", "number of recent lines to print; 0 for all"),
-        ])
-        .run(|invocation| Box::pin(monitor::logs(invocation))),
-    Command::new("top", "[options]", "Shows the CPU time and fuel that modules use on one member")
-        .flags(&[
-            flag("interval", Kind::Duration, "1s", "time between updates"),
-            flag("count", Kind::Integer, "0", "number of updates; 0 to run until interrupted"),
-        ])
-        .run(|invocation| Box::pin(monitor::top(invocation))),
-    Command::new("list", "", "Lists the cluster's modules")
-        .run(|invocation| Box::pin(module::list(invocation))),
-    Command::new("put", "<file> [options]", "Uploads a module component")
-        .flags(&[GRANT])
-        .run(|invocation| Box::pin(module::put(invocation))),
-    Command::new("activate", "<name> [options]", "Activates an uploaded module")
-        .flags(&[
-            flag("digest", Kind::Text, "", "component to activate, if several have this name"),
-            GRANT,
-            flag(
-                "on-failure",
-                Kind::Text,
-                "",
-                "failure policy: reject, ignore or disable; by default the current policy, or \
-                 reject",
-            ),
-        ])
-        .run(|invocation| Box::pin(module::activate(invocation))),
-    Command::new("disable", "<name>", "Disables a module, and keeps its private data")
-        .run(|invocation| Box::pin(module::disable(invocation))),
-    Command::new("remove", "<name>", "Removes a disabled module and its private data")
-        .run(|invocation| Box::pin(module::remove(invocation))),
-    Command::new(
-        "call",
-        "<name> <procedure> [argument]",
-        "Calls a module's procedure; the argument can also be read from stdin",
-    )
-    .examples(&[
-        ("instarctl module call counter add 2", "print the result"),
-        (
-            "instarctl module call counter add 2 -w json",
-            "print it as JSON: other text as a string, binary data as {\"base64\":\"...\"}",
-        ),
-    ])
-    .run(|invocation| Box::pin(module::call(invocation))),
-]);
 
 static ALL: [Command; etcdctl::COMMANDS + 6] = {
     let commands = etcdctl::commands(SNAPSHOT, DEFRAG);

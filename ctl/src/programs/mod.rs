@@ -3,6 +3,7 @@
 mod etcdctl;
 mod etcdutl;
 mod instarctl;
+mod module;
 #[cfg(test)]
 mod tests;
 

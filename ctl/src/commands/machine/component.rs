@@ -14,23 +14,35 @@ const CHUNK_BYTES: usize = 256 << 10;
 const WASM: &[u8] = b"\0asm";
 const CORE: &[u8] = b"\0asm\x01\0\0\0";
 
-/// Reads the component file that is the command's only argument.
-pub fn read_component(invocation: &Invocation) -> Result<Bytes, Failure> {
+/// The file that is the command's only argument.
+pub fn only_file(invocation: &Invocation) -> Result<&str, Failure> {
     let [path] = invocation.arguments.as_slice() else {
         let command = invocation.name();
         let message = format!("{command} command needs 1 argument, the component's file");
         return Err(Failure::arguments(message));
     };
+    Ok(path)
+}
+
+/// Reads the component file that is the command's only argument.
+pub fn read_component(invocation: &Invocation) -> Result<Bytes, Failure> {
+    let path = only_file(invocation)?;
+    let component = read_module(path)?;
+    if component.starts_with(CORE) {
+        let message = format!("{path} is a core module, not a component");
+        return Err(Failure::error(message).with_hint(
+            "build a component with `instarctl machine build` or `wasm-tools component new`",
+        ));
+    }
+    Ok(component)
+}
+
+/// Reads a component or a core module.
+pub fn read_module(path: &str) -> Result<Bytes, Failure> {
     let read = std::fs::read(path);
     let component = read.map_err(|error| Failure::error(format!("cannot read {path}: {error}")))?;
     match &component[..] {
         [] => Err(Failure::error(format!("{path} is empty"))),
-        bytes if bytes.starts_with(CORE) => {
-            let message = format!("{path} is a core module, not a component");
-            Err(Failure::error(message).with_hint(
-                "build a component with `instarctl module build` or `wasm-tools component new`",
-            ))
-        }
         bytes if !bytes.starts_with(WASM) => {
             let message = format!("{path} is not a WebAssembly component");
             Err(Failure::error(message).with_hint("`instarctl module build` writes `<name>.wasm`"))

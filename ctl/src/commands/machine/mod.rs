@@ -1,6 +1,10 @@
 //! `machine`: lists, uploads, activates, rolls back and finalises state machines.
 
 pub mod component;
+mod conformance;
+pub mod download;
+mod library_files;
+pub mod project;
 
 use std::time::Duration;
 
@@ -131,6 +135,9 @@ async fn shadow_run(
         return Err(Failure::error(message).with_hint(hint));
     }
     match report.entries {
+        0 if output.format == Format::Simple && report.queries > 0 => {
+            line("Only reads were compared: run it again while clients write.")
+        }
         0 if output.format == Format::Simple => {
             line("Nothing was compared, because there were no writes: run it again under load.")
         }

@@ -1,9 +1,6 @@
 //! `module bench`: measures a module's cost on a temporary server.
 
 use std::cell::{Cell, RefCell};
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -12,9 +9,10 @@ use proto::etcdserverpb as pb;
 use proto::instar::v1 as module_pb;
 use tokio::task::LocalSet;
 
+use super::local_server::LocalServer;
 use super::monitor::{Rate, json, rates, statistics, text};
-use super::project::package_name;
-use super::{compiled, send};
+use super::project::Project;
+use super::rollout::Activation;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
@@ -22,8 +20,6 @@ use crate::failure::Failure;
 use crate::output::{Format, Object, array, line};
 use crate::settings::Settings;
 
-/// The server's startup timeout. Its first start compiles the state machine.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix for baseline puts, outside the module's grant.
 const BASELINE_PREFIX: &str = "/elsewhere/";
 /// The length of the default value. It is all digits, which a validating module is likely to
@@ -35,7 +31,7 @@ const NEVER_RAN: &str = "\nThe module never ran: pass a procedure with --call, o
 
 pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
     let file = match invocation.arguments.as_slice() {
-        [] => format!("{}.wasm", package_name()?),
+        [] => Project::in_current_dir()?.file()?,
         [file] => file.clone(),
         _ => {
             return Err(Failure::arguments("module bench command accepts 1 argument, a component"));
@@ -57,7 +53,9 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
         duration: invocation.duration("time"),
     };
     let mut settings = Settings::read(&mut invocation)?;
-    let server = Server::start(&invocation.text("server"))?;
+    let activation =
+        Activation { grants: vec![load.key.clone().into()], ..Activation::read(&invocation)? };
+    let mut server = LocalServer::start(&invocation.text("server"), 0)?;
     settings.endpoints = vec![server.endpoint.clone()];
     let client = server.ready(&settings).await?;
     let format = settings.output.format;
@@ -67,7 +65,7 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
         _ => line(report.to_string()).map(|()| report),
     };
     let mut reports = vec![print(load.puts(&settings, BASELINE_PREFIX).await?)?];
-    let name = activate(&client, component, &load.key).await?;
+    let (name, _) = activation.deploy(&client, &settings.output, &component.into()).await?;
     let (report, mut rates) = measure(&client, load.puts(&settings, &load.key)).await?;
     reports.push(print(report)?);
     if !load.procedure.is_empty() {
@@ -234,89 +232,6 @@ impl Load {
         let failure = failures.into_iter().next();
         Ok(Report { load, seconds, failure, failures: count, took: started.elapsed() })
     }
-}
-
-/// A temporary server. Dropping it kills the process and deletes its data.
-struct Server {
-    process: Child,
-    endpoint: String,
-    _directory: tempfile::TempDir,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Its data is disposable, so no graceful shutdown is needed.
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
-}
-
-impl Server {
-    fn start(program: &str) -> Result<Self, Failure> {
-        let program = server_program(program)?;
-        let directory = tempfile::tempdir()?;
-        let [client, peer] = [free_address()?, free_address()?];
-        let endpoint = format!("http://{client}");
-        let peer = format!("http://{peer}");
-        let process = Command::new(&program)
-            .arg("--data-dir")
-            .arg(directory.path().join("data"))
-            .args(["--name", "bench", "--log-level", "error"])
-            .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .arg("--initial-cluster")
-            .arg(format!("bench={peer}"))
-            .stdout(Stdio::null())
-            .spawn()
-            .map_err(|error| {
-                Failure::error(format!("cannot start {}: {error}", program.display()))
-                    .with_hint("pass the path of the `instar` binary with --server")
-            })?;
-        Ok(Self { process, endpoint, _directory: directory })
-    }
-
-    async fn ready(&self, settings: &Settings) -> Result<Client, Failure> {
-        let settings = Settings { dial_timeout: START_TIMEOUT, ..settings.clone() };
-        let client = Client::connect(&settings, Some(START_TIMEOUT)).await?;
-        rpc!(client, Read, kv.range(pb::RangeRequest { key: "x".into(), ..Default::default() }))?;
-        Client::connect(&settings, None).await
-    }
-}
-
-/// Finds the `instar` binary: the given path, else next to this binary, else in `PATH`.
-pub(crate) fn server_program(given: &str) -> Result<PathBuf, Failure> {
-    if !given.is_empty() {
-        return Ok(given.into());
-    }
-    let own = std::env::current_exe()?;
-    let sibling = own.canonicalize()?.parent().map(|directory| directory.join("instar"));
-    Ok(sibling.filter(|path| path.is_file()).unwrap_or_else(|| Path::new("instar").to_owned()))
-}
-
-fn free_address() -> Result<std::net::SocketAddr, Failure> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
-}
-
-async fn activate(client: &Client, component: Vec<u8>, grant: &str) -> Result<String, Failure> {
-    let digest = send(client, &component.into(), Vec::new()).await?.digest;
-    let name = match compiled(client, &digest, START_TIMEOUT).await? {
-        None => {
-            return Err(Failure::error("timed out waiting for the server to compile the module"));
-        }
-        Some(component) if component.name.is_empty() => {
-            return Err(Failure::error(instar_config::logging::one_line(&component.refusal)));
-        }
-        Some(component) => component.name,
-    };
-    let grants = vec![grant.to_owned().into()];
-    let request = module_pb::ActivateModuleRequest {
-        name: name.clone(),
-        digest,
-        grants,
-        ..Default::default()
-    };
-    rpc!(client, Never, module.activate(request))?;
-    Ok(name)
 }
 
 #[cfg(test)]

@@ -1,28 +1,41 @@
-//! `module`: develops, uploads, activates and calls modules.
+//! `module`: develops, deploys and calls modules. This file has the commands that manage a module
+//! on a cluster.
 
 pub mod bench;
-pub mod c_project;
+mod c_project;
+pub mod deploy;
+pub mod dev;
+mod go_project;
+mod library;
+pub mod local_server;
 pub mod monitor;
+pub mod procedure;
 pub mod project;
+mod rollout;
+mod rust_project;
+mod sdk_files;
+mod settings;
+mod source_files;
+mod ts_project;
 
-use std::io::{IsTerminal as _, Read as _};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::instar::v1 as pb;
 
-use super::machine::component::{parse_digest, read_component, unavailable_members, upload_chunks};
-use super::support::progress::{component_progress, connect_for_long_request, with_progress};
+use self::rollout::{Activation, compiled, upload};
+use super::machine::component::{only_file, parse_digest, read_module};
+use super::machine::download;
+use super::support::progress::{connect_for_long_request, with_progress};
 use super::{connect, no_arguments, rpc};
-use crate::client::{Client, Retry};
+use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
-use crate::output::{Format, Reply, line, policy_name, result_json, write_out};
+use crate::output::{Format, Reply, line, write_out};
 
 /// How long `put` waits for the module's name. A voter reads the name from the component as soon as
 /// it has received it.
 const NAME_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
@@ -32,17 +45,11 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
-    let component = read_component(&invocation)?;
-    let grants = grants(&invocation)?;
+    let component = read_module(only_file(&invocation)?)?;
+    let grants = settings::grants(&invocation)?;
     let is_granted = !grants.is_empty();
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    let response = with_progress(&output, send(&client, &component, grants), async || {
-        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
-        let arriving = modules.components.iter().find(|it| it.received_bytes < it.size_bytes);
-        Ok(arriving
-            .map_or_else(|| "the member is validating the component".to_owned(), upload_status))
-    })
-    .await?;
+    let response = upload(&client, &output, &component, grants).await?;
     let digest = response.digest.clone();
     output.print(&Reply::PutModule(response))?;
     match output.format {
@@ -56,32 +63,11 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
 /// Returns the command to suggest after an upload.
 async fn next(client: &Client, digest: &[u8], is_granted: bool) -> String {
     // The upload has succeeded, so ignore errors here.
-    drop(compiled(client, digest, NAME_TIMEOUT).await);
+    drop(tokio::time::timeout(NAME_TIMEOUT, compiled(client, digest)).await);
     let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}));
     let command = modules.ok().and_then(|modules| activation(&modules, digest, is_granted));
     let later = "list  # shows the name to activate once a member has compiled the module";
     command.unwrap_or_else(|| later.to_owned())
-}
-
-/// Waits until the server has compiled a component, which gives it a name or a rejection reason.
-/// `None` on timeout.
-pub(crate) async fn compiled(
-    client: &Client,
-    digest: &[u8],
-    timeout: Duration,
-) -> Result<Option<pb::ModuleComponent>, Failure> {
-    let deadline = Instant::now() + timeout;
-    let is_compiled = |it: &pb::ModuleComponent| {
-        it.digest == digest && !(it.name.is_empty() && it.refusal.is_empty())
-    };
-    loop {
-        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
-        let found = modules.components.into_iter().find(is_compiled);
-        if found.is_some() || Instant::now() > deadline {
-            return Ok(found);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Returns the command that activates a component, if its name is known.
@@ -95,83 +81,60 @@ fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<
     })
 }
 
-/// The key prefixes of `--grant`. An empty value is more likely an unset shell variable than a
-/// request to grant every key.
-fn grants(invocation: &Invocation) -> Result<Vec<Bytes>, Failure> {
-    let prefixes = invocation.list("grant");
-    if prefixes.is_empty() && invocation.is_given("grant") {
-        let hint = r#"name a prefix such as /config/, or use --grant '""' to grant all keys"#;
-        return Err(Failure::arguments("--grant is empty").with_hint(hint));
-    }
-    Ok(prefixes.into_iter().map(Bytes::from).collect())
-}
-
-/// Uploads a component.
-pub(crate) async fn send(
-    client: &Client,
-    component: &Bytes,
-    grants: Vec<Bytes>,
-) -> Result<pb::PutModuleResponse, Failure> {
-    let chunk = |data| pb::PutModuleRequest { data, grants: Vec::new() };
-    let mut chunks: Vec<_> = upload_chunks(component).map(chunk).collect();
-    if let Some(first) = chunks.first_mut() {
-        first.grants = grants;
-    }
-    client
-        .call(Retry::Never, |connection| {
-            let (mut service, chunks) = (client.module(connection), chunks.clone());
-            async move { service.put(tokio_stream::iter(chunks)).await }
-        })
-        .await
-}
-
 pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
-    let name = name(&invocation)?;
-    let digest = match invocation.text("digest") {
-        text if text.is_empty() => Bytes::new(),
-        text => parse_digest(&text, "module")?,
-    };
-    let (grants, policy) = (grants(&invocation)?, policy(&invocation)?);
+    let (name, digest) = (name(&invocation)?, digest(&invocation)?);
+    let activation = Activation::read(&invocation)?;
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    if matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore) {
-        // An older server would ignore the field and activate the module without the policy. This
-        // request fails on such a server.
-        rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?;
-    }
-    let failure_policy = policy.into();
-    let request = pb::ActivateModuleRequest { name: name.clone(), digest, grants, failure_policy };
-    let activated = async { rpc!(client, Never, module.activate(request)) };
-    let modules = with_progress(&output, activated, async || {
-        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
-        let waited_for = |it: &&pb::ModuleComponent| it.name == name && it.ready_voters < it.voters;
-        let Some(component) = modules.components.iter().find(waited_for) else {
-            return Ok(String::new());
-        };
-        // The response says how many voters are ready, but not which. So list all unavailable ones.
-        let machines = rpc!(client, Read, machine.list(pb::ListRequest {}))?;
-        Ok(format!("{}{}", upload_status(component), unavailable_members(&machines, |_| true)))
-    })
-    .await?;
+    activation.check_supported(&client).await?;
+    let modules = activation.activate(&client, &output, &name, digest).await?;
     output.print(&Reply::Modules(modules))
 }
 
-fn policy(invocation: &Invocation) -> Result<pb::FailurePolicy, Failure> {
-    use pb::FailurePolicy::{Disable, Ignore, Reject, Unspecified};
-    let name = invocation.text("on-failure");
-    if name.is_empty() {
-        return Ok(Unspecified);
+pub async fn configure(mut invocation: Invocation) -> Result<(), Failure> {
+    let (name, settings) = (name(&invocation)?, settings::changes(&invocation)?);
+    if settings.is_none() {
+        let hint = "`module configure --help` lists the settings, and `module list` shows them";
+        return Err(Failure::arguments("module configure command needs a setting").with_hint(hint));
     }
-    let policy = [Reject, Ignore, Disable].into_iter().find(|policy| policy_name(*policy) == name);
-    policy.ok_or_else(|| {
-        Failure::arguments(format!(
-            "invalid --on-failure {name:?}: expected reject, ignore or disable"
-        ))
-    })
+    let (client, output) = connect_for_long_request(&mut invocation).await?;
+    let request = pb::ConfigureModuleRequest { name, settings };
+    output.print(&Reply::Modules(rpc!(client, Never, module.configure(request))?))
 }
 
-fn upload_status(component: &pb::ModuleComponent) -> String {
-    let (received, size) = (component.received_bytes, component.size_bytes);
-    component_progress(received, size, component.ready_voters as usize, component.voters as usize)
+/// Downloads a module's component, or prints its configuration.
+pub async fn get(mut invocation: Invocation) -> Result<(), Failure> {
+    let (name, digest) = (name(&invocation)?, digest(&invocation)?);
+    if invocation.flag("print-config") {
+        return print_config(invocation, &name).await;
+    }
+    let (client, output) = connect_for_long_request(&mut invocation).await?;
+    let file = format!("{name}.wasm");
+    let chunks = rpc!(client, Read, module.get(pb::GetModuleRequest { name, digest }))?;
+    let component = download::receive(chunks, |chunk| (chunk.data, chunk.digest)).await?;
+    download::save(&invocation, output.format, &component, &file)
+}
+
+/// Prints the configuration unchanged, so that it can be edited and passed to `--config`.
+async fn print_config(mut invocation: Invocation, name: &str) -> Result<(), Failure> {
+    if invocation.is_given("digest") || invocation.is_given("output") {
+        let message = "--print-config cannot be combined with --digest or --output";
+        return Err(Failure::arguments(message));
+    }
+    let (client, _) = connect(&mut invocation).await?;
+    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?.modules;
+    let module = modules.into_iter().find(|module| module.name == name).ok_or_else(|| {
+        Failure::error(format!("there is no activated module {name:?}"))
+            .with_hint("`module list` shows the available modules")
+    })?;
+    write_out(module.settings.unwrap_or_default().config())
+}
+
+/// Parses `--digest`. Empty if it is not given.
+fn digest(invocation: &Invocation) -> Result<Bytes, Failure> {
+    match invocation.text("digest") {
+        text if text.is_empty() => Ok(Bytes::new()),
+        text => parse_digest(&text, "module"),
+    }
 }
 
 pub async fn disable(mut invocation: Invocation) -> Result<(), Failure> {
@@ -197,38 +160,6 @@ pub async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     })
     .await?;
     output.print(&Reply::Modules(modules))
-}
-
-pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
-    let (name, procedure, argument) = match invocation.arguments.as_slice() {
-        [name, procedure] => (name.clone(), procedure.clone(), None),
-        [name, procedure, argument] => (name.clone(), procedure.clone(), Some(argument.clone())),
-        _ => {
-            let message = "module call command needs a module, a procedure, and an argument or standard input";
-            return Err(Failure::arguments(message));
-        }
-    };
-    let argument = match argument {
-        Some(argument) => Bytes::from(argument),
-        // Many procedures take no argument, so do not wait for terminal input.
-        None if std::io::stdin().is_terminal() => Bytes::new(),
-        None => {
-            let mut read = Vec::new();
-            std::io::stdin()
-                .read_to_end(&mut read)
-                .map_err(|error| Failure::error(format!("cannot read standard input: {error}")))?;
-            read.into()
-        }
-    };
-    let (client, output) = connect(&mut invocation).await?;
-    let request = pb::CallModuleRequest { name, procedure, argument };
-    let response = rpc!(client, Never, module.call(request))?;
-    // Print only the module's result.
-    if output.format == Format::Json {
-        return line(result_json(&response.result));
-    }
-    write_out(&response.result)?;
-    write_out(b"\n")
 }
 
 pub(crate) fn name(invocation: &Invocation) -> Result<String, Failure> {

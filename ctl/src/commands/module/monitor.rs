@@ -26,13 +26,21 @@ pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
             .map_err(|_| Failure::arguments("--tail must be a number of lines"))?,
     };
     let (client, output) = connect_without_deadline(&mut invocation).await?;
+    tokio::select! {
+        result = print_logs(&client, output.format, request) => result,
+        result = interrupted() => result,
+    }
+}
+
+/// Prints a module's log lines until the server ends the stream.
+pub(super) async fn print_logs(
+    client: &Client,
+    format: Format,
+    request: pb::ModuleLogsRequest,
+) -> Result<(), Failure> {
     let mut pages = rpc!(client, Read, module.logs(request))?;
     loop {
-        let page = tokio::select! {
-            page = pages.message() => page?,
-            result = interrupted() => return result,
-        };
-        let Some(page) = page else { return Ok(()) };
+        let Some(page) = pages.message().await? else { return Ok(()) };
         if page.dropped > 0 {
             eprintln!(
                 "{} lines were dropped because they were logged faster than they were read",
@@ -41,7 +49,7 @@ pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
         }
         for logged in &page.lines {
             let pb::ModuleLogLine { level, text, index } = logged;
-            match output.format {
+            match format {
                 Format::Json => {
                     let logged = Object::new().quoted("level", level).quoted("text", text);
                     line(logged.raw("index", index).end())?;

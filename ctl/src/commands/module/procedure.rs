@@ -1,0 +1,101 @@
+//! `module call` and `module query`. They send no admin request, so any user whom the module's
+//! permissions admit can run them.
+
+use std::io::{IsTerminal as _, Read as _};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use proto::instar::v1 as pb;
+
+use crate::command_line::Invocation;
+use crate::commands::kv::get::is_serializable;
+use crate::commands::{connect, rpc};
+use crate::failure::Failure;
+use crate::output::{Format, line, result_json, write_out};
+
+/// The time for one page, unless `--command-timeout` is given. The default budget of a page allows
+/// more than that flag's default.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
+    let (name, procedure, argument) = arguments(&invocation)?;
+    let (client, output) = connect(&mut invocation).await?;
+    let request = pb::CallModuleRequest { name, procedure, argument };
+    print(output.format, &rpc!(client, Never, module.call(request))?.result)
+}
+
+/// Prints each page of the result on a line of its own.
+pub async fn query(mut invocation: Invocation) -> Result<(), Failure> {
+    let serializable = is_serializable(&invocation.text("consistency"))?;
+    let page_token = URL_SAFE_NO_PAD.decode(invocation.text("page-token")).map_err(|_| {
+        Failure::arguments("invalid --page-token").with_hint("a query with --pages prints one")
+    })?;
+    let (name, procedure, argument) = arguments(&invocation)?;
+    let mut request = pb::QueryModuleRequest {
+        name,
+        procedure,
+        argument,
+        revision: invocation.integer("rev").max(0),
+        serializable,
+        page_token: page_token.into(),
+    };
+    let (mut client, output) = connect(&mut invocation).await?;
+    let timeout = match invocation.is_given("command-timeout") {
+        true => invocation.duration("command-timeout"),
+        false => PAGE_TIMEOUT,
+    };
+    let mut pages = 0;
+    loop {
+        client = client.with_timeout(timeout);
+        let page = rpc!(client, Read, module.query(request.clone()))?;
+        let is_last = page.next_page_token.is_empty();
+        // A filter may find nothing in one part of the keys.
+        if !page.result.is_empty() || (is_last && pages == 0) {
+            print(output.format, &page.result)?;
+        }
+        pages += 1;
+        if is_last {
+            return Ok(());
+        }
+        if pages == invocation.unsigned("pages") {
+            let token = URL_SAFE_NO_PAD.encode(&page.next_page_token);
+            eprintln!("There are more pages; continue with --page-token={token}");
+            return Ok(());
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+/// The module, the procedure, and its argument from the command line or standard input.
+fn arguments(invocation: &Invocation) -> Result<(String, String, Bytes), Failure> {
+    let (name, procedure, argument) = match invocation.arguments.as_slice() {
+        [name, procedure, argument] => (name, procedure, argument.clone().into_bytes()),
+        // Many procedures take no argument, so do not wait for terminal input.
+        [name, procedure] if std::io::stdin().is_terminal() => (name, procedure, Vec::new()),
+        [name, procedure] => {
+            let mut read = Vec::new();
+            std::io::stdin()
+                .read_to_end(&mut read)
+                .map_err(|error| Failure::error(format!("cannot read standard input: {error}")))?;
+            (name, procedure, read)
+        }
+        _ => {
+            return Err(Failure::arguments(format!(
+                "{} command needs a module, a procedure, and an argument or standard input",
+                invocation.name()
+            )));
+        }
+    };
+    Ok((name.clone(), procedure.clone(), argument.into()))
+}
+
+/// Prints only the module's result.
+fn print(format: Format, result: &[u8]) -> Result<(), Failure> {
+    if format == Format::Json {
+        return line(result_json(result));
+    }
+    write_out(result)?;
+    write_out(b"\n")
+}

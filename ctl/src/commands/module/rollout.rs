@@ -1,0 +1,191 @@
+//! Uploading and activating a module: the steps of `put`, `activate`, `deploy`, `install`, `dev`
+//! and `bench`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use instar_config::logging::one_line;
+use proto::instar::v1 as pb;
+use tonic::Code;
+
+use super::settings;
+use crate::client::{Client, Retry};
+use crate::command_line::Invocation;
+use crate::commands::machine::component::{unavailable_members, upload_chunks};
+use crate::commands::rpc;
+use crate::commands::support::progress::{component_progress, with_progress};
+use crate::failure::Failure;
+use crate::output::Output;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Part of the server's error when it stops waiting for the voters. It has then proposed nothing.
+const STILL_COMPILING: &str = "compiled the module in time";
+
+/// What the operator chose for an activation. Whatever is empty keeps its value.
+#[derive(Clone, Debug)]
+pub(super) struct Activation {
+    pub(super) grants: Vec<Bytes>,
+    pub(super) policy: pb::FailurePolicy,
+    pub(super) settings: Option<pb::ModuleSettings>,
+}
+
+impl Activation {
+    pub(super) fn read(invocation: &Invocation) -> Result<Self, Failure> {
+        Ok(Self {
+            grants: settings::grants(invocation)?,
+            policy: settings::policy(invocation)?,
+            settings: settings::changes(invocation)?,
+        })
+    }
+
+    /// Fails if the server would ignore some of the choices, as an older one does.
+    pub(super) async fn check_supported(&self, client: &Client) -> Result<(), Failure> {
+        if self.settings.is_some() {
+            return settings::check_supported(client).await;
+        }
+        if matches!(self.policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore) {
+            // This request fails on a server without failure policies.
+            rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?;
+        }
+        Ok(())
+    }
+
+    /// Uploads a component and activates it. Returns the module's name and the resulting state.
+    pub(super) async fn deploy(
+        &self,
+        client: &Client,
+        output: &Output,
+        component: &Bytes,
+    ) -> Result<(String, pb::Modules), Failure> {
+        self.check_supported(client).await?;
+        let compiled = upload_and_compile(client, output, component).await?;
+        let modules = self.activate(client, output, &compiled.name, compiled.digest).await?;
+        Ok((compiled.name, modules))
+    }
+
+    /// Activates a component, however long the voters take to compile it. An empty digest means the
+    /// newest upload.
+    pub(super) async fn activate(
+        &self,
+        client: &Client,
+        output: &Output,
+        name: &str,
+        digest: Bytes,
+    ) -> Result<pb::Modules, Failure> {
+        let request = pb::ActivateModuleRequest {
+            name: name.to_owned(),
+            digest,
+            grants: self.grants.clone(),
+            failure_policy: self.policy.into(),
+            settings: self.settings.clone(),
+        };
+        let activated = async {
+            loop {
+                match rpc!(client, Never, module.activate(request.clone())) {
+                    Err(failure) if is_still_compiling(&failure) => eprintln!(
+                        "still waiting for every voter to compile {name}; check that all members \
+                         are running, or press Ctrl-C and activate it later"
+                    ),
+                    result => return result,
+                }
+            }
+        };
+        let modules = with_progress(output, activated, async || voters(client, name).await).await?;
+        if self.settings.is_some() {
+            settings::check_applied(&modules, name)?;
+        }
+        Ok(modules)
+    }
+}
+
+fn is_still_compiling(failure: &Failure) -> bool {
+    failure.has_code(Code::DeadlineExceeded) && failure.message.contains(STILL_COMPILING)
+}
+
+/// Describes which voters an activation is waiting for.
+async fn voters(client: &Client, name: &str) -> Result<String, Failure> {
+    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
+    let waited_for = |it: &&pb::ModuleComponent| it.name == name && it.ready_voters < it.voters;
+    let Some(component) = modules.components.iter().find(waited_for) else {
+        return Ok(String::new());
+    };
+    // The response says how many voters are ready, but not which. So list all unavailable ones.
+    let machines = rpc!(client, Read, machine.list(pb::ListRequest {}))?;
+    Ok(format!("{}{}", upload_status(component), unavailable_members(&machines, |_| true)))
+}
+
+fn upload_status(component: &pb::ModuleComponent) -> String {
+    let (received, size) = (component.received_bytes, component.size_bytes);
+    component_progress(received, size, component.ready_voters as usize, component.voters as usize)
+}
+
+/// Uploads a component with its default grants.
+pub(super) async fn upload(
+    client: &Client,
+    output: &Output,
+    component: &Bytes,
+    grants: Vec<Bytes>,
+) -> Result<pb::PutModuleResponse, Failure> {
+    let chunk = |data| pb::PutModuleRequest { data, grants: Vec::new() };
+    let mut chunks: Vec<_> = upload_chunks(component).map(chunk).collect();
+    if let Some(first) = chunks.first_mut() {
+        first.grants = grants;
+    }
+    let sent = client.call(Retry::Never, |connection| {
+        let (mut service, chunks) = (client.module(connection), chunks.clone());
+        async move { service.put(tokio_stream::iter(chunks)).await }
+    });
+    with_progress(output, sent, async || {
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
+        let arriving = modules.components.iter().find(|it| it.received_bytes < it.size_bytes);
+        Ok(arriving
+            .map_or_else(|| "the member is compiling the component".to_owned(), upload_status))
+    })
+    .await
+}
+
+/// Uploads a component, and waits until its name is known.
+pub(super) async fn upload_and_compile(
+    client: &Client,
+    output: &Output,
+    component: &Bytes,
+) -> Result<pb::ModuleComponent, Failure> {
+    let digest = upload(client, output, component, Vec::new()).await?.digest;
+    let waiting = async || Ok("waiting for a voter to compile the component".to_owned());
+    with_progress(output, compiled(client, &digest), waiting).await
+}
+
+/// Waits until a voter has compiled a component, which gives it a name.
+pub(super) async fn compiled(
+    client: &Client,
+    digest: &[u8],
+) -> Result<pb::ModuleComponent, Failure> {
+    loop {
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
+        match modules.components.into_iter().find(|it| it.digest == digest) {
+            None => return Err(Failure::error("the component was removed: upload it again")),
+            Some(component) if !component.name.is_empty() => return Ok(component),
+            Some(component) if !component.refusal.is_empty() => {
+                return Err(Failure::error(one_line(&component.refusal)));
+            }
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    /// After any other timeout the activation may have been applied.
+    #[test]
+    fn only_a_wait_for_the_voters_is_repeated() {
+        let late = "instar: member a has not compiled the module in time: check that it is running";
+        assert!(is_still_compiling(&Status::deadline_exceeded(late).into()));
+        assert!(!is_still_compiling(&Status::invalid_argument(late).into()));
+        assert!(!is_still_compiling(&Status::deadline_exceeded("too slow").into()));
+        assert!(!is_still_compiling(&Failure::deadline()));
+    }
+}

@@ -1,0 +1,201 @@
+//! The flags that choose a module's grants, failure policy and settings.
+
+use std::io::Read;
+
+use bytes::Bytes;
+use instar_config::{Environment, limits};
+use proto::instar::v1 as pb;
+
+use crate::client::Client;
+use crate::command_line::Invocation;
+use crate::commands::rpc;
+use crate::failure::Failure;
+use crate::output::policy_name;
+
+/// The units of `--memory`, as powers of two.
+const UNITS: [(&str, u32); 5] = [("", 0), ("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30)];
+const UPGRADE: &str = "upgrade all members, then run `instarctl upgrade finalise`";
+
+/// The key prefixes of `--grant`. An empty value is more likely an unset shell variable than a
+/// request to grant every key.
+pub(super) fn grants(invocation: &Invocation) -> Result<Vec<Bytes>, Failure> {
+    let prefixes = invocation.list("grant");
+    if prefixes.is_empty() && invocation.is_given("grant") {
+        let hint = r#"name a prefix such as /config/, or use --grant '""' to grant all keys"#;
+        return Err(Failure::arguments("--grant is empty").with_hint(hint));
+    }
+    Ok(prefixes.into_iter().map(Bytes::from).collect())
+}
+
+pub(super) fn policy(invocation: &Invocation) -> Result<pb::FailurePolicy, Failure> {
+    use pb::FailurePolicy::{Disable, Ignore, Reject, Unspecified};
+    let name = invocation.text("on-failure");
+    if name.is_empty() {
+        return Ok(Unspecified);
+    }
+    let policy = [Reject, Ignore, Disable].into_iter().find(|policy| policy_name(*policy) == name);
+    policy.ok_or_else(|| {
+        Failure::arguments(format!(
+            "invalid --on-failure {name:?}: expected reject, ignore or disable"
+        ))
+    })
+}
+
+/// The settings that the flags change, or `None` if they change none.
+pub(super) fn changes(invocation: &Invocation) -> Result<Option<pb::ModuleSettings>, Failure> {
+    let text = |name| invocation.is_given(name).then(|| invocation.text(name));
+    let number = |name| invocation.is_given(name).then(|| invocation.unsigned(name));
+    let switch = |name| invocation.is_given(name).then(|| invocation.flag(name));
+    let settings = pb::ModuleSettings {
+        config: text("config").map(|path| read_config(&path)).transpose()?,
+        fuel: number("fuel"),
+        query_fuel: number("query-fuel"),
+        memory_bytes: text("memory").map(|size| parse_size(&size)).transpose()?,
+        warn_only: switch("warn-only"),
+        unrestricted_queries: switch("unrestricted-queries"),
+        permissions: permissions(&invocation.list("allow-role"), invocation.flag("root-only"))?,
+    };
+    Ok((settings != pb::ModuleSettings::default()).then_some(settings))
+}
+
+/// Reads a configuration from a file, or from standard input for `-`.
+pub(super) fn read_config(path: &str) -> Result<Bytes, Failure> {
+    let unreadable = |error| Failure::error(format!("cannot read {path}: {error}"));
+    let source: Box<dyn Read> = match path {
+        "" => {
+            let hint = "name a file, or use --config /dev/null to remove the configuration";
+            return Err(Failure::arguments("--config is empty").with_hint(hint));
+        }
+        "-" => Box::new(std::io::stdin()),
+        path => Box::new(std::fs::File::open(path).map_err(unreadable)?),
+    };
+    let (limit, mut config) = (limits::MODULE_CONFIG_BYTES, Vec::new());
+    source.take(limit as u64 + 1).read_to_end(&mut config).map_err(unreadable)?;
+    if config.len() > limit {
+        let message = format!("the configuration exceeds the limit of {} KiB", limit >> 10);
+        return Err(Failure::error(message));
+    }
+    Ok(config.into())
+}
+
+fn parse_size(text: &str) -> Result<u64, Failure> {
+    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim_start()));
+    let bytes = || digits.parse::<u64>().ok()?.checked_mul(1 << unit?.1);
+    bytes().ok_or_else(|| {
+        Failure::arguments(format!(
+            "invalid --memory {text:?}: expected a size in KiB, MiB or GiB, such as 128MiB"
+        ))
+    })
+}
+
+/// Combines the values of `--allow-role` into one permission per role.
+fn permissions(
+    allowed: &[String],
+    is_root_only: bool,
+) -> Result<Option<pb::ModulePermissions>, Failure> {
+    if is_root_only && !allowed.is_empty() {
+        return Err(Failure::arguments("--root-only cannot be combined with --allow-role"));
+    }
+    let mut roles: Vec<pb::ModulePermission> = Vec::new();
+    for text in allowed {
+        let next = parse_permission(text)?;
+        match roles.iter_mut().find(|it| it.role == next.role) {
+            None => roles.push(next),
+            // An empty list means all procedures.
+            Some(same) if same.procedures.is_empty() || next.procedures.is_empty() => {
+                same.procedures.clear();
+            }
+            Some(same) => same.procedures.extend(next.procedures),
+        }
+    }
+    Ok((is_root_only || !roles.is_empty()).then_some(pb::ModulePermissions { roles }))
+}
+
+/// Parses `ROLE[:PROCEDURE,…]`. The last colon separates the two, so `system:apps:*` names a role
+/// that contains one. An empty list is an error, because it may be an unset shell variable.
+fn parse_permission(text: &str) -> Result<pb::ModulePermission, Failure> {
+    let (role, procedures) = text.rsplit_once(':').unwrap_or((text, "*"));
+    let mut procedures: Vec<String> = procedures.split(',').map(str::to_owned).collect();
+    if role.is_empty() || role.contains(',') || procedures.iter().any(String::is_empty) {
+        let message = format!("invalid --allow-role {text:?}: expected ROLE or ROLE:PROC1,PROC2");
+        return Err(Failure::arguments(message).with_hint("repeat the flag for each role"));
+    }
+    if procedures.iter().any(|procedure| procedure == "*") {
+        procedures.clear();
+    }
+    Ok(pb::ModulePermission { role: role.to_owned(), procedures })
+}
+
+/// Fails if the cluster has no settings. An older server would ignore them, and would for example
+/// enforce a rule that should only warn.
+pub(super) async fn check_supported(client: &Client) -> Result<(), Failure> {
+    let unsupported = || Failure::error("this cluster does not support module settings");
+    let status = match rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {})) {
+        Err(failure) if failure.has_code(tonic::Code::Unimplemented) => {
+            return Err(unsupported().with_hint(UPGRADE));
+        }
+        status => status?,
+    };
+    // An environment that this binary does not know is a later one.
+    match Environment::parse(&status.environment).is_none_or(Environment::has_module_settings) {
+        true => Ok(()),
+        false => Err(unsupported().with_hint(UPGRADE)),
+    }
+}
+
+/// Fails if the response to an activation shows that the server ignored the settings.
+pub(super) fn check_applied(modules: &pb::Modules, name: &str) -> Result<(), Failure> {
+    if modules.modules.iter().any(|module| module.name == name && module.settings.is_none()) {
+        let message = format!("{name} is active, but the server is too old to apply its settings");
+        return Err(Failure::error(message).with_hint(UPGRADE));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_binary_units() {
+        for (text, bytes) in [("0", 0), ("4096", 4096), ("128MiB", 128 << 20), ("1 gib", 1 << 30)] {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "MiB", "128MB", "-1", "1.5GiB", "99999999999GiB", "1é"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+    }
+
+    fn parsed(allowed: &[&str]) -> Result<Vec<String>, Failure> {
+        let allowed: Vec<String> = allowed.iter().map(|it| (*it).to_owned()).collect();
+        let roles = permissions(&allowed, false)?.unwrap_or_default().roles;
+        Ok(roles.iter().map(|it| format!("{}={}", it.role, it.procedures.join("+"))).collect())
+    }
+
+    #[test]
+    fn permissions_are_combined_per_role() {
+        let allowed = ["apps:take,peek", "ops", "apps:give", "ops:take", "system:nodes:*"];
+        assert_eq!(parsed(&allowed).unwrap(), ["apps=take+peek+give", "ops=", "system:nodes="]);
+        for text in ["", ":take", "apps:", "apps:take,", "apps,ops"] {
+            assert!(parsed(&[text]).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn root_only_clears_the_permissions() {
+        assert_eq!(permissions(&[], false), Ok(None));
+        assert_eq!(permissions(&[], true), Ok(Some(pb::ModulePermissions::default())));
+        assert!(permissions(&["apps".to_owned()], true).is_err());
+    }
+
+    #[test]
+    fn ignored_settings_are_an_error() {
+        let response = |settings| {
+            let status = pb::ModuleStatus { name: "a".to_owned(), settings, ..Default::default() };
+            pb::Modules { modules: vec![status], ..Default::default() }
+        };
+        assert!(check_applied(&response(None), "a").is_err());
+        assert_eq!(check_applied(&response(Some(Default::default())), "a"), Ok(()));
+    }
+}
