@@ -22,6 +22,7 @@ mod invalid_requests;
 mod kubernetes;
 mod late_writes;
 mod leases;
+mod library;
 mod linearizability;
 mod locks;
 mod machine_catch_up;
@@ -33,8 +34,13 @@ mod membership;
 mod membership_differential;
 mod metrics;
 mod migration;
+mod module_faults;
+mod module_settings;
 mod modules;
+mod modules_go;
+mod modules_ts;
 mod otel_tracing;
+mod own_machine;
 mod raw;
 mod restore;
 mod safeguards;
@@ -185,7 +191,11 @@ const CASES: &[Case] = &tests::cases![
     machine_catch_up::member_catches_up_after_full_disk,
     shadow_runs::equivalent_machine_shows_no_differences,
     shadow_runs::different_machine_is_reported,
+    shadow_runs::different_read_is_reported,
     shadow_runs::run_is_exclusive_and_ends_with_caller,
+    own_machine::new_project_is_tested_built_and_activated,
+    own_machine::faulty_machine_fails_its_check,
+    library::standard_modules_work_with_auth_and_after_restore: early,
     modules::calls_are_replicated_and_durable,
     modules::activation_waits_for_all_voters,
     modules::failing_calls_are_isolated,
@@ -199,6 +209,11 @@ const CASES: &[Case] = &tests::cases![
     modules::calls_work_via_cli_and_http,
     modules::guide_works_in_rust: early,
     modules::guide_works_in_c,
+    modules_go::guide_works: early,
+    modules_go::example_works,
+    modules_go::bindings_match_rust,
+    modules_ts::guide_and_example_work: early,
+    modules_ts::bindings_match_rust,
     modules::logs_and_statistics_are_available,
     maintenance::alarms_match_etcd,
     maintenance::quota_matches_etcd,
@@ -253,8 +268,17 @@ const KUBERNETES_CASES: &[Case] =
 
 fn main() -> ExitCode {
     let is_set = |variable| std::env::var_os(variable).is_some();
-    let all = [CASES, backups::CASES, damage::CASES, faults::CASES, safeguards::CASES, slow::CASES]
-        .concat();
+    let all = [
+        CASES,
+        backups::CASES,
+        damage::CASES,
+        faults::CASES,
+        module_faults::CASES,
+        module_settings::CASES,
+        safeguards::CASES,
+        slow::CASES,
+    ]
+    .concat();
     tests::case::run(match () {
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,

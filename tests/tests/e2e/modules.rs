@@ -63,6 +63,7 @@ impl Modules {
             grants: grants.iter().map(|grant| Bytes::copy_from_slice(grant.as_bytes())).collect(),
             // `safeguards` tests the other policies.
             failure_policy: module_pb::FailurePolicy::Disable.into(),
+            settings: None,
         };
         Ok(self.0.activate(request).await?.into_inner())
     }

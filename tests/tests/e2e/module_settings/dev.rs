@@ -1,0 +1,124 @@
+//! `module dev`, on a project in C, which builds fastest.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{POLL_INTERVAL, free_port, instarctl};
+use tokio::process::{Child, Command};
+
+use super::{Ctl, only_instar};
+
+/// Long enough for a busy host to compile the state machine, or the module.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// Logs the name of the procedure.
+const LOG: &str = "instar_module_log_write(INSTAR_MODULE_LOG_LEVEL_INFO, procedure);";
+
+/// The running command. It leads a process group that also has its server.
+struct Dev {
+    process: Child,
+    output: PathBuf,
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        // Only a failed test leaves it running.
+        if let Ok(pid) = self.pid() {
+            _ = killpg(pid, Signal::SIGKILL);
+        }
+    }
+}
+
+impl Dev {
+    fn start(ctx: &TestContext, project: &Path, temporary: &Path, port: u16) -> Result<Self> {
+        let output = ctx.directory.join("dev.log");
+        let file = std::fs::File::create(&output)?;
+        let mut command = Command::new(instarctl()?);
+        command.args(["module", "dev", "--config=../maximum", &format!("--port={port}")]);
+        command.arg("--server").arg(ctx.subject.binary()?);
+        command.current_dir(project).env("TMPDIR", temporary).process_group(0);
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        Ok(Self { process: command.spawn()?, output })
+    }
+
+    fn pid(&self) -> Result<Pid> {
+        Ok(Pid::from_raw(self.process.id().context("it has exited")?.try_into()?))
+    }
+
+    /// Waits until it has printed `part` that many times.
+    async fn printed(&mut self, part: &str, times: usize) -> Result<()> {
+        let started = Instant::now();
+        loop {
+            let output = std::fs::read_to_string(&self.output)?;
+            if output.matches(part).count() >= times {
+                return Ok(());
+            }
+            let is_running = self.process.try_wait()?.is_none();
+            ensure!(is_running && started.elapsed() < TIMEOUT, "no {part:?} in: {output}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Replaces a file at once, so that no build sees it half written.
+fn save(path: &Path, text: &str) -> Result<()> {
+    let hidden = path.with_file_name(".saved");
+    std::fs::write(&hidden, text)?;
+    Ok(std::fs::rename(hidden, path)?)
+}
+
+pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
+        return only_instar();
+    }
+    let port = free_port();
+    let address = format!("127.0.0.1:{port}");
+    let ctl = Ctl::new(&address, &ctx.directory);
+    ctl.succeeds("module new mine --lang c").await?;
+    let (project, temporary) = (ctx.directory.join("mine"), ctx.directory.join("temporary"));
+    std::fs::create_dir(&temporary)?;
+    save(&ctx.directory.join("maximum"), "100")?;
+    let source = project.join("main.c");
+    let template = std::fs::read_to_string(&source)?;
+    save(&source, "not C")?;
+
+    let mut dev = Dev::start(&ctx, &project, &temporary, port)?;
+    dev.printed("Waiting for a file to change", 1).await?;
+    ctl.succeeds("put /mine/count 1").await?;
+    let is_installed = |name| std::process::Command::new(name).arg("--version").output().is_ok();
+    match is_installed("clang") && is_installed("wasm-ld") {
+        true => edit(&mut dev, &ctl, &source, &template).await?,
+        false => ctx.note("clang not found, so no module was loaded"),
+    }
+
+    kill(dev.pid()?, Signal::SIGINT)?;
+    let status = tokio::time::timeout(TIMEOUT, dev.process.wait()).await??;
+    ensure!(status.success(), "{status}");
+    ensure!(std::fs::read_dir(&temporary)?.next().is_none(), "the server's data remains");
+    ensure!(std::net::TcpStream::connect(&address).is_err(), "the server is still running");
+    Ok(Verdict::Passed)
+}
+
+async fn edit(dev: &mut Dev, ctl: &Ctl, source: &Path, template: &str) -> Result<()> {
+    save(source, template)?;
+    dev.printed("Loaded mine", 1).await?;
+    ensure!(ctl.succeeds("module call mine add 2").await? == "3");
+
+    save(source, "not C")?;
+    dev.printed("Still serving the previous version", 1).await?;
+    ensure!(ctl.succeeds("module query mine get").await? == "3");
+
+    let edited = template.replace("before + by", "before + 10 * by");
+    save(source, &edited.replacen("(void)moment;", &format!("(void)moment; {LOG}"), 1))?;
+    dev.printed("Loaded mine", 2).await?;
+    ensure!(ctl.succeeds("module call mine add 2").await? == "23");
+    dev.printed("INFO  add", 1).await?;
+
+    save(&ctl.directory.join("maximum"), "23")?;
+    dev.printed("Loaded mine", 3).await?;
+    ctl.fails("module call mine add 1", &["exceed the maximum"]).await
+}
