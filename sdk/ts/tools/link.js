@@ -13,7 +13,7 @@ const TABLE_SECTION = 4;
 const EXPORT_SECTION = 7;
 const DATA_SECTION = 11;
 /** The number of functions that `glue.wat` adds to the engine's table. */
-const GLUE_SLOTS = 8;
+const GLUE_SLOTS = 9;
 const FEATURES = ["bulk-memory", "bulk-memory-opt", "nontrapping-float-to-int"];
 const EXPORTS = "memory _initialize cabi_realloc describe init call query admit react on-timer";
 

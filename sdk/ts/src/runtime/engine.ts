@@ -18,20 +18,22 @@ declare const instarEngine: [
   /** Converts to UTF-8. The text must be well formed. */
   encode: (text: string) => Uint8Array,
   decode: (bytes: Uint8Array) => string,
+  /** Like `JSON.parse`, with a lower limit on nesting. */
+  parseJson: (text: string) => unknown,
   /** The module's memory, from offset 8 on. */
   memory: ArrayBuffer,
   argumentsAt: number,
   resultAt: number,
 ];
 
-export const [callHost, takeBytes, takeText, lend, allocate, release, encode, decode] =
+export const [callHost, takeBytes, takeText, lend, allocate, release, encode, decode, parseJson] =
   instarEngine;
-export const ARGUMENTS = instarEngine[9];
-export const RESULT = instarEngine[10];
+export const ARGUMENTS = instarEngine[10];
+export const RESULT = instarEngine[11];
 
-export const u8 = new Uint8Array(instarEngine[8], 8);
-export const u32 = new Uint32Array(instarEngine[8], 8);
-export const i64 = new BigInt64Array(instarEngine[8], 8);
+export const u8 = new Uint8Array(instarEngine[9], 8);
+export const u32 = new Uint32Array(instarEngine[9], 8);
+export const i64 = new BigInt64Array(instarEngine[9], 8);
 
 /** Revisions, times and fuel all fit the 53 bits of a number. */
 export function u64(at: number): number {

@@ -1,8 +1,8 @@
-// Adds `console`, `TextEncoder` and `TextDecoder` to the engine, and replaces `Math.random`.
-// `Date` needs nothing: it reads WASI's clock, which shows the entry's wall time.
+// Adds `console`, `TextEncoder` and `TextDecoder` to the engine, and replaces `Math.random` and
+// `JSON.parse`. `Date` needs nothing: it reads WASI's clock, which shows the entry's wall time.
 
 import { log } from "../log.ts";
-import { decode, encode } from "./engine.ts";
+import { decode, encode, parseJson } from "./engine.ts";
 import { imports } from "./imports.ts";
 
 class Encoder {
@@ -63,6 +63,9 @@ Math.random = () => {
 export function discardRandomBytes(): void {
   used = RANDOM_WORDS;
 }
+
+const { parse } = JSON;
+JSON.parse = (text, reviver): unknown => (reviver ? parse(text, reviver) : parseJson(text));
 
 Object.assign(globalThis, {
   console: { ...log, log: log.info },

@@ -9,6 +9,7 @@
 (module
   (import "engine" "memory" (memory 0))
   (import "engine" "__indirect_function_table" (table 0 funcref))
+  (import "engine" "__stack_pointer" (global $stack_pointer (mut i32)))
   (import "engine" "_initialize" (func $initialize_libc))
   (import "engine" "malloc" (func $malloc (param i32) (result i32)))
   (import "engine" "realloc" (func $realloc (param i32 i32) (result i32)))
@@ -19,6 +20,7 @@
   (import "engine" "qjs_run_gc" (func $run_gc))
   (import "engine" "qjs_set_gc_threshold" (func $set_gc_threshold (param i32)))
   (import "engine" "JS_Eval" (func $eval (param i32 i32 i32 i32 i32) (result i64)))
+  (import "engine" "JS_ParseJSON" (func $parse (param i32 i32 i32 i32) (result i64)))
   (import "engine" "JS_Call" (func $call (param i32 i64 i64 i32 i32) (result i64)))
   (import "engine" "JS_GetException" (func $get_exception (param i32) (result i64)))
   (import "engine" "JS_DupValue" (func $retain (param i32 i64) (result i64)))
@@ -60,6 +62,12 @@
   (global $UNDEFINED i64 (i64.const 0x3_0000_0000))
   (global $EXCEPTION i64 (i64.const 0x6_0000_0000))
 
+  ;; The stack grows from 1 MiB towards address 0, so an overflow traps instead of overwriting data.
+  ;; The engine throws a RangeError at this limit, which is low enough that calls of JavaScript
+  ;; functions reach it before the host's limit on native frames.
+  (global $STACK_TOP i32 (i32.const 0x10_0000))
+  (global $STACK_LIMIT i32 (i32.const 0x2_0000))
+
   (global $js (mut i32) (i32.const 0))        ;; The engine's context.
   (global $run (mut i64) (i64.const 0))       ;; The function that `exports.ts` returns.
   (global $arguments (mut i32) (i32.const 0)) ;; 64 bytes for the arguments of an import or export.
@@ -72,7 +80,7 @@
   ;; `link.js` makes room at the end of the engine's table, and fills in where that starts.
   (global $FIRST_SLOT i32 (i32.const {FIRST_SLOT}))
   (elem (i32.const {FIRST_SLOT})
-    $callHost $takeBytes $takeText $lend $allocate $release $encode $decode)
+    $callHost $takeBytes $takeText $lend $allocate $release $encode $decode $parseJson)
 
   ;; The engine imports these. Local time is UTC, and the other callbacks are never enabled.
   (func (export "host_get_timezone_offset") (param i32 i32) (result i32) (i32.const 0))
@@ -111,9 +119,7 @@
     (global.set $js (call $get_context))
     (global.set $arguments (call $reserve (i32.const 64)))
     (global.set $result (call $reserve (i32.const 64)))
-    ;; Deep recursion throws a RangeError long before the 1 MiB stack ends. The stack is at the
-    ;; start of memory, so even an overflow would trap instead of overwriting data.
-    (call $set_stack_size (i32.const 0x2_0000))
+    (call $set_stack_size (global.get $STACK_LIMIT))
 
     (memory.init $script (global.get $result) (i32.const 0) (i32.const 4))
     (local.set $length (i32.load (global.get $result)))
@@ -129,7 +135,7 @@
     (global.set $run (call $check (call $call (global.get $js)
       (local.get $main) (global.get $UNDEFINED) (i32.const 1) (global.get $arguments)))))
 
-  ;; Makes `instarEngine`: the eight functions in the table, the memory, and two addresses.
+  ;; Makes `instarEngine`: the nine functions in the table, the memory, and two addresses.
   (func $engine_array (result i64)
     (local $array i64) (local $index i32)
     (local.set $array (call $check (call $new_array (global.get $js))))
@@ -138,13 +144,13 @@
         (i32.add (global.get $FIRST_SLOT) (local.get $index))
         (i32.const 0) (i32.const 2) (i32.const 0) (i32.const 0)))
       (local.set $index (i32.add (local.get $index) (i32.const 1)))
-      (br_if $next (i32.lt_u (local.get $index) (i32.const 8))))
+      (br_if $next (i32.lt_u (local.get $index) (i32.const 9))))
     ;; The buffer covers the largest memory that a module can have. The engine takes address 0 for
     ;; a null pointer, so it starts 8 bytes earlier, which wraps around. `engine.ts` skips those.
-    (call $set (local.get $array) (i32.const 8) (call $new_buffer (global.get $js) (i32.const -8)
+    (call $set (local.get $array) (i32.const 9) (call $new_buffer (global.get $js) (i32.const -8)
       (i32.const 0x2000_0008) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0)))
-    (call $set (local.get $array) (i32.const 9) (i64.extend_i32_u (global.get $arguments)))
-    (call $set (local.get $array) (i32.const 10) (i64.extend_i32_u (global.get $result)))
+    (call $set (local.get $array) (i32.const 10) (i64.extend_i32_u (global.get $arguments)))
+    (call $set (local.get $array) (i32.const 11) (i64.extend_i32_u (global.get $result)))
     (local.get $array))
 
   (func $set (param $array i64) (param $index i32) (param $value i64)
@@ -331,7 +337,7 @@
     (call $free_list (i32.load (local.get $values)))
     (global.get $UNDEFINED))
 
-  ;; `$encode` and `$decode` use the last argument slot, which no import or export needs.
+  ;; The remaining functions use the last argument slot, which no import or export needs.
   (func $encode (param $js i32) (param i64 i32) (param $values i32) (result i64)
     (local $text i32)
     (local.set $text (call $to_utf8 (local.get $js) (i32.add (global.get $arguments) (i32.const 56))
@@ -346,4 +352,19 @@
       (i32.add (global.get $arguments) (i32.const 56)) (i64.load (local.get $values))))
     (if (i32.eqz (local.get $address)) (then (return (global.get $EXCEPTION))))
     (call $new_string (local.get $js)
-      (local.get $address) (i32.load offset=56 (global.get $arguments)))))
+      (local.get $address) (i32.load offset=56 (global.get $arguments))))
+
+  ;; The parser's frames take so little of the stack that a deeply nested document would reach the
+  ;; host's limit first, and any client could make the module fail. So it gets only 16 KiB.
+  (func $parseJson (param $js i32) (param i64 i32) (param $values i32) (result i64)
+    (local $text i32)
+    (local.set $text (call $to_utf8 (local.get $js) (i32.add (global.get $arguments) (i32.const 56))
+      (i64.load (local.get $values)) (i32.const 0)))
+    (if (i32.eqz (local.get $text)) (then (return (global.get $EXCEPTION))))
+    (call $set_stack_size
+      (i32.add (i32.sub (global.get $STACK_TOP) (global.get $stack_pointer)) (i32.const 0x4000)))
+    ;; The file name is the empty string at the end of the text.
+    (call $parse (local.get $js) (local.get $text) (i32.load offset=56 (global.get $arguments))
+      (i32.add (local.get $text) (i32.load offset=56 (global.get $arguments))))
+    (call $set_stack_size (global.get $STACK_LIMIT))
+    (call $free_utf8 (local.get $js) (local.get $text))))
