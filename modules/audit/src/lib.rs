@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 
 use common::config::{Millis, parse};
 use common::{argument, require, unknown_procedure};
+use instar_sdk::context::{self, Caller};
 use instar_sdk::{Config, ConfigError, Event, Module, Moment, Page, Rejection, Served, export};
 use serde::Deserialize;
 
@@ -53,6 +54,7 @@ impl Module for Audit {
             return Err("max_age: it must be more than 0; omit it for no limit".into());
         }
         SETTINGS.set(settings);
+        common::heap::prepare();
         Ok(())
     }
 
@@ -76,8 +78,13 @@ export!(Audit);
 
 fn record_all(events: &[Event], moment: Moment) -> Result<(), Rejection> {
     let settings = SETTINGS.get();
+    let caller = context::caller();
+    // Otherwise each published record that expires would cause a new one.
+    if matches!(&caller, Caller::Timer(module) if module == Audit::NAME) {
+        return Ok(());
+    }
     let mut journal = Journal::open(settings, events)?;
-    let mut request = Request::current(settings.values, moment);
+    let mut request = Request::new(caller, settings.values, moment);
     for event in events {
         journal.append(&request.record(journal.next_id(), event)?, moment.time_ms)?;
     }

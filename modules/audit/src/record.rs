@@ -44,9 +44,9 @@ pub struct Request {
 }
 
 impl Request {
-    pub fn current(records_values: bool, moment: Moment) -> Request {
+    pub fn new(caller: Caller, records_values: bool, moment: Moment) -> Request {
         Request {
-            caller: context::caller(),
+            caller,
             time: timestamp(context::wall_time_ms()),
             revision: moment.revision + 1,
             value_bytes: records_values.then_some(REQUEST_VALUE_BYTES),

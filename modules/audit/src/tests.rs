@@ -108,3 +108,17 @@ fn the_largest_request_is_recorded() {
     let found = list(host, json!({"key": key(7)}));
     assert!(found.len() == 1 && found[0]["truncated"] == true && found[0]["key"].is_string());
 }
+
+/// A cluster passes the writes of a module's timer to its own `react`.
+#[test]
+fn own_deletes_are_not_recorded() {
+    let host = &mut host("");
+    for module in ["audit", "ttl"] {
+        host.put::<Audit>("/p/a", "").unwrap();
+        host.set_caller(Caller::Timer(module.to_owned()));
+        host.delete::<Audit>("/p/a").unwrap();
+        host.set_caller(Caller::Anonymous);
+    }
+    let records = list(host, json!({}));
+    assert_eq!((records.len(), &records[0]["module"]), (3, &json!("ttl")));
+}

@@ -23,6 +23,11 @@ pub fn parse<T: DeserializeOwned + Default>(config: &[u8]) -> Result<T, String> 
     Ok(parsed.unwrap_or_default())
 }
 
+/// For a module without a configuration.
+pub fn check_empty(config: &[u8]) -> Result<(), &'static str> {
+    config.is_empty().then_some(()).ok_or("this module takes no configuration")
+}
+
 /// Fails if two entries of the list named `list` have the same `what`.
 pub fn check_unique<T, K: PartialEq>(
     list: &str,

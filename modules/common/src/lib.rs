@@ -1,6 +1,7 @@
-//! What the standard modules share: configuration, arguments, results and bounded reads.
+//! What the standard modules share: configuration, arguments, results, reads and an allocator.
 
 pub mod config;
+pub mod heap;
 mod json;
 mod reading;
 

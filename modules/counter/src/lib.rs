@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::num::NonZeroU32;
 
 use common::{argument, quoted, respond, unknown_procedure};
-use instar_sdk::{Code, Module, Moment, Page, Rejection, Served, export, kv};
+use instar_sdk::{Code, ConfigError, Module, Moment, Page, Rejection, Served, export, kv};
 use serde::{Deserialize, Serialize};
 
 const PROCEDURES: &str = "call `add` or `next`, or query `get`";
@@ -50,6 +50,12 @@ impl Module for Counter {
     const NAME: &'static str = "counter";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL;
+
+    fn init(config: &[u8]) -> Result<(), ConfigError> {
+        common::config::check_empty(config)?;
+        common::heap::prepare();
+        Ok(())
+    }
 
     fn call(procedure: &str, json: &[u8], _: Moment) -> Result<Vec<u8>, Rejection> {
         match procedure {

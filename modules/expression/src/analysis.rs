@@ -12,12 +12,29 @@ const DEPTH: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fields {
     All,
-    /// If the value is an object, only these top-level fields.
-    Only(Vec<String>),
+    /// If the value is an object, only these parts of these fields.
+    Only(Variables),
+    /// If the value is an array, only these parts of each element.
+    Each(Box<Fields>),
 }
 
-/// The variables that one or more expressions read.
-#[derive(Debug, Default)]
+impl Fields {
+    /// For a value that only has to exist.
+    const NONE: Fields = Fields::Only(Variables(Vec::new()));
+
+    fn add(&mut self, more: Fields) {
+        match (&mut *self, more) {
+            (Fields::Only(known), Fields::Only(more)) => known.extend(&more),
+            (Fields::Each(known), Fields::Each(more)) => known.add(*more),
+            (_, more) if more == Fields::NONE => {}
+            (known, more) if *known == Fields::NONE => *self = more,
+            _ => *self = Fields::All,
+        }
+    }
+}
+
+/// The variables that one or more expressions read, or the fields of an object that they read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Variables(Vec<(String, Fields)>);
 
 impl Variables {
@@ -41,10 +58,9 @@ impl Variables {
     }
 
     fn add(&mut self, name: &str, fields: Fields) {
-        match (self.0.iter_mut().find(|(known, _)| known == name), fields) {
-            (None, fields) => self.0.push((name.to_owned(), fields)),
-            (Some((_, Fields::Only(known))), Fields::Only(more)) => known.extend(more),
-            (Some((_, known)), _) => *known = Fields::All,
+        match self.0.iter_mut().find(|(known, _)| known == name) {
+            Some((_, known)) => known.add(fields),
+            None => self.0.push((name.to_owned(), fields)),
         }
     }
 }
@@ -58,23 +74,28 @@ pub(crate) fn analyse(tree: &IdedExpr, functions: &Functions) -> Result<Variable
 struct Analysis<'a> {
     functions: &'a Functions,
     /// The variables of the enclosing macros, such as `x` in `list.all(x, x > 0)`.
-    bound: Vec<&'a str>,
+    bound: Vec<(&'a str, Fields)>,
     variables: Variables,
 }
 
 impl<'a> Analysis<'a> {
     fn visit(&mut self, node: &'a IdedExpr, depth: usize) -> Result<(), String> {
+        self.visit_for(node, Fields::All, depth)
+    }
+
+    /// `read` is what the parent reads of the node's value.
+    fn visit_for(&mut self, node: &'a IdedExpr, read: Fields, depth: usize) -> Result<(), String> {
         if depth > DEPTH {
             return Err(format!("an expression is nested at most {DEPTH} levels deep"));
         }
         let depth = depth + 1;
         match &node.expr {
             Expr::Unspecified | Expr::Literal(_) => {}
-            Expr::Ident(name) => self.read(name, Fields::All),
-            Expr::Select(select) => match &select.operand.expr {
-                Expr::Ident(name) => self.read(name, Fields::Only(vec![select.field.clone()])),
-                _ => self.visit(&select.operand, depth)?,
-            },
+            Expr::Ident(name) => self.read(name, read),
+            Expr::Select(select) => {
+                let field = (select.field.clone(), if select.test { Fields::NONE } else { read });
+                self.visit_for(&select.operand, Fields::Only(Variables(vec![field])), depth)?;
+            }
             Expr::Call(call) => self.visit_call(call, depth)?,
             Expr::List(list) => list.elements.iter().try_for_each(|it| self.visit(it, depth))?,
             Expr::Map(map) => {
@@ -87,15 +108,18 @@ impl<'a> Analysis<'a> {
             }
             Expr::Struct(message) => return Err(format!("unknown type `{}`", message.type_name)),
             Expr::Comprehension(each) => {
-                self.visit(&each.iter_range, depth)?;
                 self.visit(&each.accu_init, depth)?;
                 let outer = self.bound.len();
-                self.bound.extend([each.iter_var.as_str(), each.accu_var.as_str()]);
-                self.bound.extend(each.iter_var2.as_deref());
+                let names = [&each.iter_var, &each.accu_var].into_iter().chain(&each.iter_var2);
+                self.bound.extend(names.map(|name| (name.as_str(), Fields::NONE)));
                 for part in [&each.loop_cond, &each.loop_step, &each.result] {
                     self.visit(part, depth)?;
                 }
-                self.bound.truncate(outer);
+                let read = match (self.bound.drain(outer..).next(), &each.iter_var2) {
+                    (Some((_, element)), None) => Fields::Each(Box::new(element)),
+                    _ => Fields::All,
+                };
+                self.visit_for(&each.iter_range, read, depth)?;
             }
         }
         Ok(())
@@ -124,9 +148,10 @@ impl<'a> Analysis<'a> {
     }
 
     fn read(&mut self, name: &str, fields: Fields) {
-        if !self.bound.contains(&name) {
+        match self.bound.iter_mut().rfind(|(bound, _)| *bound == name) {
+            Some((_, known)) => known.add(fields),
             // A leading dot skips the variables of macros.
-            self.variables.add(name.trim_start_matches('.'), fields);
+            None => self.variables.add(name.trim_start_matches('.'), fields),
         }
     }
 }

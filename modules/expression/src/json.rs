@@ -6,20 +6,21 @@ use std::fmt;
 
 use cel::common::types::{CelBool, CelDouble, CelList, CelMap, CelMapKey, CelString, CelUInt};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::de::StrRead;
 
+use crate::record::Record;
 use crate::{Datum, Fields, Scope, Variables, integer, null};
+
+/// Checking the encoding once is cheaper than once per string, and includes the skipped ones.
+fn parser(json: &[u8]) -> serde_json::Result<serde_json::Deserializer<StrRead<'_>>> {
+    str::from_utf8(json).map(serde_json::Deserializer::from_str).map_err(serde::de::Error::custom)
+}
 
 /// Converts the parts of a JSON document that `fields` selects.
 pub fn from_json<'v>(json: &'v [u8], fields: &Fields) -> serde_json::Result<Datum<'v>> {
-    let mut parser = serde_json::Deserializer::from_slice(json);
+    let mut parser = parser(json)?;
     let value = Converter(fields).deserialize(&mut parser)?;
     parser.end().map(|()| value)
-}
-
-/// Like [`from_json`], but copies the strings. Returns `None` for invalid JSON.
-pub fn from_owned_json(json: &[u8], fields: &Fields) -> Option<Datum<'static>> {
-    let borrowed = from_json(json, fields).ok()?;
-    cel::Value::try_from(&*borrowed).ok()?.try_into().ok()
 }
 
 /// Sets each of `variables` that is a top-level field of a JSON object.
@@ -28,8 +29,8 @@ pub fn top_level<'v>(
     variables: &Variables,
     scope: &mut Scope<'v>,
 ) -> serde_json::Result<()> {
-    let mut parser = serde_json::Deserializer::from_slice(json);
-    let fields = parser.deserialize_map(TopLevel(variables))?;
+    let mut parser = parser(json)?;
+    let fields = parser.deserialize_map(Selected(variables))?;
     parser.end()?;
     for (name, value) in fields {
         scope.set(&name, value);
@@ -37,9 +38,10 @@ pub fn top_level<'v>(
     Ok(())
 }
 
-struct TopLevel<'a>(&'a Variables);
+/// Reads these fields of an object.
+struct Selected<'a>(&'a Variables);
 
-impl<'v> Visitor<'v> for TopLevel<'_> {
+impl<'v> Visitor<'v> for Selected<'_> {
     type Value = Vec<(Cow<'v, str>, Datum<'v>)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -110,22 +112,22 @@ impl<'v> Visitor<'v> for Converter<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'v>>(self, mut array: A) -> Result<Datum<'v>, A::Error> {
+        let read = if let Fields::Each(read) = self.0 { read } else { &Fields::All };
         let mut list = Vec::new();
-        while let Some(element) = array.next_element_seed(Converter(&Fields::All))? {
+        while let Some(element) = array.next_element_seed(Converter(read))? {
             list.push(element);
         }
         Ok(Box::new(CelList::from(list)))
     }
 
     fn visit_map<A: MapAccess<'v>>(self, mut object: A) -> Result<Datum<'v>, A::Error> {
+        if let Fields::Only(read) = self.0 {
+            return Ok(Box::new(Record(Selected(read).visit_map(object)?)));
+        }
         let mut entries = Vec::new();
         while let Some(Name(name)) = object.next_key()? {
-            if matches!(self.0, Fields::Only(read) if !read.iter().any(|it| *it == name)) {
-                object.next_value::<IgnoredAny>()?;
-            } else {
-                let value = object.next_value_seed(Converter(&Fields::All))?;
-                entries.push((CelMapKey::String(CelString::from(name)), value));
-            }
+            let value = object.next_value_seed(Converter(&Fields::All))?;
+            entries.push((CelMapKey::String(CelString::from(name)), value));
         }
         // A map that grows hashes its keys again.
         Ok(Box::new(CelMap::from(HashMap::from_iter(entries))))

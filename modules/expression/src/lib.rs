@@ -7,6 +7,7 @@
 mod analysis;
 mod json;
 pub mod pattern;
+mod record;
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use cel::parser::PrattParser;
 use cel::{Context, Env, ExecutionError, IdedExpr, Value};
 
 pub use analysis::{Fields, Variables};
-pub use json::{from_json, from_owned_json, top_level};
+pub use json::{from_json, top_level};
 
 /// The length of an expression.
 const SOURCE_BYTES: usize = 8 << 10;

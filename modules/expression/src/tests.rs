@@ -32,10 +32,32 @@ fn json_values_have_their_cel_types() {
 #[test]
 fn only_selected_fields_are_read() {
     let functions = Functions::new().unwrap();
-    let expression = Expression::compile("a.x.y > 1 && b.all(c, c > a.z)", &functions).unwrap();
-    assert_eq!(expression.variables.names().collect::<Vec<_>>(), ["a", "b"]);
-    assert_eq!(expression.variables.get("a"), Some(&Fields::Only(vec!["x".into(), "z".into()])));
-    assert_eq!(expression.variables.get("b"), Some(&Fields::All));
+    let expression = Expression::compile("a.x.all(e, e.y > b) && has(a.z)", &functions).unwrap();
+    assert_eq!(expression.variables.names().collect::<Vec<_>>(), ["b", "a"]);
+    let json = br#"{"x":[{"y":1,"unread":2}],"z":{"unread":3},"unread":4}"#;
+    let read = format!("{:?}", from_json(json, expression.variables.get("a").unwrap()).unwrap());
+    assert!(read.contains("\"y\"") && !read.contains("unread"), "{read}");
+}
+
+/// Whichever parts are converted, the result is the same as for the whole document.
+#[test]
+fn skipping_fields_does_not_change_results() {
+    let json = r#"{"l":[{"a":1,"b":[{"c":2}]},{"a":0,"a":3,"b":[]}],"m":{"k":{"a":1}},"n":null}"#;
+    for source in [
+        "object.l.all(e, e.a > 0 && e.b.all(e, e.c == 2))",
+        "object.l.filter(e, e.a == 1)[0].b[0].c == 2",
+        "object.l.map(e, e.b).exists(b, size(b) == 0)",
+        "object.l.exists_one(e, e.a == 3) && size(object.l) == 2",
+        "object.l.exists(e, e == {'a': 3, 'b': []} && e.a == 3)",
+        "has(object.l) && object.l.all(e, has(e.b) && !has(e.z))",
+        "object.m.all(k, k == 'k') && object.m.k.a == 1",
+        "object.m.k.a == 1 && {'a': 1} == object.m.k && 'k' in object.m",
+        "object.l.all(object, .object.m.k.a == 1 || object.a > 0)",
+        "object.n == null || object.n.a == 1",
+    ] {
+        assert_eq!(evaluate(source, json), Ok(true), "{source}");
+        assert_eq!(evaluate(&format!("({source}) && size(object) == 3"), json), Ok(true));
+    }
 }
 
 #[test]

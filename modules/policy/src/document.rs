@@ -11,11 +11,8 @@ use serde_json::{Map, Value};
 
 pub fn parse(json: &[u8]) -> serde_json::Result<Value> {
     // Checking the encoding once is cheaper than once per string.
-    let parsed = match str::from_utf8(json) {
-        Ok(text) => serde_json::from_str(text),
-        Err(_) => serde_json::from_slice(json),
-    };
-    parsed.map(|Literal(value)| value)
+    serde_json::from_str(str::from_utf8(json).map_err(serde::de::Error::custom)?)
+        .map(|Literal(value)| value)
 }
 
 struct Literal(Value);

@@ -38,6 +38,7 @@ impl Module for Policy {
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         RULES.set(config::compile(config)?);
+        common::heap::prepare();
         Ok(())
     }
 

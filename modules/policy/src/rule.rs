@@ -75,7 +75,8 @@ impl<'a> Put<'a> {
                 },
                 // If the read is refused, the variable is missing and the rule fails.
                 "oldObject" => self.stored().into_iter().for_each(|stored| {
-                    let old = stored.and_then(|it| expression::from_owned_json(&it.value, fields));
+                    // The scope borrows from it. Parsing costs enough fuel to bound the leak.
+                    let old = stored.and_then(|it| from_json(it.value.leak(), fields).ok());
                     scope.set(name, old.unwrap_or_else(null));
                 }),
                 "key" => scope.set(name, text(self.key)),

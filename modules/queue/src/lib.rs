@@ -96,6 +96,7 @@ impl Module for Queue {
             return Err("timeout: it must be more than 0".into());
         }
         SETTINGS.set(settings);
+        common::heap::prepare();
         Ok(())
     }
 

@@ -76,6 +76,7 @@ impl Module for Quota {
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let all = config::read(config)?;
         QUOTAS.set(Quotas { ids: all.iter().flat_map(|quota| quota.id.clone()).collect(), all });
+        common::heap::prepare();
         Ok(())
     }
 

@@ -77,6 +77,7 @@ impl Module for RateLimit {
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let File { buckets, writes } = parse(config)?;
         RULES.set(Rules { buckets: rules("buckets", buckets)?, writes: rules("writes", writes)? });
+        common::heap::prepare();
         Ok(())
     }
 

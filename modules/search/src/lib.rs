@@ -17,10 +17,9 @@ impl Module for Search {
     const SERVES: Served = Served::NONE;
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
-        if !config.is_empty() {
-            return Err("this module takes no configuration".into());
-        }
+        common::config::check_empty(config)?;
         FUNCTIONS.set(Functions::new()?);
+        common::heap::prepare();
         Ok(())
     }
 

@@ -74,6 +74,7 @@ impl Module for Ttl {
         }
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         RULES.set(rules);
+        common::heap::prepare();
         Ok(())
     }
 
