@@ -153,20 +153,3 @@ fn check<R: Rules>(store: &Store<'_, impl Tables>, request: &Request<'_>) -> Res
         _ => Ok(()),
     }
 }
-
-/// Exports a type that implements [`Rules`] as the component's state machine. The crate must depend
-/// on `guest-kv` without the `component` feature, which exports the built-in one.
-#[macro_export]
-macro_rules! export_machine {
-    ($rules:ty) => {
-        #[cfg(target_arch = "wasm32")]
-        const _: () = {
-            type Exported = $crate::component::custom::Custom<$rules>;
-            $crate::component::bindings::export!(
-                Exported with_types_in $crate::component::bindings
-            );
-        };
-        // Native builds export nothing, and must not report the type as unused.
-        const _: &str = <$rules as $crate::custom::Rules>::VERSION;
-    };
-}

@@ -47,6 +47,8 @@ extern crate self as guest_kv;
 pub mod component;
 #[cfg(not(all(target_arch = "wasm32", feature = "component")))]
 pub mod custom;
+#[cfg(not(all(target_arch = "wasm32", feature = "component")))]
+mod export;
 #[cfg(any(not(target_arch = "wasm32"), feature = "model"))]
 pub mod memory;
 #[cfg(feature = "model")]
