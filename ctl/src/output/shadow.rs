@@ -9,16 +9,22 @@ use crate::go;
 
 /// Whether the two state machines agreed on everything that was compared.
 pub fn is_equal(report: &ShadowReport) -> bool {
-    report.differing_entries == 0 && report.differing_batches == 0
+    differences(report) == 0
+}
+
+fn differences(report: &ShadowReport) -> u64 {
+    report.differing_entries + report.differing_batches + report.differing_queries
 }
 
 /// Formats a one-line progress report.
 pub fn progress(report: &ShadowReport) -> String {
     let elapsed = go::duration(Duration::from_secs(report.elapsed_ms / 1000));
-    let differences = report.differing_entries + report.differing_batches;
     format!(
-        "{elapsed}: {} entries compared, {} skipped, {differences} differences",
-        report.entries, report.skipped_entries
+        "{elapsed}: {} entries and {} reads compared, {} skipped, {} differences",
+        report.entries,
+        report.queries,
+        report.skipped_entries + report.skipped_queries,
+        differences(report)
     )
 }
 
@@ -33,6 +39,10 @@ pub fn text(report: &ShadowReport) -> String {
             "different: {} entries, and the rows of {} batches",
             report.differing_entries, report.differing_batches
         ),
+        format!(
+            "reads: {} compared, {} skipped, {} different",
+            report.queries, report.skipped_queries, report.differing_queries
+        ),
     ];
     for (name, cost) in [("active", &report.active), ("shadow", &report.shadow)] {
         let cost = cost.unwrap_or_default();
@@ -41,11 +51,11 @@ pub fn text(report: &ShadowReport) -> String {
     }
     for difference in &report.differences {
         lines.push(location(difference));
+        if !difference.command.is_empty() {
+            lines.push(format!("  command: {}", difference.command));
+        }
         lines.push(format!("  active: {}", difference.active));
         lines.push(format!("  shadow: {}", difference.shadow));
-        if !difference.command.is_empty() {
-            lines.push(format!("  command: \"{}\"", difference.command));
-        }
     }
     super::joined(&lines)
 }
@@ -53,6 +63,7 @@ pub fn text(report: &ShadowReport) -> String {
 fn location(difference: &Difference) -> String {
     let Difference { first_index, last_index, part, .. } = difference;
     match first_index == last_index {
+        true if part == "query" => format!("read after entry {first_index}:"),
         true => format!("entry {first_index}, {part}:"),
         false => format!("entries {first_index} to {last_index}, {part}:"),
     }
@@ -81,6 +92,9 @@ pub fn json(report: &ShadowReport) -> String {
         .raw("skipped_batches", report.skipped_batches)
         .raw("differing_entries", report.differing_entries)
         .raw("differing_batches", report.differing_batches)
+        .raw("queries", report.queries)
+        .raw("skipped_queries", report.skipped_queries)
+        .raw("differing_queries", report.differing_queries)
         .raw("active", cost(&report.active))
         .raw("shadow", cost(&report.shadow))
         .quoted("aborted", &report.aborted)

@@ -20,7 +20,7 @@ const LAYERS: [&[&str]; 8] = [
 
 /// Foreign crates, and the modules of the host that may name them. Those that only
 /// `instar-storage` and `instar-net` need are not dependencies of the host at all.
-const WALLS: [(&[&str], &[&str]); 10] = [
+const WALLS: [(&[&str], &[&str]); 11] = [
     (&["hyper", "h2"], &["api"]),
     // tonic takes a custom connection as a hyper type.
     (&["hyper_util"], &["api", "raft/transport/connector"]),
@@ -28,10 +28,11 @@ const WALLS: [(&[&str], &[&str]); 10] = [
     (&["tonic"], &["raft/transport", "raft/peer_service", "raft/join"]),
     (&["axum"], &["raft/peer_service"]),
     (&["rustls", "jsonwebtoken", "x509_parser"], &["api/auth/tokens/jwt"]),
-    (&["wasmtime"], &["runtime"]),
+    (&["wasmtime", "wasm_encoder"], &["runtime"]),
     (&["openraft"], &["raft"]),
     (&["prometheus"], &["metrics"]),
-    (&["prost_reflect", "tokio_tungstenite"], &["api"]),
+    (&["prost_reflect"], &["api", "apply/machine/readable"]),
+    (&["tokio_tungstenite"], &["api"]),
     (&["opentelemetry", "opentelemetry_sdk", "opentelemetry_otlp"], &["api/grpc/otel"]),
 ];
 

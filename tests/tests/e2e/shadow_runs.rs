@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
@@ -68,6 +68,20 @@ fn report(output: &Output) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| format!("no report: {error}"))
 }
 
+/// Repeats a successful shadow run for longer until it has compared more than 100 entries, which
+/// depends on how busy the CPUs are.
+async fn report_of_enough_entries(cluster: &Cluster, at: usize, digest: &[u8]) -> Result<Value> {
+    for time in ["2s", "8s", "30s"] {
+        let output = shadow_command(cluster, at, digest, time)?.output().await?;
+        ensure!(output.status.success(), "the equivalent machine was rejected: {output:?}");
+        let report = report(&output)?;
+        if report["entries"].as_u64() > Some(100) {
+            return Ok(report);
+        }
+    }
+    bail!("too few entries were compared")
+}
+
 /// An equivalent state machine shows no differences, on the leader or a follower, and no client
 /// request fails.
 pub async fn equivalent_machine_shows_no_differences(ctx: TestContext) -> Result<Verdict> {
@@ -79,12 +93,10 @@ pub async fn equivalent_machine_shows_no_differences(ctx: TestContext) -> Result
     let load = Load::start(&cluster);
     let (leader, mut compared) = (cluster.leader().await?, 0);
     for at in [leader, (leader + 1) % 3] {
-        let output = shadow_command(&cluster, at, &digest, "2s")?.output().await?;
-        let report = report(&output)?;
-        ensure!(output.status.success(), "the equivalent machine was rejected: {output:?}");
-        ensure!(report["entries"].as_u64() > Some(100), "too few entries were compared: {report}");
+        let report = report_of_enough_entries(&cluster, at, &digest).await?;
         ensure!(report["differing_entries"] == 0, "outcomes differ: {report}");
         ensure!(report["differing_batches"] == 0, "writes differ: {report}");
+        ensure!(report["differing_queries"] == 0, "reads differ: {report}");
         for side in ["active", "shadow"] {
             ensure!(report[side]["fuel"].as_u64() > Some(0), "{side} used no fuel: {report}");
             ensure!(report[side]["time_us"].as_u64() > Some(0), "{side} took no time: {report}");
@@ -146,13 +158,55 @@ pub async fn different_machine_is_reported(ctx: TestContext) -> Result<Verdict> 
         ensure!(entries > differing, "only the trigger entries were compared: {report}");
         let first = &report["differences"][0];
         ensure!(first["part"] == "response", "unexpected part: {first}");
-        ensure!(first["command"].as_str().is_some_and(|it| it.contains("provoke")), "{first}");
+        let put = r#"put {key: "machines/provoke", value: ""#;
+        ensure!(first["command"].as_str().is_some_and(|it| it.starts_with(put)), "{first}");
         ensure!(first["active"].as_str().is_some_and(|it| it.starts_with("answered")), "{first}");
         ensure!(first["shadow"].as_str().is_some_and(|it| it.contains(side)), "{first}");
     }
     let listed = client.list(proto::instar::v1::ListRequest {}).await?.into_inner();
     ensure!(listed.active == before, "the shadow run changed the active machine");
     cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+/// Reads are compared too. One that differs is reported decoded, and its client gets the response
+/// of the active state machine.
+pub async fn different_read_is_reported(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
+        return skipped();
+    }
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let (client, mut service) = (cluster.client(0), machine_service(&cluster, 0).await?);
+    client.put("provoke", "value").await?;
+    let digest = put(&mut service, &Bytes::from(hostile::kv("query-memory"))).await?.digest;
+    // The start time of the run is unknown, so a run may end before it has seen the reads.
+    let (output, report) = loop {
+        let child = shadow_command(&cluster, 0, &digest, "1s")?.spawn()?;
+        let mut ended = std::pin::pin!(child.wait_with_output());
+        let output = loop {
+            tokio::select! {
+                output = &mut ended => break output?,
+                () = tokio::time::sleep(std::time::Duration::from_millis(20)) => {}
+            }
+            client.get("other").await?;
+            ensure!(!client.get("provoke").await?.more, "the shadow machine answered a client");
+        };
+        let report = report(&output)?;
+        if report["queries"].as_u64().context("a count")? >= 8 {
+            break (output, report);
+        }
+    };
+    ensure!(output.status.code() == Some(1), "the machine was not rejected: {report}");
+    let differing = report["differing_queries"].as_u64();
+    ensure!(differing > Some(0) && differing < report["queries"].as_u64(), "{report}");
+    let first = &report["differences"][0];
+    let kvs =
+        r#"[{key: "provoke", create_revision: 2, mod_revision: 2, version: 1, value: "value"}]"#;
+    ensure!(first["part"] == "query" && first["command"] == r#"range {key: "provoke"}"#, "{first}");
+    for (side, more) in [("active", ""), ("shadow", "more: true, ")] {
+        let expected = format!("answered {{kvs: {kvs}, {more}count: 1}} at revision 2");
+        ensure!(first[side] == expected, "{first}");
+    }
     Ok(Verdict::Passed)
 }
 

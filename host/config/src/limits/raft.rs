@@ -125,6 +125,10 @@ pub const VOTER_LAG_ENTRIES: u64 = 1_024;
 pub const SHADOW_BATCHES: usize = 256;
 /// The size of the commands, responses and rows in those batches.
 pub const SHADOW_QUEUE_BYTES: usize = 64 << 20;
+/// Client reads queued for a shadow run. Further ones are skipped and counted.
+pub const SHADOW_QUERIES: usize = 64;
+/// The size of the requests and responses of those reads.
+pub const SHADOW_QUERY_BYTES: usize = 16 << 20;
 /// Differences in a shadow run that are reported in full. All are counted.
 pub const SHADOW_DIFFERENCES: usize = 10;
 /// The size at which each side of a reported difference is truncated.

@@ -19,6 +19,8 @@ const KEY_VALUE: &str = "mvccpb.KeyValue";
 const SECRET_FIELDS: [&str; 4] = ["password", "hashedPassword", "password_hash", "simple_token"];
 /// The rows of `meta` that hold users, with their password hashes.
 const USER_ROWS: &[u8] = b"authUsers/";
+/// The length of a revision in a table: the main number, `_`, and the sub number.
+const REVISION_BYTES: usize = 17;
 /// Larger messages are not decoded, because that takes many times their size in memory.
 const DECODED_BYTES: usize = 8 << 20;
 /// How much is kept before the first difference of two long texts.
@@ -63,6 +65,10 @@ pub fn row_key(table: &str, key: &[u8]) -> String {
     let decoded = match table {
         "key" => revision(key),
         "lease" | "lease_grant" => key.try_into().ok().map(|id| i64::from_be_bytes(id).to_string()),
+        "history" => history_key(key),
+        "attached" => key
+            .split_first_chunk()
+            .map(|(lease, key)| format!("{} {}", i64::from_be_bytes(*lease), quoted(key))),
         _ => None,
     };
     format!("{table} {}", decoded.unwrap_or_else(|| quoted(key)))
@@ -75,7 +81,7 @@ pub fn row(table: &str, key: &[u8], value: Option<&[u8]>) -> String {
         "key" => decoded(KEY_VALUE, value),
         "meta" if key.starts_with(USER_ROWS) => decoded("authpb.User", value),
         "meta" if key.starts_with(b"authRoles/") => decoded("authpb.Role", value),
-        _ => quoted(value),
+        _ => fixed_fields(table, value).unwrap_or_else(|| quoted(value)),
     };
     format!("{} = {text}", row_key(table, key))
 }
@@ -206,6 +212,39 @@ fn revision(key: &[u8]) -> Option<String> {
     Some(format!("{}.{}{mark}", i64::from_be_bytes(*main), i64::from_be_bytes(*sub)))
 }
 
+/// A key of the `history` table: an escaped key, and the main and the sub revision.
+fn history_key(key: &[u8]) -> Option<String> {
+    let (rest, sub) = key.split_last_chunk()?;
+    let (escaped, main) = rest.split_last_chunk()?;
+    let key = quoted(escaped.strip_suffix(&[0, 0])?);
+    Some(format!("{key} at {}.{}", i64::from_be_bytes(*main), i64::from_be_bytes(*sub)))
+}
+
+/// A value that consists of big-endian numbers, as `wit/README.md` lays them out. Only the fields
+/// that it is long enough for are shown.
+fn fixed_fields(table: &str, value: &[u8]) -> Option<String> {
+    let (mut fields, mut rest) = (Vec::new(), value);
+    let layout: &[(&str, usize)] = match table {
+        "current" => {
+            let (newest, numbers) = value.split_at_checked(REVISION_BYTES)?;
+            fields.push(format!("revision: {}", revision(newest)?));
+            rest = numbers;
+            &[("create_revision", 8), ("version", 8), ("lease", 8)]
+        }
+        "history" => &[("create_revision", 8), ("version", 8), ("deletion", 1)],
+        "state" => &[("revision", 8), ("compacted", 8), ("compacting", 1), ("flags", 1)],
+        "lease_grant" => &[("index", 8)],
+        _ => return None,
+    };
+    for (name, bytes) in layout {
+        let Some((number, after)) = rest.split_at_checked(*bytes) else { break };
+        let number = number.iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte));
+        fields.push(format!("{name}: {number}"));
+        rest = after;
+    }
+    rest.is_empty().then(|| format!("{{{}}}", fields.join(", ")))
+}
+
 fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
 }
@@ -238,6 +277,23 @@ mod tests {
             reply(&query, &Ok(QueryResponse { revision: 7, body, next: None })),
             r#"answered {kvs: [{key: "a", version: 2}], count: 1} at revision 7"#
         );
+    }
+
+    #[test]
+    fn derived_rows_are_decoded() {
+        let [one, two, three, none] = [1, 2, 3, -1].map(i64::to_be_bytes);
+        let current = [&three[..], b"_", &one, &two, &one].concat();
+        assert_eq!(
+            row("current", b"a", Some(&current)),
+            r#"current "a" = {revision: 3.1, create_revision: 2, version: 1}"#
+        );
+        let history = [&b"a\0\0"[..], &two, &one].concat();
+        assert_eq!(row("history", &history, None), r#"history "a" at 2.1 is not there"#);
+        assert_eq!(
+            row("state", b"state", Some(&[&three[..], &none, &[0, 4]].concat())),
+            r#"state "state" = {revision: 3, compacted: -1, compacting: 0, flags: 4}"#
+        );
+        assert_eq!(row("state", b"state", Some(b"odd")), r#"state "state" = "odd""#);
     }
 
     #[test]

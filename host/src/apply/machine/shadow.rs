@@ -15,31 +15,33 @@
 //! - A difference may mean that the machine wrongly keeps state in memory between entries. Each
 //!   entry of the batch is then applied again in a fresh instance, and a different result aborts
 //!   the run.
-//! - Host commands do not reach a machine and are ignored. Entries that involve modules, and
-//!   batches that find the queue full, are skipped and counted.
+//! - Host commands do not reach a machine and are ignored. Batches that involve modules, or that
+//!   find the queue full, are skipped and counted.
+//! - Client reads are compared too, on another thread (`shadow_queries`).
 //!
 //! A shadow run must not write, propose, or block the apply thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
+use bytes::Bytes;
 use instar_config::limits;
 use instar_storage::{Overlay, TableKind, TableSpec, Tables, View, Writes};
-use proto::instar::log::host_command::Kind;
 use proto::instar::v1 as pb;
 
 use super::shadow_diff::compare;
-use crate::apply::entries::{host_command_of, kind_of};
+use super::shadow_queries::{self, ShadowQuery};
+use crate::apply::entries::host_command_of;
 use crate::panics;
 use crate::raft::types::Entry;
-use crate::runtime::{self, ApplyError, Cost, Machine, Outcome};
+use crate::runtime::{self, ApplyError, Cost, Machine, Outcome, QueryError, QueryResponse};
 
-/// Connects the apply thread to the shadow run in progress. There is at most one.
+/// Connects the apply and client threads to the shadow run in progress. There is at most one.
 #[derive(Default)]
 pub struct ShadowSlot {
     tap: ArcSwapOption<Tap>,
@@ -48,6 +50,7 @@ pub struct ShadowSlot {
 
 struct Tap {
     batches: SyncSender<ShadowBatch>,
+    queries: SyncSender<ShadowQuery>,
     shared: Arc<Shared>,
 }
 
@@ -77,17 +80,20 @@ impl ShadowBatch {
     }
 }
 
-/// The state that the apply thread, the shadow thread and the caller share.
+/// The state that the threads of a run, those that feed it, and the caller share.
 #[derive(Default)]
-struct Shared {
+pub(super) struct Shared {
     report: Mutex<pb::ShadowReport>,
     queued_bytes: AtomicUsize,
-    is_cancelled: AtomicBool,
+    pub queued_query_bytes: AtomicUsize,
+    /// Kept outside the report, so that no client waits for its lock.
+    pub skipped_queries: AtomicU64,
+    pub is_cancelled: AtomicBool,
     is_done: AtomicBool,
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, pb::ShadowReport> {
+    pub fn lock(&self) -> MutexGuard<'_, pb::ShadowReport> {
         self.report.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -95,6 +101,39 @@ impl Shared {
         let mut report = self.lock();
         report.skipped_batches += 1;
         report.skipped_entries += entries as u64;
+    }
+}
+
+/// Held by each thread of a run. The run is done when the last of them has exited.
+struct Running {
+    shadows: Arc<ShadowSlot>,
+    shared: Arc<Shared>,
+}
+
+impl Running {
+    /// Starts a thread. When it exits, the run is detached, which ends the other thread too.
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        work: impl FnOnce(&Arc<Shared>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let running = self.clone();
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            panics::contain();
+            let Running { shadows, shared } = &*running;
+            if catch_unwind(AssertUnwindSafe(|| work(shared))).is_err() {
+                shared.lock().aborted = "the shadow run panicked: see this member's log".to_owned();
+            }
+            shadows.detach(shared);
+        });
+        thread.map(drop)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.shadows.is_busy.store(false, Ordering::Release);
+        self.shared.is_done.store(true, Ordering::Release);
     }
 }
 
@@ -135,50 +174,52 @@ impl ShadowSlot {
             return Err(ShadowRejected::Busy);
         }
         let shared = Arc::new(Shared::default());
+        let running = Arc::new(Running { shadows: self.clone(), shared: shared.clone() });
+        let (queries, queue) = sync_channel(limits::SHADOW_QUERIES);
+        let reader = machine.clone();
+        running.spawn("shadow-queries", move |it| shadow_queries::follow(&reader, &queue, it))?;
         let (batches, queue) = sync_channel(limits::SHADOW_BATCHES);
-        let (shadows, for_thread) = (self.clone(), shared.clone());
-        let thread = std::thread::Builder::new().name("shadow".to_owned()).spawn(move || {
-            panics::contain();
-            let followed = AssertUnwindSafe(|| follow(&machine, &queue, &for_thread));
-            if catch_unwind(followed).is_err() {
-                for_thread.lock().aborted =
-                    "the shadow run panicked: see this member's log".to_owned();
-            }
-            drop(queue);
-            for_thread.is_done.store(true, Ordering::Release);
-            shadows.is_busy.store(false, Ordering::Release);
-        });
-        if let Err(error) = thread {
-            self.is_busy.store(false, Ordering::Release);
-            return Err(error.into());
-        }
-        self.tap.store(Some(Arc::new(Tap { batches, shared: shared.clone() })));
+        running.spawn("shadow", move |shared| follow(&machine, &queue, shared))?;
+        self.tap.store(Some(Arc::new(Tap { batches, queries, shared: shared.clone() })));
         Ok(ShadowRun { shadows: self.clone(), shared, started: Instant::now() })
     }
 
-    /// Passes an executed batch to the run in progress, if any. Call it before the batch is
-    /// committed. The closures are called only during a run.
-    pub(crate) fn observe(
-        &self,
-        entries: &[Entry],
-        involves_modules: impl FnOnce(&Entry) -> bool,
-        batch: impl FnOnce() -> ShadowBatch,
-    ) {
-        let Some(tap) = self.tap.load_full() else { return };
-        let Some(first) = entries.first() else { return };
-        if let Some(command) = host_command_of(first) {
-            if matches!(kind_of(command), Some(Kind::CallModule(_))) {
-                tap.shared.skip(1);
-            }
-            return;
+    /// Counts a batch that involves modules as skipped by the run in progress, if any.
+    pub(crate) fn skip(&self, entries: usize) {
+        if let Some(tap) = &*self.tap.load() {
+            tap.shared.skip(entries);
         }
-        if involves_modules(first) {
-            return tap.shared.skip(entries.len());
+    }
+
+    /// Passes an executed batch that involves no module to the run in progress, if any. Call it
+    /// before the batch is committed. `batch` is called only during a run.
+    pub(crate) fn observe(&self, entries: &[Entry], batch: impl FnOnce() -> ShadowBatch) {
+        let Some(tap) = self.tap.load_full() else { return };
+        if entries.first().is_none_or(|first| host_command_of(first).is_some()) {
+            return;
         }
         let batch = batch();
         if !batch.commands.is_empty() {
             self.offer(&tap, batch);
         }
+    }
+
+    /// Passes a query that the active machine answered on `view` to the run in progress, if any.
+    pub(crate) fn observe_query(
+        &self,
+        view: &Arc<View>,
+        request: &Bytes,
+        reply: &Result<QueryResponse, QueryError>,
+    ) {
+        let Some(tap) = &*self.tap.load() else { return };
+        let reply = match reply {
+            Ok(response) => Ok(response.clone()),
+            Err(QueryError::Rejected(rejection)) => Err(rejection.clone()),
+            // There is no response to compare with.
+            Err(QueryError::Failed(_)) => return,
+        };
+        let query = ShadowQuery { view: view.clone(), request: request.clone(), reply };
+        query.offer(&tap.queries, &tap.shared);
     }
 
     fn offer(&self, tap: &Arc<Tap>, batch: ShadowBatch) {
@@ -202,6 +243,13 @@ impl ShadowSlot {
     /// Detaches this run. A newer run that has started meanwhile is not affected.
     fn remove(&self, tap: &Arc<Tap>) {
         drop(self.tap.compare_and_swap(tap, None));
+    }
+
+    /// Detaches the run that `shared` belongs to, if it is still attached.
+    fn detach(&self, shared: &Arc<Shared>) {
+        if let Some(tap) = self.tap.load_full().filter(|tap| Arc::ptr_eq(&tap.shared, shared)) {
+            self.remove(&tap);
+        }
     }
 
     /// Aborts the run in progress, if any.
@@ -306,18 +354,16 @@ impl ShadowRun {
     pub fn report(&self) -> pb::ShadowReport {
         let mut report = self.shared.lock().clone();
         report.elapsed_ms = self.started.elapsed().as_millis() as u64;
+        report.skipped_queries = self.shared.skipped_queries.load(Ordering::Relaxed);
         report
     }
 
-    /// Stops feeding the run. Batches that are already queued are still compared.
+    /// Stops feeding the run. What is already queued is still compared.
     pub fn close(&self) {
-        let tap = self.shadows.tap.load_full();
-        if let Some(tap) = tap.filter(|tap| Arc::ptr_eq(&tap.shared, &self.shared)) {
-            self.shadows.remove(&tap);
-        }
+        self.shadows.detach(&self.shared);
     }
 
-    /// Whether the shadow thread has exited, so that the report is final.
+    /// Whether the threads have exited, so that the report is final.
     pub fn is_done(&self) -> bool {
         self.shared.is_done.load(Ordering::Acquire)
     }
@@ -346,7 +392,8 @@ mod tests {
         let state = state.expect("a state");
         let tap = || {
             let (batches, queue) = sync_channel(1);
-            (Arc::new(Tap { batches, shared: Arc::default() }), queue)
+            let (queries, _) = sync_channel(1);
+            (Arc::new(Tap { batches, queries, shared: Arc::default() }), queue)
         };
         let ((ended, queue), (next, _next_queue)) = (tap(), tap());
         drop(queue);

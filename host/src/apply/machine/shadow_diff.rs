@@ -1,15 +1,18 @@
 //! Compares the results of the active and the shadow machine, and describes the differences.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use bytes::Bytes;
 use instar_config::limits;
 use instar_storage::{TableId, Tables, View, Writes};
 use proto::instar::v1 as pb;
 
+use super::readable;
 use super::shadow::ShadowBatch;
 use crate::runtime::{Applied, Description, Outcome, RowRef};
+
+/// How many events of an entry are listed in a difference.
+const DESCRIBED_EVENTS: usize = 256;
 
 /// The differences in one batch.
 #[derive(Default)]
@@ -37,16 +40,17 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
             continue;
         }
         is_equal = false;
-        let parts = parts(machine, active, shadow);
+        let parts = parts(machine, &entry.command, active, shadow);
         found.entries += u64::from(!parts.is_empty());
         for (part, active, shadow) in parts {
+            let (active, shadow) = readable::contrasted(active, shadow);
             found.record(pb::Difference {
                 first_index: entry.index,
                 last_index: entry.index,
                 part: part.to_owned(),
                 active,
                 shadow,
-                command: truncated(entry.command.escape_ascii().to_string()),
+                command: readable::request(&entry.command),
             });
         }
         // The rest of the batch ran on a different state.
@@ -59,14 +63,15 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
     }
     let shadow = applied.overlay.into_writes();
     let (active, shadow) = differing_rows(machine, &batch.view, &batch.writes, &shadow);
-    if active != shadow {
+    if !active.is_empty() {
         found.in_writes = true;
+        let (active, shadow) = readable::contrasted(active, shadow);
         found.record(pb::Difference {
             first_index: batch.commands.first().map_or(0, |entry| entry.index),
             last_index: batch.commands.last().map_or(0, |entry| entry.index),
             part: "writes".to_owned(),
-            active: truncated(active),
-            shadow: truncated(shadow),
+            active,
+            shadow,
             command: String::new(),
         });
     }
@@ -91,13 +96,15 @@ impl Differences {
 }
 
 /// The parts of an outcome that differ, as (part, active, shadow).
-fn parts(
+pub fn parts(
     machine: &Description,
+    command: &[u8],
     active: &Outcome,
     shadow: &Outcome,
 ) -> Vec<(&'static str, String, String)> {
     let mut parts = Vec::new();
     if active.response != shadow.response {
+        let response = |outcome| readable::outcome(command, outcome);
         parts.push(("response", response(active), response(shadow)));
     }
     if active.revision != shadow.revision {
@@ -110,27 +117,14 @@ fn parts(
     parts
 }
 
-fn response(outcome: &Outcome) -> String {
-    truncated(match &outcome.response {
-        Ok(body) => format!("answered \"{}\"", body.escape_ascii()),
-        Err(rejection) => format!("rejected with {}: {}", rejection.code, rejection.message),
-    })
-}
-
 fn events(machine: &Description, events: &[RowRef]) -> String {
-    let mut text = String::new();
-    for event in events {
-        if text.len() > limits::SHADOW_DIFFERENCE_BYTES {
-            break;
-        }
-        let separator = if text.is_empty() { "" } else { ", " };
-        let key = event.key.escape_ascii();
-        // Writing to a string does not fail.
-        let _ = write!(text, "{separator}{} \"{key}\"", table_name(machine, event.table));
-    }
-    match text.is_empty() {
-        true => "none".to_owned(),
-        false => truncated(text),
+    let described =
+        |event: &RowRef| readable::row_key(&table_name(machine, event.table), &event.key);
+    let first: Vec<String> = events.iter().take(DESCRIBED_EVENTS).map(described).collect();
+    match events.len() {
+        0 => "none".to_owned(),
+        1..=DESCRIBED_EVENTS => first.join(", "),
+        count => format!("{count} events: {}, …", first.join(", ")),
     }
 }
 
@@ -178,28 +172,15 @@ fn describe(
     (table, key): &(TableId, &Bytes),
     value: Option<&[u8]>,
 ) {
-    let separator = if text.is_empty() { "" } else { "; " };
-    let (table, key) = (table_name(machine, *table), key.escape_ascii());
-    // Writing to a string does not fail.
-    let _ = match value {
-        Some(value) => write!(text, "{separator}{table} \"{key}\" = \"{}\"", value.escape_ascii()),
-        None => write!(text, "{separator}{table} \"{key}\" is not there"),
-    };
+    if !text.is_empty() {
+        text.push_str("; ");
+    }
+    text.push_str(&readable::row(&table_name(machine, *table), key, value));
 }
 
 fn table_name(machine: &Description, table: TableId) -> String {
     let spec = machine.tables.iter().find(|spec| spec.id == table);
     spec.map_or_else(|| format!("table {table}"), |spec| spec.name.clone())
-}
-
-fn truncated(mut text: String) -> String {
-    if text.len() > limits::SHADOW_DIFFERENCE_BYTES {
-        let bytes = text.len();
-        let end = text.floor_char_boundary(limits::SHADOW_DIFFERENCE_BYTES);
-        text.truncate(end);
-        text.push_str(&format!("… ({bytes} bytes)"));
-    }
-    text
 }
 
 #[cfg(test)]

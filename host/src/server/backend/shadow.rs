@@ -1,5 +1,5 @@
-//! Shadow runs: applies live entries to a prepared state machine on this member, and streams
-//! reports to the operator.
+//! Shadow runs: passes live entries and reads to a prepared state machine on this member, and
+//! streams reports to the operator.
 
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ async fn report_until_done(
     if !run.is_done() {
         let seconds = limits::SHADOW_DRAIN.as_secs();
         report.aborted =
-            format!("the machine is still running {seconds} s after it received its last entry");
+            format!("the machine is still running {seconds} s after it received its last request");
     }
     // Sending fails only if the client has disconnected.
     drop(reports.send(report).await);

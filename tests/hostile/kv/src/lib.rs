@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use guest_kv::component::bindings::{
     Admission, Answered, Description, Entry, Figure, Guest, Progress, Rejection, RequestLimits,
     TableDescription, TableKind,
-    instar::machine::{entries, log, tables},
+    instar::machine::{answer, entries, log, tables},
 };
 use guest_kv::component::{HostTables, Machine as Kv};
 use guest_kv::{Outcome, Row};
@@ -22,8 +22,9 @@ use guest_kv::{Outcome, Row};
 static MODE: [u8; 32] = *b"hostile-kv-mode=none            ";
 /// A request that contains these bytes triggers the fault.
 const TRIGGER: &[u8] = b"provoke";
-/// A durable table of the KV state machine.
+/// Durable tables of the KV state machine.
 const META: u32 = 2;
+const LEASE: u32 = 6;
 /// A derived table of the KV state machine.
 const CURRENT: u32 = 3;
 const UNDECLARED: u32 = 99;
@@ -37,6 +38,7 @@ const AUTH_USER: u8 = 10 << 3 | 2;
 
 /// In-memory state carried between entries, which a state machine must not have.
 static APPLIED: AtomicU32 = AtomicU32::new(0);
+static QUERIED: AtomicU32 = AtomicU32::new(0);
 
 struct Hostile;
 
@@ -99,6 +101,10 @@ impl Guest for Hostile {
             match mode() {
                 "query" => panic!("provoked"),
                 "query-loop" => loop_forever(),
+                // Sets `more` in a range response, except in an instance's first.
+                "query-memory" if QUERIED.fetch_add(1, Ordering::Relaxed) > 0 => {
+                    answer::append(&[3 << 3, 1]);
+                }
                 _ => {}
             }
         }
@@ -174,6 +180,8 @@ fn misbehave(index: u64, outcome: &mut Outcome, applied: u32) {
             tables::put(META, b"whose", b"nobody's");
         }
         "early" => tables::put(FUTURE_TABLE, b"key", b"value"),
+        // Not a fault, but a lease row that `check` rejects.
+        "stray-row" if outcome.response.is_ok() => tables::put(LEASE, &[9; 8], b""),
         "write-undeclared" => tables::put(UNDECLARED, b"key", b"value"),
         "write-hosts" => tables::put(HOST_TABLE, &[0], b"slots of my own"),
         "write-empty-key" => tables::put(META, b"", b"value"),

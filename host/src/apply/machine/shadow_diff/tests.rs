@@ -4,8 +4,13 @@ use std::sync::Arc;
 
 use instar_storage::testing::scratch;
 use instar_storage::{Overlay, State, TableKind, TableSpec, files};
+use prost::Message;
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest, PutResponse};
+use proto::instar::kv::request::Kind;
+use proto::mvccpb::KeyValue;
 
 use super::*;
+use crate::apply::internal_request;
 use crate::runtime::{Cost, Entry, ReusableInstance};
 
 const KEYS: TableId = 1;
@@ -24,10 +29,15 @@ struct Side {
 const ACTIVE: Side = Side { response: "old", event: "a", value: "old", digest: 1 };
 const SHADOW: Side = Side { digest: 2, ..ACTIVE };
 
+fn with_value(value: &'static str) -> KeyValue {
+    KeyValue { value: value.into(), ..KeyValue::default() }
+}
+
 impl Side {
     fn outcomes(self) -> Vec<Outcome> {
+        let response = PutResponse { header: None, prev_kv: Some(with_value(self.response)) };
         let outcome = |_| Outcome {
-            response: Ok(Bytes::from_static(self.response.as_bytes())),
+            response: Ok(response.encode_to_vec().into()),
             revision: 7,
             events: vec![RowRef { table: KEYS, key: Bytes::from_static(self.event.as_bytes()) }],
             task_pending: false,
@@ -41,7 +51,9 @@ impl Side {
         let mut overlay = Overlay::new(view.clone());
         for number in 0..ENTRIES {
             let key = format!("row/{number}");
-            overlay.put(KEYS, key.as_bytes(), self.value.as_bytes()).expect("a table");
+            overlay
+                .put(KEYS, key.as_bytes(), &with_value(self.value).encode_to_vec())
+                .expect("a table");
         }
         overlay
     }
@@ -54,7 +66,9 @@ fn machine() -> Description {
 }
 
 fn compared(view: &Arc<View>, shadow: Side) -> Differences {
-    let entry = |index| Entry { index, time_ms: 0, command: Bytes::from_static(b"put") };
+    let put = Some(PutRequest { key: "a".into(), ..PutRequest::default() });
+    let command = internal_request(Kind::Etcd(InternalRaftRequest { put, ..Default::default() }));
+    let entry = |index| Entry { index, time_ms: 0, command: command.clone() };
     let batch = ShadowBatch {
         view: view.clone(),
         commands: (0..ENTRIES).map(entry).collect(),
@@ -71,14 +85,15 @@ fn compared(view: &Arc<View>, shadow: Side) -> Differences {
 fn report_details_the_first_differences_and_counts_all() {
     let directory = scratch();
     let state = State::open(directory.path(), &files(), &machine().tables).expect("a state");
-    let rows = |value: &str| format!("key \"row/0\" = \"{value}\"; key \"row/1\" = \"{value}\"");
-    let rows = ["old", "new"].map(rows);
+    let rows = ["old", "new"]
+        .map(|it| format!("key \"row/0\" = {{value: {it:?}}}; key \"row/1\" = {{value: {it:?}}}"));
+    let responses = ["old", "new"].map(|it| format!("answered {{prev_kv: {{value: {it:?}}}}}"));
     let response = Side { response: "new", ..SHADOW };
     // After different events, the rest of a batch is not compared.
     let events = Side { event: "b", ..SHADOW };
     let writes = Side { value: "new", ..SHADOW };
     for (part, shadow, expected, entries, batches) in [
-        ("response", response, ["answered \"old\"", "answered \"new\""], BATCHES * ENTRIES, 0),
+        ("response", response, responses.each_ref().map(String::as_str), BATCHES * ENTRIES, 0),
         ("events", events, ["key \"a\"", "key \"b\""], BATCHES, 0),
         ("writes", writes, rows.each_ref().map(String::as_str), 0, BATCHES),
     ] {
