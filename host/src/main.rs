@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use host::{panics, server};
-use instar_config::{Config, Invocation, logging};
+use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -16,6 +16,7 @@ fn main() -> ExitCode {
     let config = match invocation {
         Ok(Invocation::Serve(config)) => config,
         Ok(Invocation::TestModule(component)) => return test_module(&component),
+        Ok(Invocation::TestMachine(component)) => return test_machine(&component),
         Ok(Invocation::Print(text)) => return print(&text),
         Err(error) => {
             print_error(&error);
@@ -50,6 +51,22 @@ fn test_module(component: &Path) -> ExitCode {
             print_error(&error);
             ExitCode::FAILURE
         }
+    }
+}
+
+/// The exit code reports whether the checks ran, not whether they passed. Errors are logged,
+/// because a state machine's panic message reaches only the log.
+fn test_machine(component: &Path) -> ExitCode {
+    let (level, format) = (LogLevel::Error, LogFormat::Console);
+    let config = LogConfig { level, format, outputs: vec![LogOutput::Stderr], rotation: None };
+    let Ok(log) = logging::set_up(&config).inspect_err(|error| print_error(error)) else {
+        return ExitCode::FAILURE;
+    };
+    let tested = server::test_machine(component, io::stdin().lock(), io::stdout().lock());
+    log.flush();
+    match tested.inspect_err(|error| print_error(error)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
     }
 }
 

@@ -7,6 +7,7 @@
 mod backend;
 mod bootstrap;
 mod error;
+mod machine_test;
 mod module_test;
 mod open_state;
 mod options;
@@ -25,6 +26,7 @@ use instar_storage::{Log, LogState, Scrub, Views};
 use self::backend::{NodeBackend, Shared};
 use self::bootstrap::{check_name, open_files};
 pub use self::error::ServerError;
+pub use self::machine_test::{MachineTestError, test_machine};
 pub use self::module_test::{ModuleTestError, test_module};
 use self::options::{api_settings, new_lessor, node_options, uploads, urls};
 use self::raft_thread::{RaftStart, RaftThread};

@@ -40,7 +40,8 @@ const RENAMED: [(&str, &str); 7] = [
 ];
 
 /// Flags that cannot be set in a file.
-const NO_KEYS: [&str; 5] = ["config-file", "discovery-fallback", "test-module", "version", "help"];
+const NO_KEYS: [&str; 6] =
+    ["config-file", "discovery-fallback", "test-module", "test-machine", "version", "help"];
 
 /// Why the content of a file is invalid.
 #[derive(Debug, thiserror::Error)]

@@ -600,6 +600,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "Instead of starting a server, run the module in this file for test requests from \
          standard input. Used by `instarctl module test`.",
     ),
+    flag(
+        "test-machine",
+        Program,
+        Text,
+        "",
+        "Instead of starting a server, run the conformance checks on the state machine in this \
+         file, with options from standard input. Used by `instarctl machine test`.",
+    ),
     flag("version", Program, Boolean, "false", "Print the version and exit."),
     flag("help", Program, Boolean, "false", "Print this help and exit; -h is the same."),
 ];

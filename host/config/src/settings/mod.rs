@@ -80,6 +80,8 @@ pub enum Invocation {
     Serve(Box<Config>),
     /// Run the module in this file for `instarctl module test`.
     TestModule(PathBuf),
+    /// Check the state machine in this file for `instarctl machine test`.
+    TestMachine(PathBuf),
     /// Print this text to standard output, and exit with 0.
     Print(String),
 }
@@ -246,6 +248,9 @@ impl Config {
         }
         if let Some(component) = path(&given, "test-module") {
             return Ok(Invocation::TestModule(component));
+        }
+        if let Some(component) = path(&given, "test-machine") {
+            return Ok(Invocation::TestMachine(component));
         }
         let environment: Vec<(OsString, OsString)> = environment.into_iter().collect();
         if let Some(path) = config_file(&given, &environment) {
