@@ -1,0 +1,185 @@
+//! `machine new`, `build` and `test`: a crate that uses the built-in state machine as a library.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use super::component::{only_file, read_component};
+use super::{conformance, library_files};
+use crate::command_line::Invocation;
+use crate::commands::no_arguments;
+use crate::failure::Failure;
+use crate::output::{Format, Object, line};
+
+const MANIFEST_FILE: &str = "Cargo.toml";
+const TEMPLATES: [(&str, &str); 3] = [
+    (MANIFEST_FILE, include_str!("../../../templates/machine/manifest.toml")),
+    ("src/lib.rs", include_str!("../../../templates/machine/lib.rs")),
+    (".gitignore", "target\n*.wasm\n"),
+];
+const LIBRARY: &str = "guest-kv";
+/// The name is part of the state machine's version, which has at most 64 characters.
+const NAME_BYTES: usize = 48;
+/// The build directory.
+const BUILD: &str = "target/machine";
+const TARGET: &str = "wasm32-unknown-unknown";
+/// The stack size of the built-in state machine. The linker's default would add 1 MiB to every
+/// instance.
+const STACK: &str = "-Clink-arg=-zstack-size=131072";
+
+pub fn new(invocation: &Invocation) -> Result<(), Failure> {
+    let [name] = invocation.arguments.as_slice() else {
+        return Err(Failure::arguments("machine new command needs 1 argument, the project's name"));
+    };
+    if let Some(reason) = name_error(name) {
+        return Err(Failure::arguments(format!("invalid name {name:?}: {reason}")));
+    }
+    let format = Format::parse(&invocation.text("write-out"))?;
+    if Path::new(name).exists() {
+        return Err(Failure::error(format!("{name} already exists")));
+    }
+    let own = TEMPLATES.map(|(path, text)| (path.to_owned(), text.replace("{name}", name)));
+    for (path, text) in own.into_iter().chain(library_files::files()) {
+        let path = Path::new(name).join(path);
+        let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
+        directory.and_then(|()| fs::write(&path, text)).map_err(cannot_write(&path))?;
+    }
+    let next = format!("cd {name} && instarctl machine test && instarctl machine build");
+    print_result(format, "directory", name, &next)
+}
+
+fn name_error(name: &str) -> Option<String> {
+    let is_letter = |c: char| c.is_ascii_lowercase();
+    let is_part = |c: char| is_letter(c) || c.is_ascii_digit() || c == '-';
+    if !name.starts_with(is_letter) || !name.chars().all(is_part) || name.len() > NAME_BYTES {
+        let rule = "lowercase letters, digits and hyphens, and start with a letter";
+        return Some(format!("use at most {NAME_BYTES} {rule}"));
+    }
+    (name == LIBRARY).then(|| "a dependency has the same name".to_owned())
+}
+
+/// Builds the state machine in the current directory into `<name>.wasm`.
+pub fn build(invocation: &Invocation) -> Result<(), Failure> {
+    no_arguments(invocation)?;
+    let format = Format::parse(&invocation.text("write-out"))?;
+    let file = format!("{}.wasm", package_name()?);
+    build_component(Path::new(&file))?;
+    print_result(format, "file", &file, &format!("instarctl machine put {file}"))
+}
+
+/// Runs the conformance checks on a file, or on the project in the current directory after its own
+/// tests. `server` is the `instar` binary.
+pub async fn test(invocation: &Invocation, server: &Path) -> Result<(), Failure> {
+    let format = Format::parse(&invocation.text("write-out"))?;
+    let mut checks = Vec::new();
+    let tested = async {
+        let file = match invocation.arguments.is_empty() {
+            true => test_project(format)?,
+            false => read_component(invocation).and(only_file(invocation))?.to_owned(),
+        };
+        conformance::run(server, &file, &invocation.list("prefix"), format, &mut checks).await
+    };
+    let tested = tested.await;
+    if format == Format::Json {
+        line(conformance::json(tested.is_ok(), &checks))?;
+    }
+    tested
+}
+
+/// Runs the unit tests and builds the component. Returns its path, which is not that of `build`:
+/// a file that is ready to be uploaded must not be replaced by one that fails its tests.
+fn test_project(format: Format) -> Result<String, Failure> {
+    let file = format!("{BUILD}/{}.wasm", package_name()?);
+    // Standard output is reserved for the JSON result.
+    let output = if format == Format::Json { io::stderr().into() } else { Stdio::inherit() };
+    cargo(Command::new("cargo").arg("test").stdout(output))?;
+    build_component(Path::new(&file))?;
+    Ok(file)
+}
+
+fn build_component(file: &Path) -> Result<(), Failure> {
+    check_target()?;
+    let mut build = Command::new("cargo");
+    build.args(["build", "--release", "--lib", "--target", TARGET, "--target-dir", BUILD]);
+    // Cargo would prefer the second variable.
+    cargo(build.env("RUSTFLAGS", STACK).env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
+    let built = format!("{BUILD}/{TARGET}/release/machine.wasm");
+    let core = fs::read(&built).map_err(|error| {
+        Failure::error(format!("cannot read {built}: {error}"))
+            .with_hint(r#"[lib] in Cargo.toml needs name = "machine" and crate-type = ["cdylib"]"#)
+    })?;
+    let encoder = wit_component::ComponentEncoder::default().validate(true).module(&core);
+    let component = encoder.and_then(|mut encoder| encoder.encode()).map_err(|error| {
+        Failure::error(format!("cannot convert {built} to a component: {error:#}"))
+    })?;
+    fs::write(file, component).map_err(cannot_write(file))
+}
+
+/// Fails with one line, where the compiler would fail for every dependency. If `rustc` cannot be
+/// asked, cargo reports the reason.
+fn check_target() -> Result<(), Failure> {
+    let mut rustc = Command::new("rustc");
+    match rustc.args(["--print", "target-libdir", "--target", TARGET]).output() {
+        Ok(output)
+            if output.status.success()
+                && !Path::new(String::from_utf8_lossy(&output.stdout).trim()).is_dir() =>
+        {
+            Err(Failure::error(format!("Rust lacks a target: run `rustup target add {TARGET}`")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The name of the package in the current directory, if it is a state machine.
+fn package_name() -> Result<String, Failure> {
+    let no_project = || {
+        Failure::error("this directory has no state machine project")
+            .with_hint("create one with `instarctl machine new NAME`, and change to its directory")
+    };
+    let manifest = match fs::read_to_string(MANIFEST_FILE) {
+        Ok(manifest) if manifest.contains(LIBRARY) => manifest,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(Failure::error(format!("cannot read {MANIFEST_FILE}: {error}")));
+        }
+        _ => return Err(no_project()),
+    };
+    let mut lines = manifest.lines();
+    let name = lines.find_map(|line| line.strip_prefix("name = \"")?.strip_suffix('"'));
+    name.map(str::to_owned).ok_or_else(no_project)
+}
+
+fn cargo(command: &mut Command) -> Result<(), Failure> {
+    Err(Failure::error(match command.status() {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(_) => "cargo failed; see above".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            "cargo is not installed: install Rust from https://rustup.rs".to_owned()
+        }
+        Err(error) => format!("cannot run cargo: {error}"),
+    }))
+}
+
+fn cannot_write(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::error(format!("cannot write {}: {error}", path.display()))
+}
+
+/// Prints what was created (JSON), or the next command (other formats).
+fn print_result(format: Format, kind: &str, created: &str, next: &str) -> Result<(), Failure> {
+    match format {
+        Format::Json => line(Object::new().quoted(kind, created).end()),
+        _ => line(format!("Next: {next}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_names_are_rejected() {
+        for name in ["Mine", "1st", "a_b", "", "../a", LIBRARY, &"a".repeat(NAME_BYTES + 1)] {
+            assert!(name_error(name).is_some(), "{name}");
+        }
+        assert_eq!(name_error("write-once-2"), None);
+    }
+}
