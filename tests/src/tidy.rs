@@ -28,12 +28,13 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 4] = [
+const UNSAFE_FILES: [(&str, &str); 5] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     (
         "host/src/runtime/engine/cache.rs",
         "wasmtime cannot check a compiled artefact; its digest is checked",
     ),
+    ("modules/common/src/heap.rs", "an allocator"),
     ("sdk/src/component/getrandom.rs", "the getrandom crate passes its backend a raw pointer"),
     ("tests/hostile/kv/src/lib.rs", "it violates the WIT interface on purpose"),
 ];
@@ -342,6 +343,7 @@ fn wit_files_state_the_limits() {
     for (path, phrases) in [
         ("wit/machine.wit", limits::of_machines()),
         ("wit/module/module.wit", limits::of_modules()),
+        ("wit/module/2/module.wit", limits::of_modules_2()),
     ] {
         let wit = fs::read_to_string(root().join(path)).expect(path);
         let preface = limits::preface(&wit);

@@ -4,11 +4,11 @@ use std::fmt::Display;
 
 use host::runtime::{Budget, Budgets};
 use instar_config::limits::{
-    COMPONENT_BYTES, COMPONENT_FUNCTIONS, CONTINUATION_BYTES, ENTRY_EVENTS, ENTRY_WRITE_BYTES,
-    ENTRY_WRITES, HOST_TABLES_FROM, LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES, MACHINE_NAME_BYTES,
-    MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_FUEL, MODULE_MEMORY_BYTES, MODULE_RESULT_BYTES,
-    MODULE_WRITE_BYTES, MODULE_WRITES, QUERY_RESPONSE_BYTES, REJECTION_MESSAGE_BYTES,
-    RESPONSE_BYTES, ROW_KEY_BYTES, ROW_VALUE_BYTES,
+    self, COMPONENT_BYTES, COMPONENT_FUNCTIONS, CONTINUATION_BYTES, ENTRY_EVENTS,
+    ENTRY_WRITE_BYTES, ENTRY_WRITES, HOST_TABLES_FROM, LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES,
+    MACHINE_NAME_BYTES, MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_FUEL, MODULE_MEMORY_BYTES,
+    MODULE_RESULT_BYTES, MODULE_WRITE_BYTES, MODULE_WRITES, QUERY_RESPONSE_BYTES,
+    REJECTION_MESSAGE_BYTES, RESPONSE_BYTES, ROW_KEY_BYTES, ROW_VALUE_BYTES,
 };
 
 /// The doc comment at the top of a WIT file, joined into one line.
@@ -57,6 +57,25 @@ pub fn of_modules() -> Vec<String> {
         format!("at most {writes} keys and {writes} rows, of {}", size(MODULE_WRITE_BYTES)),
         format!("at most {events} operations, and `react` at most {events} keys"),
         format!("of {} including their values", size(MODULE_EVENT_BYTES)),
+        format!("at most {LOG_LINES_PER_CALL} lines of {}", size(MACHINE_LOG_LINE_BYTES)),
+    ]
+}
+
+/// The phrases that `wit/module/2/module.wit` must contain.
+pub fn of_modules_2() -> Vec<String> {
+    let (writes, events) = (count(limits::MODULE_V2_WRITES), count(MODULE_EVENTS));
+    vec![
+        component().replace("component", "module"),
+        format!("functions, of at most {} each", size(limits::MODULE_FUNCTION_BYTES)),
+        format!("per log entry (by default {} units)", count(limits::MODULE_DEFAULT_FUEL)),
+        format!("page of a query ({})", count(limits::MODULE_DEFAULT_QUERY_FUEL)),
+        format!("its memory ({})", size(limits::MODULE_DEFAULT_MEMORY_BYTES)),
+        format!("Initialisation has {} units", count(limits::MODULE_INIT_FUEL)),
+        format!("returns more than {}", size(MODULE_RESULT_BYTES)),
+        format!("at most {writes} keys and {writes} rows"),
+        format!("of {} in total", size(limits::MODULE_V2_WRITE_BYTES)),
+        format!("at most {} leases", limits::MODULE_LEASES),
+        format!("at most {events} operations, and `react` at most {events} keys"),
         format!("at most {LOG_LINES_PER_CALL} lines of {}", size(MACHINE_LOG_LINE_BYTES)),
     ]
 }

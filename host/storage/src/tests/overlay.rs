@@ -294,3 +294,31 @@ fn commit_after_entry_2(next: AppliedState) {
     state.commit(state.overlay().into_writes(), applied_state(2)).unwrap();
     state.commit(state.overlay().into_writes(), next).unwrap();
 }
+
+#[test]
+fn savepoint_undoes_finished_entries() {
+    let state = State::open(std::path::Path::new(""), &crate::in_memory(), &specs()).unwrap();
+    let value = |overlay: &Overlay, key: &[u8]| {
+        let mut found = None;
+        overlay.get(ROWS, key, &mut |value| found = Some(value.to_vec())).unwrap();
+        found
+    };
+    let mut overlay = state.overlay();
+    overlay.put(ROWS, b"a", b"1").unwrap();
+    overlay.finish_entry();
+    let outer = overlay.savepoint();
+    overlay.put(ROWS, b"a", b"2").unwrap();
+    let digest = overlay.finish_entry();
+    assert!(overlay.entry_is_empty());
+    let inner = overlay.savepoint();
+    overlay.delete(ROWS, b"a").unwrap();
+    overlay.finish_entry();
+    overlay.put(ROWS, b"b", b"3").unwrap();
+
+    assert!(overlay.roll_back(inner) && !overlay.roll_back(inner));
+    assert_eq!((value(&overlay, b"a"), value(&overlay, b"b")), (Some(b"2".to_vec()), None));
+    assert!(overlay.roll_back(outer));
+    assert_eq!(value(&overlay, b"a"), Some(b"1".to_vec()));
+    overlay.put(ROWS, b"a", b"2").unwrap();
+    assert_eq!(overlay.finish_entry(), digest, "undone writes are not part of the digest");
+}
