@@ -1,0 +1,55 @@
+//! Checks the Go code: formatting, `go vet` natively and for WebAssembly, and tests.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::setup;
+
+/// The directories with a `go.mod`.
+const MODULES: [&str; 4] =
+    ["sdk/go", "ctl/templates/go", "examples/limiter-go", "tests/modules/probe-go"];
+
+pub fn run() -> Result<(), String> {
+    if let Err(error) = Command::new("go").arg("version").output() {
+        let reason = format!("cannot run go ({error}); install Go 1.26 or later");
+        if std::env::var_os("CI").is_some() {
+            return Err(reason);
+        }
+        eprintln!("skipped: {reason}");
+        return Ok(());
+    }
+    check_format()?;
+    for module in MODULES {
+        let go = |arguments: &[&str]| {
+            let mut go = Command::new("go");
+            go.args(arguments).arg("./...").current_dir(setup::workspace().join(module));
+            go
+        };
+        setup::run(&mut go(&["vet"]))?;
+        // With `-trimpath`, as in `module build`, the standard library is compiled only once.
+        setup::run(go(&["vet", "-trimpath"]).env("GOOS", "wasip1").env("GOARCH", "wasm"))?;
+        setup::run(&mut go(&["test"]))?;
+    }
+    Ok(())
+}
+
+fn check_format() -> Result<(), String> {
+    // `gofmt` need not be on the path, but it is part of every toolchain.
+    let root = output(Command::new("go").args(["env", "GOROOT"]))?;
+    let mut gofmt = Command::new(Path::new(&root).join("bin/gofmt"));
+    let unformatted = output(gofmt.arg("-l").args(MODULES).current_dir(setup::workspace()))?;
+    match unformatted.is_empty() {
+        true => Ok(()),
+        false => Err(format!("run `gofmt -w` on these files:\n{unformatted}")),
+    }
+}
+
+/// Runs a command and returns its standard output.
+fn output(command: &mut Command) -> Result<String, String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().map_err(|error| format!("cannot start {program}: {error}"))?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        false => Err(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr))),
+    }
+}
