@@ -68,8 +68,8 @@ impl Heap {
 }
 
 // SAFETY: a small block is a part of a chunk that is never freed, so it stays valid. It is aligned,
-// because chunks and all sizes are multiples of `UNIT`. It is handed out again only after `dealloc`,
-// whose layout selects the same list as that of `alloc`.
+// because chunks and all sizes are multiples of `UNIT`. It is handed out again only after
+// `dealloc`, whose layout selects the same list as that of `alloc`.
 unsafe impl GlobalAlloc for Heap {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's guarantees are those that `System` needs.

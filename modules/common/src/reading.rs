@@ -5,8 +5,8 @@ use instar_sdk::kv::{self, KeyValue, Refusal};
 
 /// Iterates over the keys under `prefix` that follow `after`, reading `batch` at once.
 ///
-/// The SDK's iterator reads up to 1,000 keys at once if the last values were small. If the next ones
-/// are large, they do not fit the module's memory.
+/// The SDK's iterator reads up to 1,000 keys at once if the last values were small. If the next
+/// ones are large, they do not fit the module's memory.
 pub fn values(
     prefix: &[u8],
     after: &[u8],

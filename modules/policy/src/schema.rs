@@ -100,12 +100,14 @@ fn find_patterns(node: &Value, location: &str, found: &mut Vec<(String, String)>
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     /// Otherwise warming would fill the caches of copies.
     #[test]
     fn patterns_are_those_of_the_compiled_schema() {
-        let source = |keyword: &str| serde_json::json!({"properties": {"a/b c": {"allOf": [{keyword: "^x+$"}]}}});
+        let source = |word: &str| json!({"properties": {"a/b c": {"allOf": [{word: "^x+$"}]}}});
         let with = Schema::compile(source("pattern")).unwrap();
         let without = Schema::compile(source("title")).unwrap();
         assert_eq!((with.patterns.len(), with.schemas.size()), (1, without.schemas.size()));

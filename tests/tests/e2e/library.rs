@@ -1,0 +1,204 @@
+//! Tests of the standard modules, used through `instarctl` as their pages describe.
+//!
+//! Compiling them takes most of the time, so all checks share one member and its restored copy.
+
+mod applications;
+mod rules;
+mod search;
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, READY_TIMEOUT, instarctl};
+use tokio::process::Command;
+
+use crate::backups::fixture::log_in;
+use crate::backups::operator::{Ctl, ROOT, text};
+
+macro_rules! page {
+    ($name:literal) => {
+        ($name, include_str!(concat!("../../../docs/library/", $name, ".md")))
+    };
+}
+
+/// Each module with its page, and its grants. The page's YAML is its configuration.
+const MODULES: [((&str, &str), &[&str]); 8] = [
+    (page!("policy"), &["/config/"]),
+    (page!("audit"), &["/prod/", "/audit/"]),
+    (page!("ttl"), &["/sessions/"]),
+    (page!("counter"), &["/counters/"]),
+    (page!("rate-limit"), &["/events/"]),
+    (page!("queue"), &[]),
+    (page!("quota"), &["/teams/"]),
+    (page!("search"), &["/services/", "/secret/"]),
+];
+/// What the role `apps` may read and write.
+const APP_PREFIXES: [&str; 8] = [
+    "/config/",
+    "/prod/",
+    "/audit/",
+    "/sessions/",
+    "/counters/",
+    "/events/",
+    "/teams/",
+    "/services/",
+];
+
+/// `instarctl`, run as one user.
+struct User {
+    flags: Vec<String>,
+}
+
+impl User {
+    fn new(cluster: &Cluster, name: &str) -> User {
+        let flags = vec![
+            format!("--endpoints={}", cluster.members[0].address),
+            format!("--user={name}:{}", ROOT.1),
+            "--dial-timeout=60s".to_owned(),
+            "--command-timeout=600s".to_owned(),
+        ];
+        User { flags }
+    }
+
+    /// Returns standard output if the command succeeds, and otherwise standard error.
+    async fn run(&self, arguments: &[&str]) -> Result<Result<String, String>> {
+        let mut command = Command::new(instarctl()?);
+        command.args(&self.flags).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+        let output = command.output().await?;
+        Ok(match output.status.success() {
+            true => Ok(String::from_utf8(output.stdout)?),
+            false => Err(String::from_utf8(output.stderr)?),
+        })
+    }
+
+    async fn succeeds(&self, arguments: &[&str]) -> Result<String> {
+        let output = self.run(arguments).await?;
+        output.map_err(|error| anyhow::anyhow!("{:.300}: {error}", arguments.join(" ")))
+    }
+
+    async fn fails(&self, arguments: &[&str], expected: &str) -> Result<()> {
+        let output = self.run(arguments).await?;
+        let is_expected = output.as_ref().is_err_and(|error| error.contains(expected));
+        ensure!(is_expected, "{:.300}: expected {expected:?}: {output:?}", arguments.join(" "));
+        Ok(())
+    }
+
+    /// Runs `module WORDS ARGUMENT`, and returns each page.
+    async fn pages(&self, words: &str, argument: Value) -> Result<Vec<Value>> {
+        let argument = argument.to_string();
+        let arguments: Vec<&str> = ["module"].into_iter().chain(words.split(' ')).collect();
+        let printed = self.succeeds(&[&arguments[..], &[&argument]].concat()).await?;
+        printed.lines().map(|page| serde_json::from_str(page).context(page.to_owned())).collect()
+    }
+
+    /// The same for a call, or a query with one page.
+    async fn module(&self, words: &str, argument: Value) -> Result<Value> {
+        let mut pages = self.pages(words, argument).await?;
+        ensure!(pages.len() == 1, "{words}: {} pages", pages.len());
+        Ok(pages.remove(0))
+    }
+}
+
+/// The two users, and a directory for their files.
+struct Users<'a> {
+    root: User,
+    app: User,
+    directory: &'a Path,
+}
+
+impl Users<'_> {
+    fn of<'a>(cluster: &Cluster, directory: &'a Path) -> Users<'a> {
+        Users { root: User::new(cluster, ROOT.0), app: User::new(cluster, "app"), directory }
+    }
+
+    /// Writes a configuration, and returns the flag that names it.
+    fn config(&self, module: &str, yaml: &str) -> Result<String> {
+        let path = self.directory.join(format!("{module}.yaml"));
+        fs::write(&path, yaml)?;
+        Ok(format!("--config={}", path.display()))
+    }
+
+    async fn configure(&self, module: &str, yaml: &str) -> Result<()> {
+        let flag = self.config(module, yaml)?;
+        self.root.succeeds(&["module", "configure", module, &flag]).await.map(drop)
+    }
+}
+
+async fn eventually(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    while !holds().await? {
+        ensure!(started.elapsed() < 2 * READY_TIMEOUT, "timed out waiting until {what}");
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Each module installs, serves a role other than root, and keeps its data and settings in a
+/// backup.
+pub async fn standard_modules_work_with_auth_and_after_restore(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    if !ctx.is_instar() {
+        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
+    }
+    let plan = |name: &str| {
+        let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join(name));
+        plan.flag("bcrypt-cost", 4).flag("max-txn-ops", search::KEYS_PER_TXN)
+    };
+    let mut original = plan("original").start().await?;
+    enable_auth(&original).await?;
+    log_in(&mut original).await?;
+    let users = Users::of(&original, &ctx.directory);
+    rules::write_earlier_keys(&users).await?;
+    install(&users).await?;
+    rules::before_backup(&users).await?;
+    let job = applications::before_backup(&users).await?;
+    rules::start_a_ttl(&users).await?;
+    let backup = ctx.directory.join("backup.db");
+    users.root.succeeds(&["snapshot", "save", &text(&backup)]).await?;
+    original.members[0].terminate().await?;
+
+    let mut restored = plan("restored").prepare()?;
+    Ctl::offline(&instarctl()?).restore(&restored, &backup, &[]).await?;
+    restored.start_all().await?;
+    log_in(&mut restored).await?;
+    let users = Users::of(&restored, &ctx.directory);
+    rules::after_restore(&users).await?;
+    applications::after_restore(&users, job).await?;
+    rules::large_document_fits_the_default_budget(&users, &restored.client(0)).await?;
+    search::many_values_come_in_pages(&users, &restored.client(0)).await?;
+    Ok(Verdict::Passed)
+}
+
+async fn enable_auth(cluster: &Cluster) -> Result<()> {
+    let ctl = Ctl::of(&instarctl()?, &cluster.members[0]);
+    for (user, role) in [(ROOT.0, "root"), ("app", "apps")] {
+        ctl.succeeds(&["user", "add", &format!("{user}:{}", ROOT.1)]).await?;
+        ctl.succeeds(&["role", "add", role]).await?;
+        ctl.succeeds(&["user", "grant-role", user, role]).await?;
+    }
+    for prefix in APP_PREFIXES {
+        ctl.succeeds(&["role", "grant-permission", "apps", "--prefix", "readwrite", prefix])
+            .await?;
+    }
+    ctl.succeeds(&["auth", "enable"]).await.map(drop)
+}
+
+async fn install(users: &Users<'_>) -> Result<()> {
+    let listed = users.root.succeeds(&["module", "install"]).await?;
+    for ((name, page), grants) in MODULES {
+        ensure!(listed.contains(name), "{name} is not listed: {listed}");
+        let yaml = page.split_once("```yaml\n").and_then(|(_, rest)| rest.split_once("```"));
+        let config = yaml.map(|(yaml, _)| users.config(name, yaml)).transpose()?;
+        let mut arguments = vec!["module", "install", name, "--allow-role", "apps"];
+        arguments.extend(grants.iter().flat_map(|grant| ["--grant", grant]));
+        arguments.extend(config.as_deref());
+        users.root.succeeds(&arguments).await?;
+    }
+    Ok(())
+}
