@@ -54,10 +54,10 @@ fn test_module(component: &Path) -> ExitCode {
     }
 }
 
-/// The exit code reports whether the checks ran, not whether they passed. Errors are logged,
+/// The exit code reports whether the checks ran, not whether they passed. Warnings are logged,
 /// because a state machine's panic message reaches only the log.
 fn test_machine(component: &Path) -> ExitCode {
-    let (level, format) = (LogLevel::Error, LogFormat::Console);
+    let (level, format) = (LogLevel::Warn, LogFormat::Console);
     let config = LogConfig { level, format, outputs: vec![LogOutput::Stderr], rotation: None };
     let Ok(log) = logging::set_up(&config).inspect_err(|error| print_error(error)) else {
         return ExitCode::FAILURE;
