@@ -5,6 +5,7 @@
 //! - `client`, `watching`: talk to those servers.
 //! - `differential`: sends the same requests to both servers and compares the responses.
 //! - `load`, `check`: record histories of concurrent clients and check them.
+//! - `guests`, `guests_ts`: build the test modules that are written in Go and TypeScript.
 //! - `tidy`: checks the source tree.
 //! - `bench`: the benchmark.
 
@@ -20,3 +21,5 @@ pub mod load;
 #[cfg(test)]
 mod tidy;
 pub mod watching;
+
+pub use modules::{guests, guests_ts};

@@ -1,4 +1,10 @@
-//! Compiled modules for the tests.
+//! Compiled modules for the tests. Those in Go and TypeScript are built on first use.
+
+mod build_error;
+pub mod guests;
+pub mod guests_ts;
+
+pub use build_error::BuildError;
 
 macro_rules! components {
     ($($(#[$about:meta])* $name:ident = $file:literal),* $(,)?) => {$(
