@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use proto::instar::v1 as pb;
+use tonic::Code;
 
 use crate::command_line::Invocation;
 use crate::commands::kv::get::is_serializable;
@@ -23,7 +24,8 @@ pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
     let (name, procedure, argument) = arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::CallModuleRequest { name, procedure, argument };
-    print(output.format, &rpc!(client, Never, module.call(request))?.result)
+    let response = rpc!(client, Never, module.call(request)).map_err(without_version_hint)?;
+    print(output.format, &response.result)
 }
 
 /// Prints each page of the result on a line of its own.
@@ -49,7 +51,8 @@ pub async fn query(mut invocation: Invocation) -> Result<(), Failure> {
     let mut pages = 0;
     loop {
         client = client.with_timeout(timeout);
-        let page = rpc!(client, Read, module.query(request.clone()))?;
+        let page =
+            rpc!(client, Read, module.query(request.clone())).map_err(without_version_hint)?;
         let is_last = page.next_page_token.is_empty();
         // A filter may find nothing in one part of the keys.
         if !page.result.is_empty() || (is_last && pages == 0) {
@@ -91,6 +94,16 @@ fn arguments(invocation: &Invocation) -> Result<(String, String, Bytes), Failure
     Ok((name.clone(), procedure.clone(), argument.into()))
 }
 
+/// A module rejects an unknown procedure with the same code as a server does an unknown method.
+/// Only the latter is a reason to check the server's version.
+fn without_version_hint(failure: Failure) -> Failure {
+    let is_from_server = failure.message.contains("service instar.v1.Module");
+    match failure.has_code(Code::Unimplemented) && !is_from_server {
+        true => failure.with_hint(""),
+        false => failure,
+    }
+}
+
 /// Prints only the module's result.
 fn print(format: Format, result: &[u8]) -> Result<(), Failure> {
     if format == Format::Json {
@@ -98,4 +111,18 @@ fn print(format: Format, result: &[u8]) -> Result<(), Failure> {
     }
     write_out(result)?;
     write_out(b"\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn unknown_procedure_is_not_blamed_on_the_server() {
+        let hint = |message| without_version_hint(Status::unimplemented(message).into()).hint;
+        assert_eq!(hint("the only procedure is `add`"), "");
+        assert!(hint("unknown method Query for service instar.v1.Module").contains("version"));
+    }
 }

@@ -20,6 +20,8 @@ use crate::output::Output;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Part of the server's error when it stops waiting for the voters. It has then proposed nothing.
 const STILL_COMPILING: &str = "compiled the module in time";
+/// Part of an older server's error for a module of interface version 2. Its advice does not help.
+const VERSION_1_ONLY: &str = "it is a core module, and `wasm-tools component new` makes";
 
 /// What the operator chose for an activation. Whatever is empty keeps its value.
 #[derive(Clone, Debug)]
@@ -142,6 +144,11 @@ pub(super) async fn upload(
             .map_or_else(|| "the member is compiling the component".to_owned(), upload_status))
     })
     .await
+    .map_err(|failure| match failure.message.contains(VERSION_1_ONLY) {
+        true => Failure::error("this server is too old for version 2 of the module interface")
+            .with_hint(settings::UPGRADE),
+        false => failure,
+    })
 }
 
 /// Uploads a component, and waits until its name is known.

@@ -14,7 +14,7 @@ use crate::output::policy_name;
 
 /// The units of `--memory`, as powers of two.
 const UNITS: [(&str, u32); 5] = [("", 0), ("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30)];
-const UPGRADE: &str = "upgrade all members, then run `instarctl upgrade finalise`";
+pub(super) const UPGRADE: &str = "upgrade all members, then run `instarctl upgrade finalise`";
 
 /// The key prefixes of `--grant`. An empty value is more likely an unset shell variable than a
 /// request to grant every key.
