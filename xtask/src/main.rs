@@ -7,12 +7,15 @@ mod compat;
 mod container;
 mod dist;
 mod fuzz;
+mod go;
 mod kubernetes;
+mod library;
 mod manifests;
 mod released;
 mod setup;
 mod shipped;
 mod test;
+mod typescript;
 
 use std::process::{Command, ExitCode};
 

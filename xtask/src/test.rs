@@ -23,6 +23,9 @@ pub fn run() -> Result<(), String> {
 
 fn check(steps: &mut Steps) -> Result<(), String> {
     steps.run("format", &["fmt", "--all", "--check"])?;
+    steps.time("format of the standard modules", crate::library::check_format)?;
+    steps.time("Go", crate::go::run)?;
+    steps.time("TypeScript", crate::typescript::run)?;
     steps.run(
         "lints",
         &[&["clippy"], &ALL[..], &["--all-targets", "--", "--deny", "warnings"]].concat(),
@@ -42,10 +45,14 @@ fn check(steps: &mut Steps) -> Result<(), String> {
     // End-to-end tests mostly wait, so the fuzzer and the released commit's build run in parallel.
     let programs = std::thread::scope(|scope| {
         let fuzzing = scope.spawn(|| fuzz::run(&[]));
+        let library = scope.spawn(crate::library::test);
         let building = scope.spawn(|| build.finish());
         steps.run("end-to-end tests", &[&["test"], &ALL[..], &["--test", "*"]].concat())?;
         let fuzzed = fuzzing.join().map_err(|_| "the fuzzer's thread has panicked".to_owned());
         steps.time("the rest of fuzzing", || fuzzed?)?;
+        steps.time("the rest of the standard modules' lints and tests", || {
+            library.join().map_err(|_| "its thread has panicked".to_owned())?
+        })?;
         steps.time("the rest of the released commit's build", || {
             building.join().map_err(|_| "its thread has panicked".to_owned())?
         })
