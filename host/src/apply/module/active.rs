@@ -17,6 +17,7 @@ use crate::apply::compile::compile;
 use crate::apply::entries::{command_of, host_command_of, kind_of};
 use crate::apply::failure::ApplyFailure;
 use crate::apply::host_table::{self, MachineDigest};
+use crate::apply::machine::environment;
 use crate::metrics::metrics;
 use crate::raft::types::Entry;
 use crate::runtime::{
@@ -28,6 +29,8 @@ use crate::runtime::{
 #[derive(Default)]
 pub struct ActiveModules {
     modules: Vec<ActiveModule>,
+    /// Of the state's environment.
+    has_module_settings: bool,
     /// The instance that serves their reads, and the machine that it belongs to.
     querier: Mutex<Option<(MachineDigest, SharedQuerier)>>,
 }
@@ -64,10 +67,11 @@ impl ActiveModules {
                 modules.push(active.map_err(|it| ApplyFailure::CannotRun(it.message))?);
             }
         }
-        Ok(Self { modules, querier: Mutex::default() })
+        let has_module_settings = has_module_settings(tables)?;
+        Ok(Self { modules, has_module_settings, querier: Mutex::default() })
     }
 
-    /// Loads the enabled modules of `overlay`, if they differ from these.
+    /// Loads the enabled modules of `overlay`, if they or the environment have changed.
     pub fn reload(
         &self,
         overlay: &Overlay,
@@ -75,7 +79,9 @@ impl ActiveModules {
     ) -> Result<Option<Self>, ApplyFailure> {
         let mut slots = module_slots(overlay)?;
         slots.retain(|slot| slot.enabled);
-        if slots.iter().eq(self.iter().map(|it| &it.slot)) {
+        if slots.iter().eq(self.iter().map(|it| &it.slot))
+            && has_module_settings(overlay)? == self.has_module_settings
+        {
             return Ok(None);
         }
         Self::load(overlay, registry).map(Some)
@@ -112,13 +118,13 @@ impl ActiveModules {
         entries.iter().take_while(|entry| is_plain(entry)).count()
     }
 
-    /// Depends only on the entry and on the enabled modules.
+    /// Depends only on the entry, the enabled modules and the environment.
     pub(super) fn work_of(&self, entry: &Entry) -> Option<Work> {
         let command = command_of(entry)?;
         if command.for_host {
             return match kind_of(command)? {
                 Kind::CallModule(call) => Some(Work::Call(call)),
-                Kind::FireTimer(timer) => Some(Work::Timer(timer)),
+                Kind::FireTimer(timer) if self.has_module_settings => Some(Work::Timer(timer)),
                 _ => None,
             };
         }
@@ -128,6 +134,7 @@ impl ActiveModules {
         let effects = effects(&command.request);
         let is_involved = match &effects {
             Effects::Nothing => false,
+            Effects::Unknown => self.has_module_settings,
             Effects::OfLeases { .. } => self.reacting().next().is_some(),
             Effects::Operations(requested) => {
                 watching.any(|module| requested.iter().any(|it| module.sees(&it.operation)))
@@ -190,6 +197,10 @@ impl ActiveModule {
         let (prefixes, row_prefix) = (self.prefixes.clone(), self.row_prefix.clone());
         Access { prefixes, reader, tables, table: HOST_TABLE, row_prefix, seed }
     }
+}
+
+fn has_module_settings(tables: &impl Tables) -> Result<bool, ApplyFailure> {
+    Ok(environment::of(&host_table::slots(tables)?).has_module_settings())
 }
 
 fn obtain(

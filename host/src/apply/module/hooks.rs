@@ -18,6 +18,7 @@ use super::entry::{EntryContext, Stop, over_limit};
 use super::kv_access::{self, Effects, Requested, touched};
 use super::reader::{MachineReader, ReadMode};
 use crate::apply::auth_state;
+use crate::apply::command::{INVALID_ARGUMENT, reject};
 use crate::runtime::{
     Fault, Hook, LocalFailure, Operation, QueryError, Read, Rejection, StateReader, TouchedKey,
     Written,
@@ -44,6 +45,14 @@ fn check_count(count: usize) -> Result<(), Stop> {
     )))
 }
 
+fn check_bytes(bytes: usize) -> Result<(), Stop> {
+    let limit = limits::MODULE_EVENT_BYTES;
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(over_limit(format!("more than {limit} bytes of keys and values that modules look at")))
+}
+
 /// Logs that leases end without a module's reaction, where a client request would be rejected.
 fn log_missed_reaction(rejection: &Rejection) {
     tracing::warn!(reason = rejection.message, "leases ended without a module's reaction");
@@ -61,6 +70,12 @@ pub(super) fn apply_request(
         Effects::Operations(requested) => admit(entry, request, requested, author)?,
         Effects::OfLeases { .. } => is_retry = std::mem::replace(&mut entry.ends_leases, true),
         Effects::Nothing => {}
+        // Otherwise a client could hide its writes from the modules.
+        Effects::Unknown => {
+            let message = "modules cannot inspect this request: it has a malformed field, or \
+                           nests transactions too deeply";
+            return Err(reject(INVALID_ARGUMENT, message).into());
+        }
     }
     let (before, revision) = (entry.draft.checkpoint()?, entry.revision());
     let body = entry.run_machine(request.clone())?;
@@ -156,7 +171,8 @@ fn admit(
             check_permission(entry, request)?;
         }
         check_count(count)?;
-        let operations = visible.map(|it| as_seen_by(entry, module, it));
+        let mut kept_bytes = 0;
+        let operations = visible.map(|it| as_seen_by(entry, module, it, &mut kept_bytes));
         let operations = operations.collect::<Result<Vec<_>, _>>()?;
         let verdict = match entry.run(module, Hook::Admit(&operations)) {
             // A rejection by the module is not a failure: it holds under every policy.
@@ -190,10 +206,12 @@ fn check_permission(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result
 }
 
 /// The operation, with the value and lease that a put keeps. Version 1 sees them as empty.
+/// `kept_bytes` counts the values that were read, which the size of the request does not bound.
 fn as_seen_by(
     entry: &EntryContext<'_, '_>,
     module: &ActiveModule,
     requested: &Requested,
+    kept_bytes: &mut usize,
 ) -> Result<Operation, Stop> {
     let Requested { operation, keeps_value, keeps_lease } = requested;
     let mut operation = operation.clone();
@@ -202,6 +220,8 @@ fn as_seen_by(
         && !module.is_version_1()
         && let Some(current) = entry.reader(ReadMode::Before(None))?.get(key)?
     {
+        *kept_bytes += current.value.len();
+        check_bytes(*kept_bytes)?;
         if *keeps_value {
             *value = current.value;
         }
@@ -233,12 +253,7 @@ fn changes(entry: &EntryContext<'_, '_>, revision: u64) -> Result<Changes, Stop>
         let previous = read.map_err(|error| QueryError::Failed(error.into_failure()))?.0.pop();
         let values = current.iter().chain(&previous).map(|kv| kv.value.len());
         bytes += key.len() + values.sum::<usize>();
-        if bytes > limits::MODULE_EVENT_BYTES {
-            let limit = limits::MODULE_EVENT_BYTES;
-            return Err(over_limit(format!(
-                "more than {limit} bytes of keys and values that modules look at"
-            )));
-        }
+        check_bytes(bytes)?;
         changes.insert(key.clone(), TouchedKey { key, current, previous });
     }
     Ok(changes)

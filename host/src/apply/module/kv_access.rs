@@ -114,6 +114,9 @@ pub enum Effects {
     OfLeases { is_expiry: bool },
     /// It writes no keys.
     Nothing,
+    /// The host cannot decode it. The machine may still apply it: like etcd, it skips fields of the
+    /// wrong type, and allows deeper nesting.
+    Unknown,
 }
 
 /// An operation, and whether it is a put that keeps the key's value or lease.
@@ -124,7 +127,7 @@ pub struct Requested {
 }
 
 pub fn effects(request: &Bytes) -> Effects {
-    let Ok(request) = kv::Request::decode(request.clone()) else { return Effects::Nothing };
+    let Ok(request) = kv::Request::decode(request.clone()) else { return Effects::Unknown };
     let request = match request.kind {
         Some(Kind::Etcd(request)) => request,
         Some(Kind::LeaseExpiry(_)) => return Effects::OfLeases { is_expiry: true },

@@ -18,7 +18,7 @@ use super::kv_access::{self, effects};
 use super::reader::ReadMode;
 use super::{permissions, timers};
 use crate::apply::auth_state;
-use crate::apply::command::{FAILED_PRECONDITION, reject, unknown_command};
+use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::runtime::{Hook, Written};
 
 /// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
@@ -61,9 +61,6 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
 
 /// Fires a module's earliest timer. The entry is rejected if none has fired.
 pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result<Bytes, Stop> {
-    if !entry.has_module_settings() {
-        return Err(unknown_command().into());
-    }
     let module = enabled(entry, name)?;
     let due = timers::take_due(entry.draft.overlay()?, name, entry.time_ms)?;
     let (timer, payload) = due.ok_or_else(|| reject(FAILED_PRECONDITION, "no timer is due"))?;
