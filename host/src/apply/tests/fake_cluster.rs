@@ -101,6 +101,13 @@ impl Members {
         }
     }
 
+    /// Sends a random member a snapshot at `index`, which it must not have applied yet.
+    pub fn snapshot_at(&mut self, index: u64) {
+        let to = self.random.random_range(0..self.replicas.len());
+        self.replicas[(to + 1) % MEMBERS as usize].apply_to(&self.log, index);
+        self.send_snapshot(to);
+    }
+
     fn send_snapshot(&mut self, to: usize) {
         let from = (to + 1) % self.replicas.len();
         if self.replicas[from].applied_index() > self.replicas[to].applied_index() {

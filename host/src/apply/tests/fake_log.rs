@@ -8,10 +8,10 @@ use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmRequest, AlarmType, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
-    PutRequest, RequestOp, TxnRequest, request_op,
+    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
 use proto::instar::log::host_command::Kind;
-use proto::instar::v1::FailurePolicy;
+use proto::instar::v1::{FailurePolicy, ModuleSettings};
 use proto::instar::{kv, log as pb};
 
 use crate::apply::host_table::MachineDigest;
@@ -24,7 +24,15 @@ use crate::runtime::Description;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
-pub struct Log(Vec<Entry>);
+#[derive(Clone, Default)]
+pub struct Log {
+    entries: Vec<Entry>,
+    /// The leader's stamps on further commands. Without `time_ms`, time advances with the index.
+    pub time_ms: Option<u64>,
+    pub wall_time_ms: u64,
+    /// The client that makes further requests and calls.
+    pub identity: Option<kv::Identity>,
+}
 
 impl Log {
     /// A log that has only the initial membership.
@@ -34,25 +42,25 @@ impl Log {
         let members: BTreeMap<u64, Member> =
             VOTERS.into_iter().map(|id| (id, own.clone())).collect();
         let membership = Membership::new(vec![BTreeSet::from(VOTERS)], members);
-        let mut log = Self(Vec::new());
+        let mut log = Self::default();
         log.append(EntryPayload::Membership(membership.expect("a membership")));
         log
     }
 
     pub fn last_index(&self) -> u64 {
-        self.0.len() as u64
+        self.entries.len() as u64
     }
 
     /// The entries `first..=last`.
     pub fn entries(&self, first: u64, last: u64) -> Vec<Entry> {
         let (first, last) = (first as usize, last.min(self.last_index()) as usize);
-        if first > last { Vec::new() } else { self.0[first - 1..last].to_vec() }
+        if first > last { Vec::new() } else { self.entries[first - 1..last].to_vec() }
     }
 
     fn append(&mut self, payload: EntryPayload<Command, u64, Member>) -> u64 {
         let index = self.last_index() + 1;
         let log_id = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
-        self.0.push(openraft::Entry { log_id, payload });
+        self.entries.push(openraft::Entry { log_id, payload });
         index
     }
 
@@ -93,6 +101,11 @@ impl Log {
         self.etcd(InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() })
     }
 
+    pub fn revoke(&mut self, id: i64) -> u64 {
+        let lease_revoke = Some(LeaseRevokeRequest { id });
+        self.etcd(InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() })
+    }
+
     /// Raises or disarms an alarm for the first member.
     pub fn alarm(&mut self, action: AlarmAction, kind: AlarmType) -> u64 {
         let (action, alarm) = (action.into(), kind.into());
@@ -116,15 +129,26 @@ impl Log {
     }
 
     /// Appends raw bytes as a command for the machine.
-    pub fn command(&mut self, request: Vec<u8>) -> u64 {
-        let time_ms = self.last_index();
-        let command = Command { request: request.into(), time_ms, ..Command::default() };
+    pub fn command(&mut self, mut request: Vec<u8>) -> u64 {
+        let asker = kv::Asker { identity: self.identity.clone(), by_host: false };
+        request.extend(asker.encode_to_vec());
+        let command = Command { request: request.into(), ..self.stamped(self.last_index()) };
         self.append(EntryPayload::Normal(command))
     }
 
+    fn stamped(&self, default_time_ms: u64) -> Command {
+        let time_ms = self.time_ms.unwrap_or(default_time_ms);
+        Command { time_ms, wall_time_ms: self.wall_time_ms, ..Command::default() }
+    }
+
     fn host(&mut self, kind: Kind) -> u64 {
-        let request = pb::HostCommand { kind: Some(kind) }.encode_to_vec().into();
-        self.append(EntryPayload::Normal(Command { request, for_host: true, ..Command::default() }))
+        self.host_command(Some(kind))
+    }
+
+    /// Appends a host command. `None` is one that no version knows.
+    pub fn host_command(&mut self, kind: Option<Kind>) -> u64 {
+        let request = pb::HostCommand { kind }.encode_to_vec().into();
+        self.append(EntryPayload::Normal(Command { request, for_host: true, ..self.stamped(0) }))
     }
 
     /// Appends chunk `number` of a machine that is uploaded in `chunks` chunks.
@@ -201,6 +225,7 @@ impl Log {
             schema_version: own.schema_version,
             tables: tables.collect(),
             rehearsal,
+            knows_authentication: true,
             ..pb::Ready::default()
         }))
     }
@@ -302,8 +327,17 @@ impl Log {
             name: name.to_owned(),
             procedure: procedure.to_owned(),
             argument: argument.to_owned().into(),
-            identity: None,
+            identity: self.identity.clone(),
         }))
+    }
+
+    pub fn configure_module(&mut self, name: &str, settings: ModuleSettings) -> u64 {
+        let (name, settings) = (name.to_owned(), Some(settings));
+        self.host(Kind::ConfigureModule(pb::ConfigureModule { name, settings }))
+    }
+
+    pub fn fire_timer(&mut self, module: &str) -> u64 {
+        self.host(Kind::FireTimer(pb::FireTimer { name: module.to_owned() }))
     }
 }
 

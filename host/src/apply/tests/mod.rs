@@ -12,6 +12,7 @@ mod faulty_machines;
 mod module_alarms;
 mod module_bench;
 mod module_removal;
+mod modules_v2;
 mod random_migrations;
 mod random_modules;
 mod random_requests;
@@ -65,12 +66,13 @@ struct Applied {
     response: Result<Bytes, Rejection>,
 }
 
-/// Records the result of every entry by index.
+/// Records the result of every entry by index, and the number of commands in each commit.
 #[derive(Default)]
-struct Responses(Mutex<BTreeMap<u64, Applied>>);
+struct Responses(Mutex<BTreeMap<u64, Applied>>, Mutex<Vec<usize>>);
 
 impl Observer for Responses {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
+        self.1.lock().expect("not poisoned").push(outcomes.len());
         let last = view.applied_state().applied_index();
         let first = last + 1 - outcomes.len() as u64;
         let mut responses = self.0.lock().expect("not poisoned");

@@ -3,14 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use instar_config::limits::{MODULE_EVENTS, MODULE_FUEL};
+use instar_config::Environment;
+use instar_config::limits::{MODULE_DEFAULT_FUEL, MODULE_EVENTS, MODULE_FUEL};
 
 use super::fake_log::Log;
 use super::{Replica, machines};
 use crate::runtime::Export;
 
-/// The longest that a module may block applying, however it spends its fuel.
+/// The longest that a module of version 1 may block applying, however it spends its fuel.
 const STALL: Duration = Duration::from_millis(50);
+/// The same for version 2, with the default budgets.
+const STALL_V2: Duration = Duration::from_secs(1);
 
 /// The procedures of `tests/modules/hostile` that run until their fuel is gone.
 const COSTLY: [&str; 23] = [
@@ -42,14 +45,30 @@ const COSTLY: [&str; 23] = [
 #[test]
 #[ignore = "a measurement"]
 fn longest_apply_stalls() {
+    measure_stalls(::modules::HOSTILE, MODULE_FUEL, STALL);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn longest_apply_stalls_of_version_2() {
+    measure_stalls(::modules::HOSTILE_V2, MODULE_DEFAULT_FUEL, STALL_V2);
+}
+
+/// Times each way in which a hostile module can spend its `fuel`.
+fn measure_stalls(component: &[u8], fuel: u64, allowed: Duration) {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
-    let digest = log.put_module(::modules::HOSTILE, "hostile");
+    log.settle(None, Environment::NEWEST);
+    // These keys exceed what `react` may be shown at once, so they precede the module.
+    for number in 0..1_000 {
+        log.put(&format!("/hostile/key/{number:08}"), &"v".repeat(4_000));
+    }
+    let digest = log.put_module(component, "hostile");
     log.activate_module("hostile", digest, "/hostile/");
-    log.call("hostile", "prepare-rows", "");
-    log.call("hostile", "prepare-keys", "");
-    replica.apply_to(&log, log.last_index());
+    let rows = log.call("hostile", "prepare-rows", "");
+    replica.apply_to(&log, rows);
+    assert_eq!(replica.rejection(rows), None);
     println!("{:12} {:>8} {:>8} {:>8}", "", "least ms", "most ms", "ns/unit");
     let mut longest = Duration::ZERO;
     for how in COSTLY {
@@ -58,16 +77,12 @@ fn longest_apply_stalls() {
                 log.call("hostile", how, "");
                 let started = Instant::now();
                 replica.apply_to(&log, log.last_index());
-                let took = started.elapsed();
-                // Reset the failure count, so that the module stays enabled.
-                log.call("hostile", "echo", "");
-                replica.apply_to(&log, log.last_index());
-                took
+                started.elapsed()
             })
             .collect();
         let (least, most) = (times.iter().min().expect("some"), times.iter().max().expect("some"));
         let ms = |time: &Duration| time.as_secs_f64() * 1e3;
-        let per_unit = least.as_nanos() as f64 / MODULE_FUEL as f64;
+        let per_unit = least.as_nanos() as f64 / fuel as f64;
         println!("{how:12} {:8.1} {:8.1} {per_unit:8.3}", ms(least), ms(most));
         longest = longest.max(*least);
     }
@@ -77,7 +92,8 @@ fn longest_apply_stalls() {
     let usage = replica.machines.telemetry().usage();
     let calls = usage.iter().find(|(_, export, _)| *export == Export::Call).expect("calls");
     println!("{:?}", calls.2);
-    assert!(longest < STALL, "a module stalls apply for {longest:?}");
+    println!("longest stall: {longest:?}");
+    assert!(longest < allowed, "a module stalls apply for {longest:?}");
 }
 
 /// The time for an entry that gives a module the maximum number of events.

@@ -108,7 +108,7 @@ fn removal_frees_a_module_slot() {
     let mut log = Log::new();
     // The same component, reported under a different name each time.
     let activate = |log: &mut Log, name: &str| {
-        let digest = log.put_module(::modules::RATE_LIMIT, name);
+        let digest = log.put_module(::modules::HOSTILE, name);
         log.activate_module(name, digest, "/limits/")
     };
     for number in 0..MODULES {

@@ -1,14 +1,19 @@
 //! Randomised test of modules. An operator uploads, activates, disables and removes them, clients
 //! call them and write under their prefixes, one module fails on demand, and the machine is
 //! switched meanwhile. Members crash at any step, lag, and install snapshots.
+//!
+//! The module that fails is written for version 1 of the interface, and runs in every environment.
+//! The others are written for version 2, and join it in the environments that have that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_config::limits::{MODULE_EVENTS, MODULE_FAILURES, MODULE_FUEL};
 use prost::Message;
 use proto::instar::kv::LeaseExpiryProgress;
+use proto::instar::v1::FailurePolicy;
 use rand::Rng;
 
 use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};
@@ -166,12 +171,19 @@ struct Run {
     members: Members,
     model: Model,
     crashes_at: fn(Step) -> bool,
+    environment: Environment,
 }
 
 impl Run {
     /// Starts with both machines uploaded and ready.
     fn new(seed: u64, machines: &[Arc<ComponentRegistry>; 3]) -> Self {
         let mut members = Members::new(seed, machines);
+        let environment = match seed % 4 {
+            0 => Environment::V3,
+            1 => Environment::V4,
+            _ => Environment::NEWEST,
+        };
+        members.log.settle(None, environment);
         let both = [BUILT_IN.to_vec(), twin()];
         for component in &both {
             members.log.put_component(component);
@@ -191,12 +203,16 @@ impl Run {
             members,
             model,
             crashes_at: CRASH_POINTS[(seed % CRASH_POINTS.len() as u64) as usize],
+            environment,
         }
     }
 
     fn step(&mut self) -> Step {
         let random = &mut self.members.random;
-        let which = random.random_range(0..MODULES.len());
+        let which = match self.environment.has_module_settings() {
+            true => random.random_range(0..MODULES.len()),
+            false => HOSTILE,
+        };
         let slot = &self.model.slots[which];
         // The operator's next correct step. The first cases below are mistakes.
         let next = match (slot.chunks, slot.ready.len() as u64) {
@@ -248,7 +264,8 @@ impl Run {
                 if accepted {
                     (slot.is_known, slot.enabled, slot.failures) = (true, true, 0);
                 }
-                (log.activate_module(name, digest_of(component), prefix), accepted)
+                let digest = digest_of(component);
+                (log.activate_with(name, digest, prefix, FailurePolicy::Disable), accepted)
             }
             Step::Disable(which) => (log.disable_module(MODULES[which].0), model.disable(which)),
             Step::Remove(which) => (log.remove_module(MODULES[which].0), model.remove(which)),
@@ -335,6 +352,7 @@ fn new_member_gets_modules_from_a_snapshot() {
     let replica = |id, at: usize| Replica::new(id, machines(caches[at].path()));
     let (mut first, mut new_member) = (replica(1, 0), replica(2, 1));
     let mut log = Log::new();
+    log.settle(None, Environment::NEWEST);
     for (name, prefix, component) in MODULES {
         let digest = log.put_module(component, name);
         log.activate_module(name, digest, prefix);
@@ -386,6 +404,7 @@ fn large_expiry_is_split_to_fit_the_event_limit() {
     let shared = machines(cache.path());
     let mut replica = Replica::new(1, shared.clone());
     let mut log = Log::new();
+    log.settle(None, Environment::NEWEST);
     let digest = log.put_module(::modules::SECONDARY_INDEX, "secondary-index");
     log.activate_module("secondary-index", digest, "/users");
     let counts = [(1, 400), (2, 400), (3, 400), (4, MODULE_EVENTS + 1)];
@@ -413,6 +432,7 @@ fn modules_cannot_block_lease_expiry() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
     let mut log = Log::new();
+    log.settle(None, Environment::NEWEST);
     for (name, prefix, component) in [
         ("hostile", "/hostile/", ::modules::HOSTILE),
         ("secondary-index", "/users", ::modules::SECONDARY_INDEX),
@@ -420,10 +440,9 @@ fn modules_cannot_block_lease_expiry() {
         let digest = log.put_module(component, name);
         log.activate_module(name, digest, prefix);
     }
-    // A module that loops leaves no fuel for later ones, and the machine rejects all reactions
-    // together.
+    // The index has its own fuel, but the machine rejects all reactions together.
     for (how, failures, index_follows) in
-        [("panic", 1, true), ("same-key", 1, true), ("loop", 1, false), ("lease", 0, false)]
+        [("panic", 1, true), ("same-key", 1, true), ("loop", 1, true), ("lease", 0, false)]
     {
         let lease = lease_users(&mut log, 1, 1);
         log.put_all(&["/hostile/key".to_owned()], &format!("gone:{how}"), lease.0);
@@ -440,8 +459,8 @@ fn modules_cannot_block_lease_expiry() {
 }
 
 /// Applying is blocked on all members while modules run. A test on a busy host cannot measure that
-/// time, but `MODULE_FUEL` bounds it, and all modules share it: five modules do not block five
-/// times as long.
+/// time, but `MODULE_FUEL` bounds it, and all modules of version 1 share it: five modules do not
+/// block five times as long.
 #[test]
 fn modules_share_the_fuel_of_one_entry() {
     let cache = tempfile::tempdir().expect("a directory");
