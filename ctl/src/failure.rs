@@ -106,12 +106,14 @@ impl From<Status> for Failure {
     }
 }
 
-/// Formats a status as etcd's client does: etcd's errors as their message, others in gRPC's format.
+/// The prefixes of etcd's errors, and of those with which a standard module rejects a write.
+const OWN_PREFIXES: [&str; 5] = ["etcdserver: ", "policy: ", "quota: ", "rate-limit: ", "ttl: "];
+
+/// Formats a status as etcd's client does: known errors as their message, others in gRPC's format.
 pub fn text(status: &Status) -> String {
     // The message may come from a state machine or module, and may quote client input.
     let message = &one_line(status.message());
-    // etcd's own errors have this prefix.
-    if message.starts_with("etcdserver: ") {
+    if OWN_PREFIXES.iter().any(|prefix| message.starts_with(prefix)) {
         return message.to_owned();
     }
     if let Some(rejection) = too_large(message) {
@@ -202,6 +204,8 @@ fn module_hint(message: &str) -> &'static str {
 /// Whether this is the SDK's error for an unknown procedure. The server does support the request.
 fn is_unknown_procedure(message: &str) -> bool {
     message.starts_with("there is no procedure ")
+        || message.starts_with("there is no query ")
+        || message.contains("version 1 of the module interface")
 }
 
 fn code_name(code: Code) -> &'static str {

@@ -12,6 +12,9 @@ pub type Run = fn(Invocation) -> Future;
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
     pub name: &'static str,
+    /// A prefix of the name that selects this command although another name has it too. It keeps
+    /// an abbreviation working that was unique in an earlier release.
+    pub abbreviation: Option<&'static str>,
     /// The arguments shown in the usage line.
     pub arguments: &'static str,
     pub about: &'static str,
@@ -33,6 +36,7 @@ impl Command {
     pub const fn new(name: &'static str, arguments: &'static str, about: &'static str) -> Self {
         Self {
             name,
+            abbreviation: None,
             arguments,
             about,
             examples: &[],
@@ -43,6 +47,11 @@ impl Command {
             takes_bytes: false,
             run: None,
         }
+    }
+
+    pub const fn abbreviation(mut self, abbreviation: &'static str) -> Self {
+        self.abbreviation = Some(abbreviation);
+        self
     }
 
     pub const fn group(mut self, group: &'static str) -> Self {
@@ -82,7 +91,8 @@ impl Command {
 
     /// Finds a subcommand by name or by unique prefix.
     pub fn find(&self, word: &str) -> Option<&Command> {
-        let exact = self.children.iter().find(|child| child.name == word);
+        let is_named = |child: &&Command| child.name == word || child.abbreviation == Some(word);
+        let exact = self.children.iter().find(is_named);
         exact.or_else(|| {
             let mut candidates = self.children.iter().filter(|child| child.name.starts_with(word));
             candidates.next().filter(|_| candidates.next().is_none() && !word.is_empty())

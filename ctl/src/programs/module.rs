@@ -12,7 +12,7 @@ macro_rules! with_settings {
         &[
             $($flag,)*
             flag("config", Kind::Text, "", "file with the module's configuration; - for stdin"),
-            flag("fuel", Kind::Unsigned, "", "fuel per log entry; 0 for the default of 1 billion"),
+            flag("fuel", Kind::Unsigned, "", "fuel per log entry; 0 for the default of 2 billion"),
             flag(
                 "query-fuel",
                 Kind::Unsigned,
@@ -178,6 +178,7 @@ pub const MODULE: Command = Command::new(
         ])
         .run(|invocation| Box::pin(module::get(invocation))),
     Command::new("disable", "<name>", "Disables a module, and keeps its private data")
+        .abbreviation("d")
         .run(|invocation| Box::pin(module::disable(invocation))),
     Command::new("remove", "<name>", "Removes a disabled module and its private data")
         .run(|invocation| Box::pin(module::remove(invocation))),
@@ -186,6 +187,7 @@ pub const MODULE: Command = Command::new(
         "<name> <procedure> [argument]",
         "Calls a module's procedure; the argument can also be read from stdin",
     )
+    .abbreviation("c")
     .examples(&[
         ("instarctl module call counter add 2", "print the result"),
         (

@@ -1,4 +1,4 @@
-//! Checks that `docs/instarctl.md` matches the command table.
+//! Checks the command table, and that `docs/instarctl.md` matches it.
 
 use std::path::Path;
 
@@ -34,4 +34,12 @@ fn reference_page_is_up_to_date() {
         std::fs::read_to_string(&path).is_ok_and(|page| page == expected),
         "docs/instarctl.md is out of date; run INSTAR_WRITE_DOCS=1 cargo test -p ctl reference_page"
     );
+}
+
+#[test]
+fn released_abbreviations_still_select_their_commands() {
+    let module = instarctl::ROOT.find("module").expect("a command");
+    for (short, name) in [("c", "call"), ("d", "disable"), ("a", "activate"), ("p", "put")] {
+        assert_eq!(module.find(short).map(|command| command.name), Some(name));
+    }
 }

@@ -45,6 +45,7 @@ pub use restore::builder::RestoreBuilder;
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, restore};
 pub use state::{
-    Defragmentation, Overlay, Savepoint, Rebuild, Scrub, Scrubbed, State, View, Views, Writes, snapshot,
+    Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, State, View, Views, Writes,
+    snapshot,
 };
 pub use tables::{TableId, TableKind, TableSpec, Tables};

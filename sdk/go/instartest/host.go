@@ -47,7 +47,7 @@ const startTime = 1000 * time.Second
 // [Host.Configure] is called first, the module gets an empty configuration.
 func New(t testing.TB, module instar.Module, grants ...string) *Host {
 	return &Host{
-		Fuel:   1_000_000_000,
+		Fuel:   2_000_000_000,
 		t:      t,
 		module: module,
 		grants: grants,

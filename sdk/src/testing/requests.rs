@@ -170,13 +170,16 @@ impl Host {
         self.state.check_leases(&own)?;
         own.keys.retain(|key, change| change.is_some() || self.state.keys.contains_key(key));
         let revoked = mem::take(&mut own.revoked);
+        // The reaction to a call's keys sees the call's rows and timers, and may replace them.
+        let (before, rows, timers) = (self.state.clone(), own.rows, own.timers);
+        self.state_mut().write(Effects { rows, timers, ..Effects::default() }, moment.time_ms);
         let mut effects = self.react::<M>(&own.keys, moment, caller);
-        // The rows and timers of a call are stored after those of the reaction to its keys.
         effects.keys.append(&mut own.keys);
-        effects.rows.append(&mut own.rows);
-        effects.timers.append(&mut own.timers);
         effects.granted.append(&mut own.granted);
-        self.state.check_leases(&effects)?;
+        if let Err(rejection) = self.state.check_leases(&effects) {
+            self.state = before;
+            return Err(rejection);
+        }
         self.state_mut().write(effects, moment.time_ms);
         for lease in revoked {
             self.end_lease::<M>(lease, self.moment(), caller);

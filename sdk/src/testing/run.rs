@@ -16,7 +16,7 @@ use crate::module::{Event, Module, Moment, Operation};
 use crate::warnings;
 
 /// The real host's default fuel for an entry, for a page of a query, and for `init`.
-const FUEL: u64 = 1_000_000_000;
+const FUEL: u64 = 2_000_000_000;
 const QUERY_FUEL: u64 = 10_000_000_000;
 const INIT_FUEL: u64 = 20_000_000_000;
 /// The real host drops further warnings, and cuts longer ones.

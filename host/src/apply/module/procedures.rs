@@ -1,7 +1,7 @@
 //! Runs a module's own code as an entry: a client's call, or a timer.
 //!
 //! ```text
-//! module -> grant its leases -> its keys as one request (`hooks`) -> its rows -> revoke its leases
+//! module -> grant leases -> its rows -> its keys as one request (`hooks`) -> revoke leases
 //! ```
 
 use std::collections::BTreeMap;
@@ -97,12 +97,19 @@ fn apply_writes(
         check_alarms(entry)?;
     }
     grant_leases(entry, &written)?;
-    match written.keys.is_empty() {
-        true => entry.draft.host_step(Ok(Bytes::new()))?,
-        false => apply_own(entry, module, &kv_access::txn(&written))?,
-    }
+    let txn = (!written.keys.is_empty()).then(|| kv_access::txn(&written));
     let revoked = std::mem::take(&mut written.revoked);
-    entry.store(module, written)?;
+    // The module's own `react` sees its rows, except in version 1, where they are written last.
+    let (first, last) = match module.is_version_1() {
+        true => (Written::default(), written),
+        false => (written, Written::default()),
+    };
+    entry.store(module, first)?;
+    match txn {
+        Some(txn) => apply_own(entry, module, &txn)?,
+        None => entry.draft.host_step(Ok(Bytes::new()))?,
+    }
+    entry.store(module, last)?;
     revoked.into_iter().try_for_each(|id| apply_own(entry, module, &kv_access::lease_revoke(id)))
 }
 

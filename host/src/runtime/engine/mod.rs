@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn module_limits_that_affect_results_are_pinned() {
         pinned! {
-            MODULE_DEFAULT_FUEL => 1_000_000_000,
+            MODULE_DEFAULT_FUEL => 2_000_000_000,
             MODULE_MAX_FUEL => 20_000_000_000,
             MODULE_MAX_QUERY_FUEL => 200_000_000_000,
             MODULE_INIT_FUEL => 20_000_000_000,

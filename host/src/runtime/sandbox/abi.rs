@@ -1,7 +1,5 @@
 //! The types that both WIT interfaces define, in their canonical ABI form.
 
-#![expect(dead_code, reason = "some variants are only constructed by generated code")]
-
 use wasmtime::component::{ComponentType, Lift};
 
 use crate::runtime::error;

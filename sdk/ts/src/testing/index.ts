@@ -33,7 +33,7 @@ export class Host<Config> {
   /** What `Date.now()` returns in a hook. It starts at 2030-01-01 UTC. */
   wallTimeMs = Date.UTC(2030, 0);
   /** What `context.fuelLeft()` returns. The test host does not meter fuel. */
-  fuel = 1_000_000_000;
+  fuel = 2_000_000_000;
   readonly logs: LogLine[] = [];
   /** All warnings that `admit` has returned. */
   readonly warnings: string[] = [];
