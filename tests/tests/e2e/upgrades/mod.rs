@@ -7,7 +7,7 @@
 
 mod clients;
 mod load;
-mod version;
+pub mod version;
 
 use std::fs;
 use std::path::Path;
