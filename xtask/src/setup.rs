@@ -80,11 +80,11 @@ pub fn build_server() -> Result<PathBuf, String> {
     Ok(release_directory().join("instar"))
 }
 
-/// Builds the benchmark and returns its path.
+/// Builds the benchmark and returns its path. It needs `instarctl` for the standard modules.
 pub fn build_bench() -> Result<PathBuf, String> {
     // The load generator must not be the bottleneck.
     let optimised = "profile.release.package.tests.opt-level=3";
-    build("the benchmark", &["--config", optimised, "--bin", "bench"])?;
+    build("the benchmark", &["--config", optimised, "--bin", "bench", "--bin", "instarctl"])?;
     Ok(release_directory().join("bench"))
 }
 

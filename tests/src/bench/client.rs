@@ -21,6 +21,7 @@ use super::grpc::{self, CallError, Stream};
 use super::histogram::Histogram;
 use super::member::Member;
 use super::message::{self, Keyed, bytes_field, number_field};
+use super::module_client::{self, SeenCounter};
 use super::operator::{self, Operator};
 use super::workload::{Action, Caller, kept_bytes};
 
@@ -78,6 +79,10 @@ pub enum Role {
     /// Alternately activates the prepared state machine with this digest and rolls it back,
     /// `switches` times in total. The last switch ends the run.
     Switch { machine: [u8; 32], switches: u64 },
+    /// Increments the shared counter, retrying each transaction until it succeeds.
+    CompareAndSwap,
+    /// Has `search` filter `values` values, again and again.
+    Filter { values: u64 },
 }
 
 impl Role {
@@ -91,6 +96,8 @@ impl Role {
             Self::KeepAlive => grpc::LEASE_KEEP_ALIVE,
             Self::AwaitExpiry { .. } => grpc::LEASE_LEASES,
             Self::Switch { .. } => operator::ACTIVATE,
+            Self::CompareAndSwap => grpc::TXN,
+            Self::Filter { .. } => grpc::QUERY_MODULE,
         }
     }
 }
@@ -226,6 +233,8 @@ enum Work {
     KeepAlive { id: i64, stream: Stream },
     AwaitExpiry { leases: u64 },
     Switch { machine: [u8; 32], switches: u64, operator: Operator },
+    CompareAndSwap,
+    Filter { values: u64 },
 }
 
 impl Client {
@@ -264,6 +273,8 @@ impl Client {
                 let operator = Operator::new(sender.clone(), context.member.address);
                 Work::Switch { machine, switches, operator }
             }
+            Role::CompareAndSwap => Work::CompareAndSwap,
+            Role::Filter { values } => Work::Filter { values },
         };
         Ok(Self { work, sender, head: head.clone(), context: context.clone() })
     }
@@ -307,6 +318,8 @@ impl Client {
             Work::Switch { machine, switches, operator } => {
                 switch(&machine, switches, operator, &context).await
             }
+            Work::CompareAndSwap => compare_and_swap(sender, &head, &context).await,
+            Work::Filter { values } => filter(values, sender, &head, &context).await,
         }
     }
 }
@@ -587,6 +600,38 @@ async fn await_expiry(
             (listed..left).for_each(|_| recorder.deliveries.record(elapsed_ns));
         });
         left = listed;
+    }
+    Ok(())
+}
+
+/// Records each increment once, with the time of all its attempts.
+async fn compare_and_swap(
+    mut sender: SendRequest<Bytes>,
+    head: &Request<()>,
+    context: &Context,
+) -> Result<(), BenchError> {
+    let (mut counter, mut started_ns) = (SeenCounter::default(), now_ns());
+    while context.phase() != STOP {
+        if counter.swap(&mut sender, head).await? {
+            context.record_response(started_ns);
+            started_ns = now_ns();
+        }
+    }
+    Ok(())
+}
+
+/// Records every filter, because one may take longer than the measurement window.
+async fn filter(
+    values: u64,
+    mut sender: SendRequest<Bytes>,
+    head: &Request<()>,
+    context: &Context,
+) -> Result<(), BenchError> {
+    while context.phase() != STOP {
+        let started = Instant::now();
+        module_client::filter(values, &mut sender, head).await?;
+        let elapsed_ns = started.elapsed().as_nanos() as u64;
+        context.record(|recorder| recorder.deliveries.record(elapsed_ns));
     }
     Ok(())
 }

@@ -50,6 +50,10 @@ pub struct Subject {
     /// Its name in the tables.
     pub label: String,
     pub binary: PathBuf,
+    /// Whether a module workload installs its module.
+    pub has_modules: bool,
+    /// A cache of compiled code that outlives the cluster. Only for Instar.
+    pub cache: Option<PathBuf>,
 }
 
 /// A running cluster with a known leader.
@@ -84,7 +88,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if std::env::var_os(PROFILE_VARIABLE).is_some() {
+        if is_training() {
             self.stop();
         }
         // An error here means that the process has already exited.
@@ -164,6 +168,11 @@ impl Cluster {
     }
 }
 
+/// Whether the servers record a profile for PGO.
+pub fn is_training() -> bool {
+    std::env::var_os(PROFILE_VARIABLE).is_some()
+}
+
 /// Ports that were free a moment ago.
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>, BenchError> {
     let mut listeners = Vec::new();
@@ -205,6 +214,9 @@ fn command(
         .args(["--initial-cluster-state", "new"])
         .args(["--initial-cluster-token", "bench"])
         .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()]);
+    if let Some(cache) = &subject.cache {
+        command.arg("--machine-cache-dir").arg(cache);
+    }
     command
 }
 

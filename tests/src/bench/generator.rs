@@ -67,7 +67,7 @@ pub struct Load<'a> {
 pub struct Outcome {
     pub elapsed: Duration,
     /// The latencies of unary calls, and of deliveries: watch events, lease renewals, watcher
-    /// catch-ups and lease expiries.
+    /// catch-ups, lease expiries and filters.
     pub calls: Histogram,
     pub deliveries: Histogram,
     /// For each switch, the longest gap between responses during it (`switched`) and in an equally

@@ -19,6 +19,8 @@ pub const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 pub const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 pub const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
+pub const CALL_MODULE: &str = "/instar.v1.Module/Call";
+pub const QUERY_MODULE: &str = "/instar.v1.Module/Query";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// Flow-control windows large enough that a server never waits for this client. All servers get the

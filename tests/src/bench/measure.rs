@@ -1,9 +1,11 @@
 //! One benchmark run: starts a fresh cluster, loads the workload's data, runs the load and measures
 //! its cost.
 
+mod module_runs;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use sha2::{Digest, Sha256};
@@ -59,8 +61,12 @@ pub struct RunConfig {
     pub leases: u64,
     /// The total number of state machine activations and rollbacks.
     pub switches: u64,
+    /// The number of values that `search` filters.
+    pub values: u64,
     /// The number of generator threads.
     pub threads: usize,
+    /// The program that installs the standard modules.
+    pub instarctl: PathBuf,
 }
 
 /// The results of one run.
@@ -77,6 +83,8 @@ pub struct Sample {
     /// Put throughput while watchers catch up, as a fraction of the throughput before.
     pub puts_kept: Option<f64>,
     pub pauses: Option<Pauses>,
+    /// The mean duration of the filters that ran during the puts.
+    pub filter_ms: Option<f64>,
     /// The generator's CPU time per request.
     pub generator_us: f64,
     /// The fraction (0 to 1) of the host's CPU used by processes other than the servers and the
@@ -119,7 +127,7 @@ pub fn measure(
 ) -> Result<Sample, BenchError> {
     let cluster = Cluster::start(subject, members, directory)?;
     let run = Run { cluster: &cluster, target: workload.target, config, pids: cluster.pids() };
-    run.measure(workload).map_err(|error| BenchError::Member {
+    run.measure(workload, subject.has_modules).map_err(|error| BenchError::Member {
         label: subject.label.clone(),
         what: format!("could not be measured: {error}"),
         log: cluster.log_tails(),
@@ -135,7 +143,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn measure(&self, workload: &Workload) -> Result<Sample, BenchError> {
+    fn measure(&self, workload: &Workload, has_modules: bool) -> Result<Sample, BenchError> {
         if workload.reads_dataset() {
             self.set_up(Action::Put, DATASET_KEYS)?;
         }
@@ -158,6 +166,7 @@ impl Run<'_> {
             Shape::Switches => self.switches(),
             Shape::Prepare => self.prepare(),
             Shape::WithModules { group, modules } => self.with_modules(group, modules),
+            Shape::Module(load) => self.module(load, has_modules),
         }
     }
 

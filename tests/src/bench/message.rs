@@ -69,7 +69,12 @@ pub struct Keyed {
 impl Keyed {
     /// Puts of [`VALUE_BYTES`] bytes.
     pub fn put() -> Self {
-        Self::new(framed(&PutRequest { key: key(0), value: value(), ..Default::default() }))
+        Self::put_of(value())
+    }
+
+    /// Puts of this value.
+    pub fn put_of(value: Bytes) -> Self {
+        Self::new(framed(&PutRequest { key: key(0), value, ..Default::default() }))
     }
 
     /// Reads of one key.
@@ -122,7 +127,12 @@ pub struct GuardedPut {
 impl GuardedPut {
     /// Transactions on key `number`.
     pub fn new(number: u64) -> Self {
-        Self { key: key(number), value: value() }
+        Self::of(key(number), value())
+    }
+
+    /// Transactions that put this key and value.
+    pub fn of(key: Bytes, value: Bytes) -> Self {
+        Self { key, value }
     }
 
     /// The transaction that puts if the key's mod revision is `mod_revision`.

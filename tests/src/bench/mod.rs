@@ -5,7 +5,8 @@
 //! turns; only one runs at a time. `measure` starts a fresh `cluster`, runs the load (`generator`
 //! over `grpc`, with requests from `workload` and `message`), and reads its cost from `process`.
 //! `report` prints medians and ratios, and `requirements` checks them against the targets. `tools`
-//! measures the command-line tools instead. docs/benchmark.md describes the method.
+//! measures the command-line tools instead. `module_workload` and `module_client` add the workloads
+//! of modules. docs/benchmark.md describes the method.
 
 mod client;
 mod cluster;
@@ -18,6 +19,8 @@ mod host_info;
 mod measure;
 mod member;
 mod message;
+mod module_client;
+mod module_workload;
 mod operator;
 mod options;
 mod process;
@@ -32,10 +35,11 @@ use std::time::Instant;
 pub use error::BenchError;
 
 use cluster::{Program, Subject};
+use module_workload::{Language, ModuleLoad};
 use options::{Action, Format, Options};
 use report::{Comparison, SubjectRuns};
 use requirements::{Against, Verdict};
-use workload::Workload;
+use workload::{Shape, Workload};
 
 /// Runs the benchmark with the given arguments (without the binary name). Returns true if no run
 /// failed and, with `--check`, all targets were met.
@@ -61,7 +65,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchErr
         return Ok(!options.check || all_hold(&verdicts));
     }
     let started_at = Instant::now();
-    let comparisons = measure_all(&options, &subjects, &directory);
+    let comparisons = measure_all(&options, &subjects, &directory)?;
     eprintln!("measured in {:.1} minutes", started_at.elapsed().as_secs_f64() / 60.0);
     match options.format {
         Format::Text => println!("{}", report::text(&comparisons)),
@@ -80,7 +84,10 @@ fn subjects(
     program: &Path,
     binary_dir: &Path,
 ) -> Result<Vec<Subject>, BenchError> {
-    let subject = |program, label: &str, binary| Subject { program, label: label.into(), binary };
+    let subject = |program, label: &str, binary| {
+        let has_modules = program == Program::Instar;
+        Subject { program, label: label.into(), binary, has_modules, cache: None }
+    };
     let instar = options.instar.clone().unwrap_or_else(|| binary_dir.join("instar"));
     let instar = subject(Program::Instar, "instar", instar);
     let etcd = || -> Result<Subject, BenchError> {
@@ -102,27 +109,62 @@ fn subjects(
 }
 
 /// Measures every workload that the options select.
-fn measure_all(options: &Options, subjects: &[Subject], directory: &Path) -> Vec<Comparison> {
+fn measure_all(
+    options: &Options,
+    subjects: &[Subject],
+    directory: &Path,
+) -> Result<Vec<Comparison>, BenchError> {
+    let cache = tempfile::Builder::new().prefix("cache-").tempdir_in(directory);
+    let cache = cache.map_err(BenchError::io("create a cache directory"))?;
     let mut comparisons = Vec::new();
     for (members, workload) in options.plan() {
-        let suits = |it: &&Subject| !workload.is_instar_only() || it.program == Program::Instar;
-        let subjects: Vec<&Subject> = subjects.iter().filter(suits).collect();
-        if !subjects.is_empty() {
+        let subjects = subjects_of(workload, subjects, cache.path());
+        if let Some(reason) = reason_to_skip(workload) {
+            eprintln!("{} is skipped: {reason}", workload.name);
+        } else if !subjects.is_empty() {
             let subjects = run_alternating(options, &subjects, (workload, members), directory);
             comparisons.push(Comparison { members, workload: workload.name, subjects });
         }
     }
-    comparisons
+    Ok(comparisons)
+}
+
+/// The servers that run a workload. Module workloads share `cache`, because compiling a module takes
+/// longer than a run.
+fn subjects_of(workload: &Workload, all: &[Subject], cache: &Path) -> Vec<Subject> {
+    let is_instar = |subject: &Subject| subject.program == Program::Instar;
+    let mut subjects = all.to_vec();
+    if let Shape::Module(load) = workload.shape {
+        if let [instar, other] = &mut subjects[..]
+            && load.has_baseline()
+            && !is_instar(other)
+        {
+            *other = Subject { label: "no module".into(), has_modules: false, ..instar.clone() };
+        }
+        for subject in &mut subjects {
+            subject.cache = is_instar(subject).then(|| cache.to_owned());
+        }
+    }
+    subjects.retain(|subject| !workload.is_instar_only() || is_instar(subject));
+    subjects
+}
+
+fn reason_to_skip(workload: &Workload) -> Option<String> {
+    let Shape::Module(ModuleLoad::Call(language)) = workload.shape else { return None };
+    if cluster::is_training() && language != Language::Rust {
+        return Some("a release must not depend on which toolchains are installed".to_owned());
+    }
+    language.missing_toolchain()
 }
 
 /// Performs all runs of a workload, alternating between the servers.
 fn run_alternating(
     options: &Options,
-    subjects: &[&Subject],
+    subjects: &[Subject],
     (workload, members): (&Workload, usize),
     directory: &Path,
 ) -> Vec<SubjectRuns> {
-    let blank = |subject: &&Subject| SubjectRuns {
+    let blank = |subject: &Subject| SubjectRuns {
         label: subject.label.clone(),
         samples: Vec::new(),
         failed_runs: Vec::new(),
@@ -163,4 +205,31 @@ fn all_hold(verdicts: &[Verdict]) -> bool {
         eprintln!("none of the measured workloads has a target");
     }
     !verdicts.is_empty() && verdicts.iter().all(|verdict| verdict.holds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn module_workloads_are_compared_with_a_baseline_or_with_etcd() {
+        let compared = |name: &str, line: &str| {
+            let Ok(Action::Measure(options)) = options::parse(line.split(' ').map(str::to_owned))
+            else {
+                panic!("{line} is rejected");
+            };
+            let here = Path::new(".");
+            let all = subjects(&options, here, here).expect("no program must be built");
+            let workload = workload::WORKLOADS.iter().find(|it| it.name == name).expect(name);
+            let subjects = subjects_of(workload, &all, here);
+            let describe = |it: &Subject| format!("{} {}", it.label, it.has_modules);
+            subjects.iter().map(describe).collect::<Vec<_>>()
+        };
+        assert_eq!(compared("module-admit", "--etcd e"), ["instar true", "no module false"]);
+        assert_eq!(compared("module-policy", "--etcd e"), ["instar true", "etcd false"]);
+        assert_eq!(compared("module-call-go", "--etcd e"), ["instar true"]);
+        assert_eq!(compared("module-admit", "--against a"), ["instar true", "against true"]);
+        assert_eq!(compared("module-admit", "--program instar"), ["instar true"]);
+        assert!(compared("module-admit", "--program etcd --etcd e").is_empty());
+    }
 }

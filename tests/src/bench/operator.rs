@@ -6,8 +6,11 @@ use std::net::SocketAddr;
 use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
 use prost::Message;
-use proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeResponse};
+use proto::etcdserverpb::{
+    HashKvRequest, HashKvResponse, PutResponse, RangeRequest, RangeResponse,
+};
 use proto::instar::v1 as pb;
+use proto::mvccpb::KeyValue;
 
 use super::grpc::{self, CallError};
 use super::message::{Keyed, framed};
@@ -18,6 +21,7 @@ const PREPARE: &str = "/instar.v1.Machine/Prepare";
 const PUT: &str = "/instar.v1.Machine/Put";
 const PUT_MODULE: &str = "/instar.v1.Module/Put";
 const ACTIVATE_MODULE: &str = "/instar.v1.Module/Activate";
+const MODULE_STATISTICS: &str = "/instar.v1.Module/Statistics";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 
 /// The size of one chunk of a component upload.
@@ -77,6 +81,26 @@ impl Operator {
             ..Default::default()
         };
         self.call::<pb::Modules>(ACTIVATE_MODULE, framed(&activate)).await.map(|_| ())
+    }
+
+    /// How often this member has run a module successfully.
+    pub async fn module_runs(&mut self, name: &str) -> Result<u64, CallError> {
+        let request = framed(&pb::ModuleStatisticsRequest {});
+        let statistics: pb::ModuleStatistics = self.call(MODULE_STATISTICS, request).await?;
+        let works = statistics.works.iter().filter(|work| work.name == name);
+        Ok(works.map(|work| work.runs.saturating_sub(work.failures)).sum())
+    }
+
+    /// Puts the benchmark's first key.
+    pub async fn put(&mut self, value: &'static [u8]) -> Result<(), CallError> {
+        let request = Keyed::put_of(value.into()).with_key(0);
+        self.call::<PutResponse>(grpc::PUT, request).await.map(|_| ())
+    }
+
+    /// Reads a key linearizably.
+    pub async fn get(&mut self, key: &'static str) -> Result<Option<KeyValue>, CallError> {
+        let request = framed(&RangeRequest { key: key.into(), ..Default::default() });
+        Ok(self.call::<RangeResponse>(grpc::RANGE, request).await?.kvs.pop())
     }
 
     /// The member's revision and its HashKV at that revision. Covers all writes acknowledged before

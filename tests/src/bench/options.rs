@@ -17,7 +17,8 @@ const RUNS_WITH_TARGET: usize = 3;
 #[derive(Parser)]
 #[command(name = "bench", no_binary_name = true, args_override_self = true)]
 struct Arguments {
-    /// One short run of each workload (50,000 keys, 10,000 revisions, 2,000 leases, 10 switches)
+    /// One short run of each workload (50,000 keys, 10,000 revisions, 2,000 leases, 10 switches,
+    /// 10,000 filtered values)
     #[arg(long)]
     quick: bool,
     /// Run only these: names (put-1000) or kinds (put); see --list
@@ -32,6 +33,9 @@ struct Arguments {
     /// The Instar binary [default: next to this binary]
     #[arg(long, value_name = "PATH")]
     instar: Option<PathBuf>,
+    /// The instarctl that installs the standard modules [default: next to this binary]
+    #[arg(long, value_name = "PATH")]
+    instarctl: Option<PathBuf>,
     /// Compare with this Instar binary instead of etcd
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
@@ -152,7 +156,11 @@ impl Arguments {
             revisions: size(self.revisions, 10_000, 100_000),
             leases: size(self.leases, 2_000, 100_000),
             switches: size(self.switches, 10, 100),
+            values: size(None, 10_000, 100_000),
             threads: self.threads,
+            instarctl: self.instarctl.clone().unwrap_or_else(|| {
+                std::env::current_exe().unwrap_or_default().with_file_name("instarctl")
+            }),
         }
     }
 

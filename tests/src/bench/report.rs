@@ -23,6 +23,8 @@ pub enum Metric {
     /// The p99 of the longest gaps between responses without a state machine switch; `P99` is the
     /// same with a switch. Printed below the table, not as a column.
     QuietPause,
+    /// The mean duration of a filter. Also printed below the table.
+    Filter,
 }
 
 /// Columns of the tables, in order.
@@ -54,12 +56,13 @@ impl Metric {
             Self::Generator => "gen µs/req",
             Self::PutsKept => "puts kept",
             Self::QuietPause => "p99 ms without a switch",
+            Self::Filter => "ms per filter",
         }
     }
 
     /// Whether the ratio between two servers is meaningful for this metric.
     fn is_comparable(self) -> bool {
-        !matches!(self, Self::Generator | Self::PutsKept | Self::QuietPause)
+        !matches!(self, Self::Generator | Self::PutsKept | Self::QuietPause | Self::Filter)
     }
 
     /// The metric's value in one run, or `None` if the workload does not have it.
@@ -77,6 +80,7 @@ impl Metric {
             Self::Generator => sample.generator_us,
             Self::PutsKept => return sample.puts_kept,
             Self::QuietPause => sample.pauses?.quiet.p99_ms,
+            Self::Filter => return sample.filter_ms,
         })
     }
 }
@@ -234,6 +238,10 @@ fn tables(
             .flat_map(|group| group.subjects.iter().map(move |subject| (group, subject)))
         {
             pauses(&mut text, comparison.workload, subject);
+            if let Some(ms) = subject.median(Metric::Filter) {
+                let (workload, label) = (comparison.workload, &subject.label);
+                text += &format!("{workload}, {label}: a filter took {} ms\n", format_value(ms));
+            }
             warnings(&mut text, comparison.workload, subject);
         }
     }
@@ -285,8 +293,9 @@ pub fn json(comparisons: &[Comparison], machine: &str) -> Value {
         let values =
             COLUMNS.iter().map(|&metric| (metric.name().to_owned(), json!(metric.of(sample))));
         let mut run: serde_json::Map<String, Value> = values.collect();
-        let quiet = Metric::QuietPause;
-        run.insert(quiet.name().into(), json!(quiet.of(sample)));
+        for metric in [Metric::QuietPause, Metric::Filter] {
+            run.insert(metric.name().into(), json!(metric.of(sample)));
+        }
         run.insert("requests".into(), json!(sample.requests));
         run.insert("failures".into(), json!(sample.failures));
         run.insert("first failure".into(), json!(sample.first_failure));

@@ -5,7 +5,7 @@ use super::report::{Comparison, Metric};
 /// What the first subject is measured against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Against {
-    /// Real etcd.
+    /// Real etcd or, for a workload that has a baseline, the same server without the module.
     Etcd,
     /// The same server with the guest linked natively (`--against`), to measure the overhead of
     /// Wasm.
@@ -43,7 +43,7 @@ const fn etcd(workload: &'static str, metric: Metric, bound: Bound) -> Requireme
 }
 
 /// The targets. They are minimum requirements, not goals.
-pub const REQUIREMENTS: [Requirement; 22] = [
+pub const REQUIREMENTS: [Requirement; 27] = [
     etcd("put-1000", Metric::Cpu, Bound::AtMost(0.4)),
     etcd("put-1000", Metric::Throughput, Bound::AtLeast(2.0)),
     etcd("put-1", Metric::Mean, Bound::AtMost(1.0)),
@@ -71,6 +71,12 @@ pub const REQUIREMENTS: [Requirement; 22] = [
         Metric::P99,
         Bound::AbsoluteAtMostOr { most: 10.0, times: 1.5, of: Metric::QuietPause },
     ),
+    etcd("module-admit", Metric::Cpu, Bound::AtMost(1.3)),
+    etcd("module-react", Metric::Cpu, Bound::AtMost(1.6)),
+    etcd("module-policy", Metric::Cpu, Bound::AtMost(1.0)),
+    // One put that waits for a whole filter would raise the mean far more, but not the p99.
+    etcd("module-search", Metric::Mean, Bound::AtMost(1.5)),
+    etcd("module-counter", Metric::Throughput, Bound::AtLeast(10.0)),
     Requirement {
         against: Against::NativeGuest,
         workload: "put-1000",

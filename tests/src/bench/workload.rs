@@ -8,6 +8,7 @@ use super::grpc::{self, UnaryResponse};
 use super::message::{
     FRAME_BYTES, GuardedPut, Keyed, VALUE_BYTES, bytes_field, grant, list, number_field,
 };
+use super::module_workload::{Incrementer, Language, ModuleLoad};
 
 /// The number of keys that are loaded before a read workload.
 pub const DATASET_KEYS: u64 = 10_000;
@@ -24,6 +25,10 @@ pub const LONG_TTL_S: i64 = 3_600;
 pub enum Action {
     /// Put the next key in order, [`VALUE_BYTES`] bytes.
     Put,
+    /// Put the next key in order, with this value.
+    PutValue(&'static [u8]),
+    /// Call a module that adds 1 to the shared counter.
+    Increment(Incrementer),
     /// Put `keys` keys round-robin, starting at key number `first`.
     Update { first: u64, keys: u64 },
     /// Grant the lease whose ID is the request number plus 1.
@@ -79,6 +84,8 @@ pub enum Shape {
     Prepare,
     /// Puts that `modules` modules inspect, before and after each write.
     WithModules { group: ClientGroup, modules: usize },
+    /// A workload with one module of interface version 2.
+    Module(ModuleLoad),
 }
 
 /// The number of clients: `streams` clients on each of `connections` connections.
@@ -136,6 +143,10 @@ const fn on(members: &'static [usize], workload: Workload) -> Workload {
     Workload { members, ..workload }
 }
 
+const fn module(name: &'static str, load: ModuleLoad) -> Workload {
+    on(&[1], streams(name, Shape::Module(load)))
+}
+
 const LINEARIZABLE: Action = Action::Get { serializable: false };
 const SERIALIZABLE: Action = Action::Get { serializable: true };
 const GRANT: Action = Action::Grant { ttl_s: LONG_TTL_S };
@@ -144,7 +155,7 @@ const HUNDRED: ClientGroup = group(100, 1);
 const THOUSAND: ClientGroup = group(100, 10);
 
 /// All workloads, in run order. A name is the workload's kind followed by its variant.
-pub const WORKLOADS: [Workload; 26] = [
+pub const WORKLOADS: [Workload; 35] = [
     timed("put-1", Action::Put, ONE, Target::Leader),
     on(&[3], timed("put-1-follower", Action::Put, ONE, Target::Follower)),
     timed("put-16", Action::Put, group(16, 1), Target::All),
@@ -170,6 +181,15 @@ pub const WORKLOADS: [Workload; 26] = [
     on(&[1], streams("modules-0", Shape::WithModules { group: HUNDRED, modules: 0 })),
     on(&[1], streams("modules-1", Shape::WithModules { group: HUNDRED, modules: 1 })),
     on(&[1], streams("modules-5", Shape::WithModules { group: HUNDRED, modules: 5 })),
+    module("module-admit", ModuleLoad::Admit),
+    module("module-react", ModuleLoad::React),
+    module("module-policy", ModuleLoad::Policy),
+    module("module-search", ModuleLoad::Search),
+    module("module-counter", ModuleLoad::Counter),
+    module("module-call-rust", ModuleLoad::Call(Language::Rust)),
+    module("module-call-c", ModuleLoad::Call(Language::C)),
+    module("module-call-go", ModuleLoad::Call(Language::Go)),
+    module("module-call-ts", ModuleLoad::Call(Language::TypeScript)),
     on(&[1], calls("load", Action::Put, THOUSAND, Target::All, EndCondition::Keys)),
 ];
 
@@ -186,7 +206,11 @@ impl Workload {
 
     /// Whether the workload measures an Instar-only feature.
     pub fn is_instar_only(&self) -> bool {
-        matches!(self.shape, Shape::Switches | Shape::Prepare | Shape::WithModules { .. })
+        match self.shape {
+            Shape::Switches | Shape::Prepare | Shape::WithModules { .. } => true,
+            Shape::Module(load) => !load.runs_on_etcd(),
+            _ => false,
+        }
     }
 
     /// Whether the dataset must be loaded first.
@@ -199,7 +223,8 @@ impl Action {
     /// The path of the gRPC method.
     pub fn path(self) -> &'static str {
         match self {
-            Self::Put | Self::Update { .. } => grpc::PUT,
+            Self::Put | Self::PutValue(_) | Self::Update { .. } => grpc::PUT,
+            Self::Increment(_) => grpc::CALL_MODULE,
             Self::Grant { .. } => grpc::LEASE_GRANT,
             Self::Get { .. } | Self::List => grpc::RANGE,
             Self::Transaction => grpc::TXN,
@@ -215,6 +240,7 @@ pub enum Caller {
     Get(Keyed),
     Transaction(Guarded),
     List(Bytes),
+    Increment(Bytes),
 }
 
 /// A client of the transaction workload. It is the only writer of its key, so it can predict every
@@ -233,6 +259,8 @@ impl Caller {
     pub fn new(action: Action, client: u64) -> Self {
         match action {
             Action::Put => Self::Put(Keyed::put()),
+            Action::PutValue(value) => Self::Put(Keyed::put_of(value.into())),
+            Action::Increment(module) => Self::Increment(module.request()),
             Action::Update { first, keys } => Self::Update { put: Keyed::put(), first, keys },
             Action::Grant { ttl_s } => Self::Grant { ttl_s },
             Action::Get { serializable } => Self::Get(Keyed::get(serializable)),
@@ -258,7 +286,7 @@ impl Caller {
                 get.with_key(number.wrapping_mul(7_919) % DATASET_KEYS)
             }
             Self::Transaction(guarded) => guarded.next(),
-            Self::List(list) => list.clone(),
+            Self::List(request) | Self::Increment(request) => request.clone(),
         }
     }
 
@@ -273,6 +301,10 @@ impl Caller {
             Self::Get(_) => match number_field(&reply.message, 4) {
                 Some(1) => Ok(()),
                 other => Err(format!("a single-key get returned the count {other:?}")),
+            },
+            Self::Increment(_) => match number_field(&reply.message, 2) {
+                Some(2..) => Ok(()),
+                other => Err(format!("an increment returned the revision {other:?}")),
             },
             Self::Transaction(guarded) => guarded.accept(&reply.message),
             Self::List(_) => {
@@ -385,6 +417,7 @@ mod tests {
         }
         let named = |filter| WORKLOADS.iter().filter(|workload| workload.is_named(filter)).count();
         assert_eq!((named("put-1"), named("put"), named("pu")), (1, 4, 0));
+        assert_eq!((named("module"), named("modules")), (9, 3));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
+use tests::cluster::instarctl;
 use tokio::process::Command;
 
 const WORKLOADS: [&str; 7] = [
@@ -19,8 +20,9 @@ const WORKLOADS: [&str; 7] = [
     "lease-expiry",
 ];
 
-/// Workloads that etcd cannot run.
-const INSTAR_ONLY: [&str; 3] = ["machine-switch", "machine-prepare", "modules-5"];
+/// Workloads for Instar's own features. Those whose modules take long to compile are left out.
+const INSTAR_ONLY: [&str; 5] =
+    ["machine-switch", "machine-prepare", "modules-5", "module-react", "module-counter"];
 
 pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     let (program, own) =
@@ -29,6 +31,8 @@ pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     let output = Command::new(env!("CARGO_BIN_EXE_bench"))
         .args(["--quick", "--json", "--members", "3", "--program", program])
         .args(["--workloads", &workloads.join(",")])
+        .arg("--instarctl")
+        .arg(instarctl()?)
         .kill_on_drop(true)
         .output()
         .await
