@@ -60,7 +60,10 @@ pub type CaseFuture = Pin<Box<dyn Future<Output = Result<Verdict>>>>;
 /// When a case is scheduled.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Schedule {
-    /// Starts first, so that a long case does not delay the end of the run.
+    /// Runs a compiler for a long time. These cases run before all others, which they would slow
+    /// down until timeouts expire.
+    Compiling,
+    /// Starts before the others, so that a long case does not delay the end of the run.
     Early,
     /// Runs in parallel with other cases.
     Any,
@@ -77,11 +80,12 @@ pub struct Case {
 }
 
 /// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
-/// Cases run in parallel. Those marked `: early` start first, and those marked `: alone` run
-/// exclusively.
+/// Cases run in parallel. The marks `: compiling`, `: early` and `: alone` select another
+/// [`Schedule`].
 #[macro_export]
 macro_rules! cases {
     (@schedule) => { $crate::case::Schedule::Any };
+    (@schedule compiling) => { $crate::case::Schedule::Compiling };
     (@schedule early) => { $crate::case::Schedule::Early };
     (@schedule alone) => { $crate::case::Schedule::Alone };
     ($($module:ident :: $case:ident $(: $schedule:ident)?),* $(,)?) => {

@@ -37,6 +37,12 @@ fn check(steps: &mut Steps) -> Result<(), String> {
         "lints of the native machine",
         &[&["clippy"], &ALL[..], &native, &["--", "--deny", "warnings"]].concat(),
     )?;
+    // The glue between the SDK and the host exists only on this target.
+    let glue = ["--package", "instar-sdk", "--target", "wasm32-unknown-unknown"];
+    steps.run(
+        "lints of the SDK's glue",
+        &[&["clippy"], &glue[..], &["--", "--deny", "warnings"]].concat(),
+    )?;
     // The same selection that the end-to-end tests build, so that nothing is compiled twice.
     steps.run("programs and tests", &[&["build"], &ALL[..], &["--bins", "--tests"]].concat())?;
     steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;

@@ -165,6 +165,7 @@ pub fn membership(entry: &Entry) -> Option<&Membership> {
 }
 
 /// An entry that carries a command.
+#[cfg(test)]
 pub fn command_entry(log_id: LogId, command: Command) -> Entry {
     Entry { log_id, payload: EntryPayload::Normal(command) }
 }

@@ -7,6 +7,7 @@ use instar_config::limits::COMPONENT_BYTES;
 use instar_storage::component_digest;
 use wasmtime::Engine;
 use wasmtime::component::{Component, Linker};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::engine::validate::check_preamble;
 use super::engine::{self, GuestKind, cache};
@@ -91,7 +92,8 @@ impl Runtime {
         let instrumented = v2::prepare(&self.module_engine, core)?;
         let (engine, cache) = (&self.instrumented_engine, self.cache_dir.as_deref());
         let compiled =
-            cache::compiled(engine, cache, &digest, &instrumented).map_err(compile_error)?;
+            cache::compiled(engine, cache, (&digest, xxh3_64(&instrumented)), &instrumented)
+                .map_err(compile_error)?;
         Module::new(Code::V2(v2::Program::new(&compiled)?), digest, telemetry)
     }
 
@@ -112,7 +114,7 @@ impl Runtime {
     ) -> Result<([u8; 32], Component), RuntimeError> {
         let digest = checked_digest(component)?;
         check_preamble(component)?;
-        let compiled = cache::compiled(engine, self.cache_dir.as_deref(), &digest, component)
+        let compiled = cache::compiled(engine, self.cache_dir.as_deref(), (&digest, 0), component)
             .map_err(compile_error)?;
         Ok((digest, compiled))
     }

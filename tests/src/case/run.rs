@@ -18,6 +18,8 @@ use crate::cluster::Program;
 
 /// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
 const CASE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The same for a case that compiles, perhaps at low priority and beside other builds.
+const COMPILING_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// How many of the slowest cases the summary lists.
 const SLOWEST_SHOWN: usize = 10;
 /// Scratch directories go on this tmpfs if it exists. No case measures disk performance, and
@@ -67,10 +69,11 @@ pub fn run(cases: &[Case]) -> ExitCode {
         }
     };
     runs.sort_by_key(|(case, _)| case.schedule);
-    let (parallel, exclusive) =
-        runs.split_at(runs.partition_point(|(case, _)| case.schedule != Schedule::Alone));
-    let mut outcomes = run_all(parallel, concurrency);
-    outcomes.extend(run_all(exclusive, 1));
+    let first_of = |schedule| runs.partition_point(|(case, _)| case.schedule < schedule);
+    let (parallel, exclusive) = (first_of(Schedule::Early), first_of(Schedule::Alone));
+    let mut outcomes = run_all(&runs[..parallel], concurrency);
+    outcomes.extend(run_all(&runs[parallel..exclusive], concurrency));
+    outcomes.extend(run_all(&runs[exclusive..], 1));
     summary(outcomes)
 }
 
@@ -185,7 +188,9 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
         scale: number("INSTAR_CAMPAIGN")?.unwrap_or(1).max(1),
         seed,
     };
-    let time_limit = CASE_TIMEOUT * u32::try_from(ctx.scale)?;
+    let compiles = case.schedule == Schedule::Compiling;
+    let time_limit =
+        if compiles { COMPILING_TIMEOUT } else { CASE_TIMEOUT } * u32::try_from(ctx.scale)?;
     let run = case.run;
     let thread = thread::spawn(move || -> Result<Verdict> {
         let runtime = tokio::runtime::Builder::new_multi_thread()

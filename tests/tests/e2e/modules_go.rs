@@ -248,7 +248,7 @@ async fn transcript(cli: &Cli, module: &[u8]) -> Result<Vec<String>> {
     let results: Value = serde_json::from_str(&cli.run(&call(&leased)).await?)?;
     ensure!(results[0].is_i64() && results[0] == results[2]["lease"], "{results}");
     let (time, fuel) = (results[4].as_u64(), results[5].as_u64());
-    ensure!(time > Some(1 << 40) && (Some(1)..Some(1_000_000_000)).contains(&fuel), "{results}");
+    ensure!(time > Some(1 << 40) && (Some(1)..Some(2_000_000_000)).contains(&fuel), "{results}");
     let has_length = results[6].as_str().is_some_and(|hexadecimal| hexadecimal.len() == 16);
     ensure!(has_length && results[6] != results[7], "{results}");
     lines.push(results[3]["revision"].to_string());

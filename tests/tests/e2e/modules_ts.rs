@@ -225,7 +225,7 @@ async fn transcript(user: &User, module: &[u8]) -> Result<Vec<String>> {
     let results: Value = serde_json::from_str(&user.run(&call(leased)).await?)?;
     let lease = results[0].as_i64().context("a lease ID")?;
     ensure!(results[2]["lease"] == lease, "{results}");
-    ensure!((Some(1)..Some(1_000_000_000)).contains(&results[4].as_u64()), "{results}");
+    ensure!((Some(1)..Some(2_000_000_000)).contains(&results[4].as_u64()), "{results}");
     lines.push(results[3]["revision"].to_string());
 
     user.write("config", r#"{"admit": [{"op": "input"}, {"op": "reject"}]}"#)?;

@@ -208,7 +208,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
     }
 
     /// Modules of version 1 share one budget. Others have their own.
-    fn fuel_left(&self, module: &ActiveModule) -> u64 {
+    pub fn fuel_left(&self, module: &ActiveModule) -> u64 {
         let (budget, is_shared) = match module.is_version_1() {
             true => (limits::MODULE_FUEL, true),
             false => (module.settings.fuel, false),

@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::limits;
+use prost::Message;
+use proto::instar::kv::LeaseExpiryProgress;
 
 use super::active::ActiveModule;
 use super::entry::{EntryContext, Stop, over_limit};
@@ -93,6 +95,14 @@ pub(super) fn apply_request(
     if changes.is_empty() {
         return Ok(body);
     }
+    let has_several_revisions = entry.draft.revision > revision + 1;
+    if has_several_revisions
+        && !entry.modules.reacting().any(ActiveModule::is_version_1)
+        && let Some(expiries) = kv_access::single_expiries(request, &body)
+    {
+        entry.draft.roll_back(before)?;
+        return expire_one_by_one(entry, &expiries, effects);
+    }
     let Reactions { added, stored } = react(entry, &Arc::new(changes), revision)?;
     let body = match added.keys.is_empty() && added.granted.is_empty() {
         true => body,
@@ -112,6 +122,24 @@ pub(super) fn apply_request(
         entry.store(module, written)?;
     }
     Ok(body)
+}
+
+/// Each expired lease has its own revision, so `react` must see it on its own. Once a module has
+/// used half its fuel, the remaining leases are left for the leader to propose again.
+fn expire_one_by_one(
+    entry: &mut EntryContext<'_, '_>,
+    expiries: &[Bytes],
+    effects: &Effects,
+) -> Result<Bytes, Stop> {
+    let mut handled = 0;
+    for expiry in expiries {
+        apply_request(entry, (expiry, effects), None)?;
+        handled += 1;
+        if entry.modules.reacting().any(|it| entry.fuel_left(it) < it.settings.fuel / 2) {
+            break;
+        }
+    }
+    Ok(LeaseExpiryProgress { handled }.encode_to_vec().into())
 }
 
 pub(super) fn grant_leases(
@@ -241,6 +269,8 @@ fn changes(entry: &EntryContext<'_, '_>, revision: u64) -> Result<Changes, Stop>
     }
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
     let mut touched = touched(entry.draft.tables()?, outcome)?;
+    // Unless a key changed twice, one with version 1 is new and needs no read.
+    let trusts_versions = entry.has_module_settings() && touched.len() == outcome.events.len();
     touched.retain(|key, _| modules.reacting().any(|it| it.covers(key)));
     check_count(touched.len())?;
     let mut reader: Box<dyn StateReader> = match entry.has_module_settings() {
@@ -249,8 +279,14 @@ fn changes(entry: &EntryContext<'_, '_>, revision: u64) -> Result<Changes, Stop>
     };
     let mut bytes = 0;
     for (key, current) in touched {
-        let read = reader.range(Read::key(&key), limits::MODULE_FUEL);
-        let previous = read.map_err(|error| QueryError::Failed(error.into_failure()))?.0.pop();
+        let is_new = trusts_versions && current.as_ref().is_some_and(|kv| kv.version == 1);
+        let previous = match is_new {
+            true => None,
+            false => {
+                let read = reader.range(Read::key(&key), limits::MODULE_FUEL);
+                read.map_err(|error| QueryError::Failed(error.into_failure()))?.0.pop()
+            }
+        };
         let values = current.iter().chain(&previous).map(|kv| kv.value.len());
         bytes += key.len() + values.sum::<usize>();
         check_bytes(bytes)?;

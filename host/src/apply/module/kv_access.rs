@@ -82,14 +82,31 @@ pub fn with_also(request: &Bytes, written: &Written) -> Bytes {
 /// proposes the remaining leases again, as it does when the machine leaves some. Returns `None` for
 /// other requests, or if no lease would remain.
 pub fn with_fewer_leases(request: &Bytes, response: &Bytes, is_retry: bool) -> Option<Bytes> {
-    let request = kv::Request::decode(request.clone()).ok()?;
-    let Some(Kind::LeaseExpiry(mut expiry)) = request.kind else { return None };
-    let ended = kv::LeaseExpiryProgress::decode(response.clone()).ok()?.handled as usize;
-    let ended = ended.min(expiry.leases.len());
-    let fewer = if is_retry { ended / 2 } else { ended.saturating_sub(1) };
-    expiry.leases.truncate(fewer);
-    let request = kv::Request { kind: Some(Kind::LeaseExpiry(expiry)) };
-    (fewer > 0).then(|| request.encode_to_vec().into())
+    let mut leases = handled_leases(request, response)?;
+    let fewer = if is_retry { leases.len() / 2 } else { leases.len().saturating_sub(1) };
+    leases.truncate(fewer);
+    (fewer > 0).then(|| expiry(leases))
+}
+
+/// Splits a lease expiry into one request for each lease that the machine handled. Returns `None`
+/// for other requests, and if there is only one such lease.
+pub fn single_expiries(request: &Bytes, response: &Bytes) -> Option<Vec<Bytes>> {
+    let leases = handled_leases(request, response).filter(|leases| leases.len() > 1)?;
+    Some(leases.into_iter().map(|lease| expiry(vec![lease])).collect())
+}
+
+fn handled_leases(request: &Bytes, response: &Bytes) -> Option<Vec<kv::lease_expiry::Lease>> {
+    let Kind::LeaseExpiry(mut expiry) = kv::Request::decode(request.clone()).ok()?.kind? else {
+        return None;
+    };
+    expiry
+        .leases
+        .truncate(kv::LeaseExpiryProgress::decode(response.clone()).ok()?.handled as usize);
+    Some(expiry.leases)
+}
+
+fn expiry(leases: Vec<kv::lease_expiry::Lease>) -> Bytes {
+    kv::Request { kind: Some(Kind::LeaseExpiry(kv::LeaseExpiry { leases })) }.encode_to_vec().into()
 }
 
 fn operations_for(written: &Written) -> Vec<pb::RequestOp> {

@@ -90,14 +90,14 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
     }
 
     /// Sends a query as the user whose permissions limit the reads, if there is one.
-    fn ask_restricted<R: Message + Default>(&self, kind: Kind) -> Result<R, QueryError> {
+    fn ask_restricted<R: Message + Default>(&self, kind: Kind) -> Result<(R, u64), QueryError> {
         let ReadMode::Query { restriction: Some((identity, _)), .. } = &self.mode else {
-            return self.ask(kind);
+            return self.ask_within(&internal_request(kind), u64::MAX);
         };
         let mut request = kv::Request { kind: Some(kind) }.encode_to_vec();
         request
             .extend(kv::Asker { identity: Some(identity.clone()), by_host: false }.encode_to_vec());
-        Ok(self.ask_within(&request, u64::MAX)?.0)
+        self.ask_within(&request, u64::MAX)
     }
 
     /// A user's roles. A user that does not exist has none.
@@ -112,12 +112,12 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
 
     /// One key at `self.revision`.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, QueryError> {
-        Ok(self.fetch(Read::key(key))?.pop())
+        Ok(self.fetch(Read::key(key))?.0.pop())
     }
 
     /// Reads at `self.revision`. A range is one step of a stream, which does not count the keys
-    /// beyond it.
-    fn fetch(&self, read: Read<'_>) -> Result<Vec<KeyValue>, QueryError> {
+    /// beyond it. Also returns the machine's fuel.
+    fn fetch(&self, read: Read<'_>) -> Result<(Vec<KeyValue>, u64), QueryError> {
         let revision = self.revision as i64;
         let range = Some(pb::RangeRequest { revision, limit: 0, ..range_request(read) });
         let kind = match read.end {
@@ -129,8 +129,8 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
                 ..Default::default()
             }),
         };
-        let response: pb::RangeResponse = self.ask_restricted(kind)?;
-        Ok(response.kvs.into_iter().map(key_value).collect())
+        let (response, used): (pb::RangeResponse, _) = self.ask_restricted(kind)?;
+        Ok((response.kvs.into_iter().map(key_value).collect(), used))
     }
 
     /// Reads the latest keys, and undoes `changes` in the result. A read at the earlier revision
@@ -150,7 +150,7 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
             changes.range::<[u8], _>((Bound::Included(read.start), end)).collect();
         let mut found = match read.end.is_none() && !changed.is_empty() {
             true => Vec::new(),
-            false => self.fetch(Read { limit: read.limit + changed.len() as u32, ..read })?,
+            false => self.fetch(Read { limit: read.limit + changed.len() as u32, ..read })?.0,
         };
         let used = charge(&found) + changed.len() as u64 * PER_ROW_READ;
         found.retain(|kv| !changes.contains_key(&kv.key));
@@ -197,9 +197,16 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
                 Ok((response.kvs.into_iter().map(key_value).collect(), used))
             }
             ReadMode::Before(Some(changes)) => self.fetch_before(read, changes),
-            ReadMode::Before(None) | ReadMode::Query { .. } => {
-                let found = self.fetch(read)?;
+            ReadMode::Before(None) => {
+                let (found, _) = self.fetch(read)?;
                 let used = charge(&found);
+                Ok((found, used))
+            }
+            // A read at an earlier revision also passes over deleted keys. A query's fuel need not
+            // be the same everywhere, so it can pay for that.
+            ReadMode::Query { .. } => {
+                let (found, machine_fuel) = self.fetch(read)?;
+                let used = charge(&found).max(machine_fuel);
                 Ok((found, used))
             }
         }
@@ -242,7 +249,7 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
             let all = Read { start: prefix, end: Some(&end), limit: 0, keys_only: false };
             let pb::RangeRequest { key, range_end, .. } = range_request(all);
             let right = Some(Right::Read(kv::KeyRange { key, range_end }));
-            let () = self.ask_restricted(Kind::AuthCheck(kv::AuthCheck { right }))?;
+            let ((), _) = self.ask_restricted(Kind::AuthCheck(kv::AuthCheck { right }))?;
         }
         // Having passed, the user may read every key that the module may.
         self.mode = ReadMode::Query { is_historical: false, restriction: None };

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use instar_storage::{create_private, create_private_directory};
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::ENGINE_VERSION;
 
@@ -70,16 +70,17 @@ macro_rules! artefacts {
 artefacts!(Component, Module);
 
 /// Returns the compiled code of `wasm`, from the cache if possible. `digest` is the hash of the
-/// component that it is, or that it was derived from.
+/// component. `variant` is 0 if `wasm` is the component itself. Otherwise it identifies the code
+/// that was derived from it, and a file with another variant fails its checksum.
 pub(crate) fn compiled<A: Artefact>(
     engine: &Engine,
     folder: Option<&Path>,
-    digest: &[u8; 32],
+    (digest, variant): (&[u8; 32], u64),
     wasm: &[u8],
 ) -> wasmtime::Result<A> {
     let Some(folder) = folder else { return A::compile(engine, wasm) };
     let path = path(folder, digest);
-    match read(engine, &path) {
+    match read(engine, &path, variant) {
         Ok(Some(compiled)) => return Ok(compiled),
         Ok(None) => {}
         Err(reason) => {
@@ -87,7 +88,7 @@ pub(crate) fn compiled<A: Artefact>(
         }
     }
     let compiled = A::compile(engine, wasm)?;
-    if let Err(error) = write(&path, &compiled.to_bytes()?) {
+    if let Err(error) = write(&path, variant, &compiled.to_bytes()?) {
         tracing::warn!(path = %path.display(), "cannot cache the compiled component: {error}");
     }
     Ok(compiled)
@@ -121,7 +122,7 @@ fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
     folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}.cwasm"))
 }
 
-fn read<A: Artefact>(engine: &Engine, path: &Path) -> Result<Option<A>, ReadError> {
+fn read<A: Artefact>(engine: &Engine, path: &Path, variant: u64) -> Result<Option<A>, ReadError> {
     let file = match fs::read(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -130,16 +131,16 @@ fn read<A: Artefact>(engine: &Engine, path: &Path) -> Result<Option<A>, ReadErro
     let Some((digest, artefact)) = file.split_first_chunk::<DIGEST_BYTES>() else {
         return Err(ReadError::Truncated);
     };
-    if xxh3_128(artefact).to_le_bytes() != *digest {
+    if xxh3_128_with_seed(artefact, variant).to_le_bytes() != *digest {
         return Err(ReadError::Checksum);
     }
     A::from_cache(engine, Verified(artefact)).map(Some).map_err(ReadError::Incompatible)
 }
 
 /// Writes the file atomically.
-fn write(path: &Path, artefact: &[u8]) -> io::Result<()> {
+fn write(path: &Path, variant: u64, artefact: &[u8]) -> io::Result<()> {
     let mut file = Vec::with_capacity(DIGEST_BYTES + artefact.len());
-    file.extend_from_slice(&xxh3_128(artefact).to_le_bytes());
+    file.extend_from_slice(&xxh3_128_with_seed(artefact, variant).to_le_bytes());
     file.extend_from_slice(artefact);
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     if let Some(folder) = path.parent() {

@@ -18,6 +18,9 @@ pub const PER_ROW_READ: u64 = 1_000;
 pub(crate) const PER_ROW_WRITTEN: u64 = 5_000;
 /// Charged to a version 2 module per question to the state machine, such as a read of keys.
 pub const PER_KEY_READ: u64 = 10_000;
+/// Charged to a version 2 module, after a call, per block of memory that the call wrote. The first
+/// write may fault the page in, and the host must restore it.
+pub(crate) const PER_DIRTY_BLOCK: u64 = 4_000;
 /// Charged to a version 2 module per lease that it grants or revokes.
 pub(crate) const PER_LEASE: u64 = 50_000;
 

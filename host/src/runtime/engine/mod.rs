@@ -190,6 +190,7 @@ mod tests {
             fuel::PER_ROW_WRITTEN => 5_000,
             fuel::PER_KEY_READ => 10_000,
             fuel::PER_LEASE => 50_000,
+            fuel::PER_DIRTY_BLOCK => 4_000,
             Budgets::PINNED.shared => budget(20_000_000_000, 256),
             Budgets::PINNED.alone => budget(200_000_000_000, 512),
             Budgets::PINNED.probation => budget(2_000_000_000, 512),

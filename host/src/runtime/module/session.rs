@@ -383,14 +383,18 @@ impl Session {
         if let Err(refusal) = self.check_lease_change() {
             return Ok((Err(refusal), 0));
         }
+        if self.written.revoked.contains(&id) {
+            return Ok((Err(LeaseRefusal::NotFound), 0));
+        }
         let keys = match self.written.granted.iter().any(|(granted, _)| *granted == id) {
             true => Some(Vec::new()),
             false => self.reader()?.lease_keys(id)?,
         };
-        let Some(keys) = keys.filter(|_| !self.written.revoked.contains(&id)) else {
+        let Some(keys) = keys else {
             return Ok((Err(LeaseRefusal::NotFound), PER_KEY_READ));
         };
-        let used = PER_KEY_READ + keys.len() as u64 * PER_ROW_WRITTEN;
+        let used =
+            PER_KEY_READ + keys.iter().map(|key| PER_ROW_WRITTEN + key.len() as u64).sum::<u64>();
         for key in &keys {
             if self.check_key(key)?.is_err() {
                 return Ok((Err(LeaseRefusal::NotGranted), used));

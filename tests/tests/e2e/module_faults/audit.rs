@@ -77,24 +77,14 @@ async fn history(address: &str, revision: i64) -> Result<Vec<Change>> {
     Ok(changes)
 }
 
-/// The revision at which a key's lease expired, if that is not before `recorded`. One entry can
-/// expire several leases, each in its own revision, but `react` learns only the first of these.
-fn revision_of_expiry(history: &[Change], key: &str, recorded: i64) -> i64 {
-    let deleted = history.iter().find(|it| it.0 >= recorded && it.1 == key && it.2 == "delete");
-    deleted.map_or(recorded, |change| change.0)
-}
-
 /// The changes in the pages of `list`, whose IDs must be consecutive.
-fn recorded(pages: &[Value], history: &[Change]) -> Result<Vec<Change>> {
+fn recorded(pages: &[Value]) -> Result<Vec<Change>> {
     let records = pages.iter().filter_map(|page| page["records"].as_array()).flatten();
     let mut changes = Vec::new();
     for (id, record) in (1..).zip(records.rev()) {
         ensure!(record["id"] == id, "expected the ID {id}: {record}");
         let text = |name| record[name].as_str().with_context(|| format!("{name}: {record}"));
-        let mut revision = record["revision"].as_i64().with_context(|| format!("{record}"))?;
-        if text("actor")? == "lease-expiry" {
-            revision = revision_of_expiry(history, text("key")?, revision);
-        }
+        let revision = record["revision"].as_i64().with_context(|| format!("{record}"))?;
         changes.push((revision, text("key")?.to_owned(), text("action")?.to_owned()));
     }
     changes.sort();

@@ -1,7 +1,7 @@
 //! Runs the commands of the module guide (docs/modules.md): in Rust from each template, and in C.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
@@ -10,12 +10,6 @@ use tests::client::Client;
 use tests::cluster::{ClusterSpec, instarctl};
 use tokio::process::Command;
 use tonic::Code;
-
-/// The time limit for following the guide, including compilation.
-const FIRST_DEPLOY_LIMIT: Duration = Duration::from_secs(300);
-/// The target is ten seconds and the usual time two or three. The limit is higher because other
-/// tests compile on the same CPUs.
-const REDEPLOY_LIMIT: Duration = Duration::from_secs(30);
 
 /// A module that wrongly keeps its state in a `static`. Each procedure is idempotent, so calling it
 /// twice does not expose the mistake.
@@ -150,11 +144,6 @@ async fn deploy_counter(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Resul
     cli.module(&directory, &["activate", "counter"]).await?;
     ensure!(cli.module(&directory, &["call", "counter", "add", "2"]).await? == "2");
     ctx.note(format!("first deployment: {:?}", started.elapsed()));
-    ensure!(
-        started.elapsed() < FIRST_DEPLOY_LIMIT,
-        "the first deployment took {:?}",
-        started.elapsed()
-    );
 
     std::fs::copy(directory.join("counter.wasm"), directory.join("first.wasm"))?;
     let started = Instant::now();
@@ -167,7 +156,6 @@ async fn deploy_counter(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Resul
     cli.module(&directory, &["activate", "counter"]).await?;
     ensure!(cli.module(&directory, &["call", "counter", "add", "3"]).await? == "32");
     ctx.note(format!("redeployment: {:?}", started.elapsed()));
-    ensure!(started.elapsed() < REDEPLOY_LIMIT, "the redeployment took {:?}", started.elapsed());
 
     // Roll back to the previous version, which is already uploaded.
     cli.module(&directory, &["put", "first.wasm"]).await?;

@@ -28,6 +28,23 @@ fn granted_lease_is_an_ordinary_lease() {
 }
 
 #[test]
+fn leases_that_expire_together_reach_react_one_by_one() {
+    let mut fixture = Fixture::new();
+    let leases = [1, 2, 3].map(|id| {
+        let granted = fixture.log.grant(id);
+        fixture.accept(|log| log.put_all(&[format!("/p/{id}")], "1", id));
+        (id, granted)
+    });
+    fixture.configure(json!({"react": [{"op": "moment"}], "record": "seen"}));
+    let before = fixture.revision();
+    fixture.accept(|log| log.expire(&leases));
+    assert!(fixture.keys().is_empty());
+    let last = fixture.row("seen");
+    assert_eq!(last["events"].as_array().map(Vec::len), Some(1), "{last}");
+    assert_eq!(last["results"][0]["revision"], before + 2);
+}
+
+#[test]
 fn rejected_call_leaves_no_lease() {
     let mut fixture = Fixture::new();
     // `react` reports the put's lease in its log, and then fails the call.

@@ -15,6 +15,7 @@ use super::instrument::{
 use super::state::{Call, Handles, State};
 use super::validate::WASM_PAGE_BYTES;
 use super::wasi;
+use crate::runtime::engine::fuel::PER_DIRTY_BLOCK;
 use crate::runtime::sandbox::classify_trap;
 use crate::runtime::{CallError, Fault, LocalFailure, QueryError, RuntimeError};
 
@@ -130,14 +131,17 @@ impl Instance {
         self.restore(snapshot, &snapshot.blocks)
     }
 
-    /// Undoes everything since the snapshot was taken or loaded. Returns `None` if more than
-    /// `limit_bytes` were written, so that the memory goes back to the operating system.
+    /// Undoes everything since the snapshot was taken or loaded, and deducts the cost from `fuel`.
+    /// Returns `None` if more than `limit_bytes` were written, so that the memory goes back to the
+    /// operating system.
     pub fn reset(
         mut self: Box<Self>,
         snapshot: &Snapshot,
         limit_bytes: usize,
+        fuel: &mut u64,
     ) -> Result<Option<Box<Self>>, LocalFailure> {
         let blocks = self.take_dirty_blocks();
+        *fuel = fuel.saturating_sub(blocks.len() as u64 * PER_DIRTY_BLOCK);
         if blocks.len() * BLOCK_BYTES > limit_bytes {
             return Ok(None);
         }

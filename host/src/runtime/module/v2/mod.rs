@@ -169,7 +169,7 @@ impl Image {
         };
         let result =
             instance.run(&mut call, fuel, |exports, guest| exports.run(guest, hook, moment));
-        let reset = instance.reset(&self.snapshot, MODULE_RESET_BYTES)?;
+        let reset = instance.reset(&self.snapshot, MODULE_RESET_BYTES, fuel)?;
         let mut idle = lock(&self.idle);
         if idle.len() < MODULE_IDLE_INSTANCES {
             idle.extend(reset);

@@ -49,7 +49,7 @@ fn call(image: &Image, call: &mut Call) -> (Option<String>, u64) {
     let (mut instance, mut fuel) = (image.instance().unwrap(), MODULE_DEFAULT_FUEL);
     let hook = Hook::Call { procedure: "written by the host", argument: b"" };
     let result = instance.run(call, &mut fuel, |exports, guest| exports.run(guest, hook, MOMENT));
-    lock(&image.idle).extend(instance.reset(&image.snapshot, MEMORY_BYTES).unwrap());
+    lock(&image.idle).extend(instance.reset(&image.snapshot, MEMORY_BYTES, &mut fuel).unwrap());
     (result.err().map(|error| error.to_string()), MODULE_DEFAULT_FUEL - fuel)
 }
 
