@@ -114,7 +114,7 @@ pub async fn audit_has_one_record_per_change(ctx: TestContext) -> Result<Verdict
     let changes = history(&cluster.members[0].address, last).await?;
     for (at, audit) in Module::on_each_member("audit", &cluster).iter().enumerate() {
         let list = async || Ok(audit.query("list", json!({})).await?);
-        let records = recorded(&eventually("list the records", list).await?, &changes)?;
+        let records = recorded(&eventually("list the records", list).await?)?;
         let difference = changes.iter().zip(&records).find(|(change, record)| change != record);
         let (changed, listed) = (changes.len(), records.len());
         ensure!(
