@@ -250,8 +250,11 @@ fn fill_tables(
     (specs, are_recorded): (&[TableSpec], bool),
 ) -> Result<(), StorageError> {
     let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
-    let joined = catalog::joined(specs, tables)
-        .map_err(|error| StorageError::corrupt("the snapshot", error))?;
+    let joined = catalog::joined(specs, tables).map_err(|error| match error {
+        // The header's checksum is not verified yet, so this may be damage to the snapshot.
+        StorageError::Corrupt { reason, .. } => reader.bad(&reason),
+        error => error,
+    })?;
     let (mut rows_bytes, mut chunk) = (0, Chunk::default());
     loop {
         let last = !reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)?;

@@ -324,7 +324,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    fn bad(&self, reason: &str) -> StorageError {
+    pub(super) fn bad(&self, reason: &str) -> StorageError {
         let file = self.path.display().to_string();
         StorageError::Corrupt { file, reason: format!("at byte {}: {reason}", self.offset) }
     }

@@ -273,3 +273,17 @@ fn flipped_bits_never_cause_wrong_reads_or_silent_loss() {
         assert!(reported > 0, "no flip has hit a page in use");
     }
 }
+
+/// The header is used before its checksum is known, and a random flip rarely hits it.
+#[test]
+fn damaged_snapshot_header_names_the_snapshot() {
+    let root = scratch();
+    make(root.path(), false, &mut StdRng::seed_from_u64(0)).unwrap();
+    let sent = root.path().join(SENT);
+    for offset in 0..140 {
+        flip(&sent, offset, 5);
+        let error = receive(&sent).expect_err("a bit is flipped").to_string();
+        assert!(error.contains(&format!("{SENT} is damaged")), "byte {offset}: {error}");
+        flip(&sent, offset, 5);
+    }
+}
