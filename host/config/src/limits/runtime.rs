@@ -82,7 +82,7 @@ pub const MODULE_FAILURES: u32 = 10;
 
 /// The fuel of one module for one entry, unless the operator sets another. It is enough to check a
 /// 200 KB document against a JSON Schema and a CEL rule, and blocks the apply thread for at most
-/// two seconds.
+/// four seconds.
 pub const MODULE_DEFAULT_FUEL: u64 = 2_000_000_000;
 pub const MODULE_MAX_FUEL: u64 = 20_000_000_000;
 /// The fuel for one page of a query, unless the operator sets another.
