@@ -28,7 +28,8 @@ usage: cargo xtask COMMAND [ARGUMENTS]
                     and `compat --short`
   compat [WORDS]    test data, upgrade, rollback and backups against the released commit;
                     WORDS select cases, --short is CI's form, --build only builds
-  bench [OPTIONS]   benchmark Instar against etcd (OPTIONS: see `cargo xtask bench --help`)
+  bench [OPTIONS]   benchmark Instar against etcd (OPTIONS: see `cargo xtask bench --help`);
+                    --all runs every workload, --pgo measures the profile-guided build
   machines          write this tree's state machines to target/machines
   container         build the image and run the tutorial on compose/compose.yaml (Docker or
                     Podman); --quick uses the tests' binaries instead of static ones
@@ -84,13 +85,21 @@ fn machines() -> Result<(), String> {
 
 fn bench(options: &[String]) -> Result<(), String> {
     let has = |name: &str| options.iter().any(|option| option.split('=').next() == Some(name));
+    if has("--pgo") && has("--instar") {
+        return Err("--pgo builds the server to measure; it cannot be used with --instar".into());
+    }
     let mut bench = Command::new(setup::build_bench()?);
     if !["--instar", "--help", "--list"].into_iter().any(has) {
-        let target = setup::host_target()?;
-        bench.arg("--instar").arg(shipped::server(&target)?);
-        if has("--tools") {
-            shipped::client(&target)?;
-        }
+        let server = if has("--pgo") {
+            let target = setup::host_target()?;
+            if has("--tools") {
+                shipped::client(&target)?;
+            }
+            shipped::server(&target)?
+        } else {
+            setup::build_server()?
+        };
+        bench.arg("--instar").arg(server);
     }
-    setup::run(bench.args(options))
+    setup::run(bench.args(options.iter().filter(|option| *option != "--pgo")))
 }

@@ -17,9 +17,9 @@ use crate::setup;
 
 /// Benchmark options for the profiling runs. They cover every workload, because code that never
 /// runs is optimised for size. Single-client workloads run longer, or those with 1,000 clients
-/// would outweigh them.
+/// would outweigh them. `--quick` keeps the workloads on large values to a few seconds each.
 const PROFILING_RUNS: [&str; 2] =
-    ["--quick", "--runs 1 --seconds 8 --workloads put-1,watch-latency,watch-distinct"];
+    ["--all --quick", "--runs 1 --seconds 8 --workloads put-1,watch-latency,watch-distinct"];
 
 /// Builds `instar` for a target that runs on this host, and returns its path.
 pub fn server(target: &str) -> Result<PathBuf, String> {

@@ -1,11 +1,12 @@
-//! Starts a cluster of server processes in a fresh directory on disk.
+//! Starts a cluster of server processes in a fresh directory on disk, and restarts, adds and
+//! discards its members.
 //!
 //! Every server gets the same etcd flags. Dropping the cluster kills the processes, since nothing
 //! is measured afterwards. During PGO training they are stopped gracefully instead, because they
 //! write their profiles on exit.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -17,22 +18,23 @@ use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tempfile::TempDir;
 
 use super::error::BenchError;
-use super::grpc;
 use super::message::{Keyed, framed};
+use super::{disk, grpc};
+use crate::cluster::free_port;
 
-/// How long members may take to elect a leader and respond.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The variable that tells a PGO-instrumented server where to write its profile, and how long such
-/// a server may take to stop.
+/// How long members may take to load their data, elect a leader and respond.
+const READY_TIMEOUT: Duration = Duration::from_secs(240);
+/// The variable that tells a PGO-instrumented server where to write its profile.
 const PROFILE_VARIABLE: &str = "LLVM_PROFILE_FILE";
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay between attempts to reach a member.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a member may take to exit after a signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay between attempts to reach a member, and so the resolution of start times.
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 /// How much of a log an error message shows.
 const LOG_LINES_SHOWN: usize = 8;
 const LOG_LINE_CHARACTERS_SHOWN: usize = 300;
 /// 8 GiB: above either server's default quota, so that a million keys fit.
-const QUOTA_BYTES: u64 = 8 << 30;
+pub const QUOTA_BYTES: u64 = 8 << 30;
 
 /// The kind of server under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,42 +56,85 @@ pub struct Subject {
     pub has_modules: bool,
     /// A cache of compiled code that outlives the cluster. Only for Instar.
     pub cache: Option<PathBuf>,
+    pub quota_bytes: u64,
 }
 
 /// A running cluster with a known leader.
 pub struct Cluster {
     // Fields are dropped in this order, so the processes exit before their directory is removed.
     members: Vec<Process>,
+    subject: Subject,
+    /// The number of members so far, including discarded ones.
+    created: usize,
     leader: SocketAddr,
     started_in: Duration,
-    _directory: TempDir,
+    directory: TempDir,
+}
+
+/// A member's name and addresses.
+#[derive(Clone)]
+pub struct Identity {
+    name: String,
+    client: SocketAddr,
+    peer: SocketAddr,
+}
+
+impl Identity {
+    /// The ports are outside the ephemeral range. One inside it could be taken by any outgoing
+    /// connection before the member listens on it.
+    fn new(number: usize) -> Self {
+        let address = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        Self { name: format!("m{number}"), client: address(), peer: address() }
+    }
+
+    pub fn peer_url(&self) -> String {
+        format!("http://{}", self.peer)
+    }
 }
 
 struct Process {
     child: Child,
-    client: SocketAddr,
+    command: Command,
+    identity: Identity,
     log: PathBuf,
 }
 
 impl Process {
+    fn spawn(mut command: Command, identity: Identity, data: &Path) -> Result<Self, BenchError> {
+        let log = data.join(format!("{}.log", identity.name));
+        let output = File::create(&log).map_err(BenchError::io("create a log file"))?;
+        let error = output.try_clone().map_err(BenchError::io("create a log file"))?;
+        for (variable, _) in std::env::vars_os() {
+            if variable.to_string_lossy().starts_with("ETCD_") {
+                command.env_remove(variable);
+            }
+        }
+        let what = format!("start {}", command.get_program().display());
+        let spawned = command.stdin(Stdio::null()).stdout(output).stderr(error).spawn();
+        Ok(Self { child: spawned.map_err(BenchError::io(what))?, command, identity, log })
+    }
+
     fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    fn stop(&mut self) {
+    /// Returns whether the process has exited.
+    fn stop(&mut self, signal: Signal) -> bool {
+        let signal = if is_training() { Signal::SIGTERM } else { signal };
         let (pid, started_at) = (Pid::from_raw(self.child.id() as i32), Instant::now());
-        if self.is_running() && kill(pid, Signal::SIGTERM).is_ok() {
+        if self.is_running() && kill(pid, signal).is_ok() {
             while self.is_running() && started_at.elapsed() < STOP_TIMEOUT {
                 std::thread::sleep(RETRY_DELAY);
             }
         }
+        !self.is_running()
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
         if is_training() {
-            self.stop();
+            self.stop(Signal::SIGTERM);
         }
         // An error here means that the process has already exited.
         drop(self.child.kill());
@@ -118,27 +163,109 @@ impl Cluster {
         fs::create_dir_all(directory).map_err(BenchError::io("create the data directory"))?;
         let data = tempfile::Builder::new().prefix("data-").tempdir_in(directory);
         let data = data.map_err(BenchError::io("create a data directory"))?;
-        let ports = free_ports(members * 2)?;
-        let (clients, peers) = ports.split_at(members);
+        let identities: Vec<Identity> = (0..members).map(Identity::new).collect();
         let mut commands = Vec::new();
-        for (at, &client) in clients.iter().enumerate() {
+        for identity in &identities {
             let command = match subject.program {
-                Program::Floor => floor_command(subject, client),
-                Program::Instar | Program::Etcd => command(subject, data.path(), at, client, peers),
+                Program::Floor => floor_command(subject, identity.client),
+                _ => command(subject, data.path(), identity, &identities, "new"),
             };
             prepare(&command)?;
-            commands.push((command, client, data.path().join(format!("{at}.log"))));
+            commands.push(command);
         }
         let started_at = Instant::now();
         let mut processes = Vec::new();
-        for (command, client, log) in commands {
-            processes.push(spawn(command, client, log)?);
+        for (command, identity) in commands.into_iter().zip(identities) {
+            processes.push(Process::spawn(command, identity, data.path())?);
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(BenchError::io("start a runtime"))?;
         let leader = runtime.block_on(wait_ready(&subject.label, &mut processes))?;
-        let started_in = started_at.elapsed();
-        Ok(Self { members: processes, leader, started_in, _directory: data })
+        Ok(Self {
+            members: processes,
+            subject: subject.clone(),
+            created: members,
+            leader,
+            started_in: started_at.elapsed(),
+            directory: data,
+        })
+    }
+
+    /// Waits until all members respond, and finds the leader again.
+    pub async fn wait_until_ready(&mut self) -> Result<(), BenchError> {
+        self.leader = wait_ready(&self.subject.label, &mut self.members).await?;
+        Ok(())
+    }
+
+    /// Fails if a member has exited.
+    pub fn check_running(&mut self) -> Result<(), BenchError> {
+        check_running(&self.subject.label, &mut self.members)
+    }
+
+    /// Stops a member with a signal and starts it again. Returns the time from that start until all
+    /// members respond.
+    pub async fn restart(
+        &mut self,
+        address: SocketAddr,
+        signal: Signal,
+    ) -> Result<Duration, BenchError> {
+        let member = self.members.iter_mut().find(|member| member.identity.client == address);
+        let member = member.ok_or_else(|| BenchError::Load(format!("no member at {address}")))?;
+        if !member.stop(signal) {
+            let what = format!("did not exit within {STOP_TIMEOUT:?} of {signal}");
+            return Err(failed(&self.subject.label, what, &member.log));
+        }
+        let started_at = Instant::now();
+        member.child = member.command.spawn().map_err(BenchError::io("restart a member"))?;
+        self.wait_until_ready().await?;
+        Ok(started_at.elapsed())
+    }
+
+    /// Chooses the name and addresses of a member that is to be added.
+    pub fn new_member(&mut self) -> Identity {
+        self.created += 1;
+        Identity::new(self.created - 1)
+    }
+
+    /// Starts a member that has been added through the API. Returns its client address.
+    pub fn join(&mut self, identity: Identity) -> Result<SocketAddr, BenchError> {
+        let old = self.members.iter().map(|member| member.identity.clone());
+        let all: Vec<Identity> = old.chain([identity.clone()]).collect();
+        let (data, address) = (self.directory.path(), identity.client);
+        let command = command(&self.subject, data, &identity, &all, "existing");
+        self.members.push(Process::spawn(command, identity, data)?);
+        Ok(address)
+    }
+
+    /// Ends the process of a member that has been removed through the API.
+    pub fn discard(&mut self, address: SocketAddr) {
+        self.members.retain(|member| member.identity.client != address);
+    }
+
+    /// The parent of the members' data directories.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// The mean disk space of a member's database file.
+    pub fn database_bytes(&self) -> Result<u64, BenchError> {
+        let is_etcd = self.subject.program == Program::Etcd;
+        self.mean_bytes(if is_etcd { "member/snap/db" } else { "member/state.redb" })
+    }
+
+    /// The mean disk space of a member's data directory.
+    pub fn data_bytes(&self) -> Result<u64, BenchError> {
+        self.mean_bytes("member")
+    }
+
+    fn mean_bytes(&self, inside: &str) -> Result<u64, BenchError> {
+        let mut sum = 0;
+        for member in &self.members {
+            let path = self.directory().join(&member.identity.name).join(inside);
+            let what = format!("read the size of {}", path.display());
+            sum += disk::allocated_bytes(&path).map_err(BenchError::io(what))?;
+        }
+        Ok(sum / self.members.len() as u64)
     }
 
     /// The time from spawning the processes until all responded.
@@ -153,10 +280,10 @@ impl Cluster {
 
     /// Every member's client address.
     pub fn members(&self) -> Vec<SocketAddr> {
-        self.members.iter().map(|member| member.client).collect()
+        self.members.iter().map(|member| member.identity.client).collect()
     }
 
-    /// The client address of the member that was the leader when the cluster became ready.
+    /// The client address of the member that was the leader when the cluster was last found ready.
     pub fn leader(&self) -> SocketAddr {
         self.leader
     }
@@ -173,17 +300,6 @@ pub fn is_training() -> bool {
     std::env::var_os(PROFILE_VARIABLE).is_some()
 }
 
-/// Ports that were free a moment ago.
-fn free_ports(count: usize) -> Result<Vec<SocketAddr>, BenchError> {
-    let mut listeners = Vec::new();
-    for _ in 0..count {
-        let listener = TcpListener::bind("127.0.0.1:0");
-        listeners.push(listener.map_err(BenchError::io("find a free port"))?);
-    }
-    let addresses = listeners.iter().map(TcpListener::local_addr);
-    addresses.collect::<Result<_, _>>().map_err(BenchError::io("find a free port"))
-}
-
 fn floor_command(subject: &Subject, client: SocketAddr) -> Command {
     let mut command = Command::new(&subject.binary);
     command.arg("--serve-floor").arg(client.port().to_string());
@@ -193,44 +309,39 @@ fn floor_command(subject: &Subject, client: SocketAddr) -> Command {
 fn command(
     subject: &Subject,
     data: &Path,
-    at: usize,
-    client: SocketAddr,
-    peers: &[SocketAddr],
+    member: &Identity,
+    all: &[Identity],
+    cluster_state: &str,
 ) -> Command {
     let cluster: Vec<String> =
-        peers.iter().enumerate().map(|(at, peer)| format!("m{at}=http://{peer}")).collect();
-    let name = format!("m{at}");
-    let (client, peer) = (format!("http://{client}"), format!("http://{}", peers[at]));
+        all.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
+    let (client, peer) = (format!("http://{}", member.client), member.peer_url());
     let mut command = Command::new(&subject.binary);
     command
         .arg("--data-dir")
-        .arg(data.join(&name))
-        .args(["--name", &name])
+        .arg(data.join(&member.name))
+        .args(["--name", &member.name])
         .args(["--listen-client-urls", &client])
         .args(["--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer])
         .args(["--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &cluster.join(",")])
-        .args(["--initial-cluster-state", "new"])
+        .args(["--initial-cluster-state", cluster_state])
         .args(["--initial-cluster-token", "bench"])
-        .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()]);
+        .args(["--quota-backend-bytes", &subject.quota_bytes.to_string()]);
     if let Some(cache) = &subject.cache {
         command.arg("--machine-cache-dir").arg(cache);
     }
     command
 }
 
-fn spawn(mut command: Command, client: SocketAddr, log: PathBuf) -> Result<Process, BenchError> {
-    let output = File::create(&log).map_err(BenchError::io("create a log file"))?;
-    let error = output.try_clone().map_err(BenchError::io("create a log file"))?;
-    for (variable, _) in std::env::vars_os() {
-        if variable.to_string_lossy().starts_with("ETCD_") {
-            command.env_remove(variable);
+fn check_running(label: &str, members: &mut [Process]) -> Result<(), BenchError> {
+    for member in members {
+        if let Ok(Some(status)) = member.child.try_wait() {
+            return Err(failed(label, format!("exited with {status}"), &member.log));
         }
     }
-    let what = format!("start {}", command.get_program().display());
-    let spawned = command.stdin(Stdio::null()).stdout(output).stderr(error).spawn();
-    Ok(Process { child: spawned.map_err(BenchError::io(what))?, client, log })
+    Ok(())
 }
 
 /// Waits until every member serves a linearizable read and one is the leader. Returns the leader's
@@ -238,20 +349,18 @@ fn spawn(mut command: Command, client: SocketAddr, log: PathBuf) -> Result<Proce
 async fn wait_ready(label: &str, members: &mut [Process]) -> Result<SocketAddr, BenchError> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
+        check_running(label, members)?;
         let mut leader = None;
         let mut responding = 0;
-        for member in members.iter_mut() {
-            if let Ok(Some(status)) = member.child.try_wait() {
-                return Err(failed(label, format!("exited with {status}"), &member.log));
-            }
-            let Ok(Ok(status)) = tokio::time::timeout(READY_TIMEOUT, probe(member.client)).await
-            else {
-                continue;
+        // Probing stops at the first member that is not ready, and new members are the last.
+        for address in members.iter().rev().map(|member| member.identity.client) {
+            let Ok(Ok(status)) = tokio::time::timeout(READY_TIMEOUT, probe(address)).await else {
+                break;
             };
             responding += 1;
             let id = status.header.map_or(0, |header| header.member_id);
             if status.leader != 0 && status.leader == id {
-                leader = Some(member.client);
+                leader = Some(address);
             }
         }
         if let (true, Some(leader)) = (responding == members.len(), leader) {

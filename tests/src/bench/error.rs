@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::grpc::CallError;
 use crate::etcd::EtcdError;
 
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +25,12 @@ pub enum BenchError {
     /// A connection failed, or a response was wrong.
     #[error("{0}")]
     Load(String),
+}
+
+impl From<CallError> for BenchError {
+    fn from(error: CallError) -> Self {
+        Self::Load(error.to_string())
+    }
 }
 
 impl BenchError {

@@ -21,6 +21,9 @@ use super::workload::ClientGroup;
 
 /// How long requests may stay in flight after a timed run ends before the run fails.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How much longer a window stays open if it has recorded nothing, and how often that is checked.
+const EXTENSION_MAX: Duration = Duration::from_secs(30);
+const EXTENSION_STEP: Duration = Duration::from_millis(100);
 /// The timeout of a run that is bounded by a request count.
 const COUNTED_RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// The timeout for opening all streams.
@@ -110,7 +113,7 @@ pub fn run(load: &Load) -> Result<Outcome, BenchError> {
             scope.spawn(move || thread.run(&report, &opened));
         }
         drop(report);
-        let window = control(load, &shared, &reports, &gates);
+        let window = control(load, &shared, &reports, &gates, &recorders);
         // On success or failure, stop the running threads. Dropping the gates releases the waiting
         // ones.
         shared.phase.store(STOP, Ordering::Relaxed);
@@ -149,6 +152,7 @@ fn control(
     shared: &Shared,
     reports: &Receiver<Report>,
     gates: &[Sender<()>],
+    recorders: &[Arc<Mutex<Recorder>>],
 ) -> Result<Window, BenchError> {
     let mut clocks = Vec::new();
     while clocks.len() < load.threads {
@@ -171,6 +175,10 @@ fn control(
             let start = read(load, &clocks)?;
             shared.phase.store(MEASURE, Ordering::Relaxed);
             pause(reports, measured)?;
+            // One stall of a busy host or its disk can last longer than the whole window.
+            while lacks_results(load, recorders) && start.at.elapsed() < measured + EXTENSION_MAX {
+                pause(reports, EXTENSION_STEP)?;
+            }
             let end = read(load, &clocks)?;
             let memory = process::memory_of(load.pids)?;
             shared.phase.store(STOP, Ordering::Relaxed);
@@ -186,6 +194,20 @@ fn control(
             Ok(Window { start, end, memory })
         }
     }
+}
+
+/// Whether some part of the load has recorded neither a result nor an error yet.
+fn lacks_results(load: &Load, recorders: &[Arc<Mutex<Recorder>>]) -> bool {
+    let has_result = |part: &Part, recorder: &Recorder| match part.role {
+        _ if recorder.failures > 0 => true,
+        Role::Watch { .. } | Role::KeepAlive => recorder.deliveries.count() > 0,
+        _ => recorder.calls.count() > 0,
+    };
+    load.parts.iter().any(|part| {
+        !recorders
+            .iter()
+            .any(|it| has_result(part, &it.lock().unwrap_or_else(PoisonError::into_inner)))
+    })
 }
 
 fn pause(reports: &Receiver<Report>, time: Duration) -> Result<(), BenchError> {
@@ -274,7 +296,7 @@ impl Thread<'_> {
             return Ok(());
         }
         let time_max = match self.load.bound {
-            Bound::Time { warm_up, measured } => warm_up + measured + DRAIN_TIMEOUT,
+            Bound::Time { warm_up, measured } => warm_up + measured + EXTENSION_MAX + DRAIN_TIMEOUT,
             Bound::Requests(_) => COUNTED_RUN_TIMEOUT,
         };
         let all = async { tokio::time::timeout(time_max, self.run_all(clients)).await };

@@ -140,9 +140,19 @@ impl Stream {
         head: &Request<()>,
         frame: Bytes,
     ) -> Result<Self, CallError> {
+        Self::start(sender, head, frame, false).await
+    }
+
+    /// Like `open`. With `is_last`, the client sends no further message.
+    pub async fn start(
+        sender: &mut SendRequest<Bytes>,
+        head: &Request<()>,
+        frame: Bytes,
+        is_last: bool,
+    ) -> Result<Self, CallError> {
         poll_fn(|context| sender.poll_ready(context)).await?;
         let (response, mut sender) = sender.send_request(head.clone(), false)?;
-        sender.send_data(frame, false)?;
+        sender.send_data(frame, is_last)?;
         Ok(Self { sender, receiver: Receiver::Opening(Some(response)), rest: Bytes::new() })
     }
 
@@ -151,11 +161,17 @@ impl Stream {
         Ok(self.sender.send_data(frame, false)?)
     }
 
-    /// The next message. The end of the stream is an error, because no client expects it.
+    /// The next message of a stream that must not end.
     pub async fn next(&mut self) -> Result<Bytes, CallError> {
+        let closed = || CallError::Connection("the server closed a stream".into());
+        self.next_or_end().await?.ok_or_else(closed)
+    }
+
+    /// The next message, or `None` if the stream has ended with the status OK.
+    pub async fn next_or_end(&mut self) -> Result<Option<Bytes>, CallError> {
         loop {
             if let Some(message) = take_message(&mut self.rest)? {
-                return Ok(message);
+                return Ok(Some(message));
             }
             let body = match &mut self.receiver {
                 Receiver::Open(body) => body,
@@ -168,14 +184,14 @@ impl Stream {
             };
             let Some(chunk) = body.data().await else {
                 check_status(&body.trailers().await?.unwrap_or_default())?;
-                return Err(CallError::Connection("the server closed a stream".into()));
+                return Ok(None);
             };
             let chunk = chunk?;
             body.flow_control().release_capacity(chunk.len())?;
             self.rest = if self.rest.is_empty() {
                 chunk
             } else {
-                let mut joined = BytesMut::from(&self.rest[..]);
+                let mut joined = BytesMut::from(std::mem::take(&mut self.rest));
                 joined.put_slice(&chunk);
                 joined.freeze()
             };

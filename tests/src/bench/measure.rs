@@ -18,11 +18,11 @@ use super::grpc::{self, CallError};
 use super::histogram::Histogram;
 use super::message;
 use super::operator::Operator;
-use super::process;
 use super::workload::{
     Action, ClientGroup, DATASET_KEYS, EndCondition, LONG_TTL_S, Shape, Target, Workload,
     check_listing,
 };
+use super::{process, scenario};
 
 /// The clients that load a workload's initial data.
 const SETUP_CLIENTS: ClientGroup = ClientGroup { connections: 16, streams: 16 };
@@ -63,6 +63,13 @@ pub struct RunConfig {
     pub switches: u64,
     /// The number of values that `search` filters.
     pub values: u64,
+    /// The length of a scenario's steady phase, or `None` for its default.
+    pub steady: Option<Duration>,
+    /// The number of pods in the `pods` workloads, and of keys in `scale`.
+    pub pods: usize,
+    pub scale_keys: u64,
+    /// Whether scenarios store only a small part of their data.
+    pub is_quick: bool,
     /// The number of generator threads.
     pub threads: usize,
     /// The program that installs the standard modules.
@@ -92,6 +99,8 @@ pub struct Sample {
     pub others_share: f64,
     pub failures: u64,
     pub first_failure: Option<String>,
+    /// A scenario's results by name, in the order in which they are printed.
+    pub figures: Vec<(&'static str, f64)>,
 }
 
 /// The longest gaps between responses in intervals of equal length, with and without a state
@@ -125,6 +134,9 @@ pub fn measure(
     config: &RunConfig,
     directory: &Path,
 ) -> Result<Sample, BenchError> {
+    if let Shape::Scenario(scenario) = workload.shape {
+        return scenario::measure(scenario, subject, members, config, directory);
+    }
     let cluster = Cluster::start(subject, members, directory)?;
     let run = Run { cluster: &cluster, target: workload.target, config, pids: cluster.pids() };
     run.measure(workload, subject.has_modules).map_err(|error| BenchError::Member {
@@ -167,6 +179,7 @@ impl Run<'_> {
             Shape::Prepare => self.prepare(),
             Shape::WithModules { group, modules } => self.with_modules(group, modules),
             Shape::Module(load) => self.module(load, has_modules),
+            Shape::Scenario(_) => unreachable!("a scenario starts its own clusters"),
         }
     }
 
@@ -198,9 +211,12 @@ impl Run<'_> {
         let ttl_s = TTL_S_MIN + leases / GRANTS_PER_S_MIN;
         let granting = Instant::now();
         self.set_up(Action::Grant { ttl_s: ttl_s as i64 }, leases)?;
-        let due = Duration::from_secs(ttl_s).checked_sub(granting.elapsed());
-        let late = || BenchError::Load(format!("{leases} leases were not granted in {ttl_s} s"));
-        std::thread::sleep(due.ok_or_else(late)?);
+        match Duration::from_secs(ttl_s).checked_sub(granting.elapsed()) {
+            Some(due) => std::thread::sleep(due),
+            None => {
+                eprintln!("granting took over {ttl_s} s, so lease-expiry misses the first expiries")
+            }
+        }
         let parts = vec![self.leader_part(Role::AwaitExpiry { leases })];
         let outcome = self.load(parts, Bound::Requests(0))?;
         sample(&outcome, &outcome.deliveries)
@@ -357,7 +373,14 @@ fn block_on_call<T>(future: impl Future<Output = Result<T, CallError>>) -> Resul
 }
 
 impl Sample {
-    fn set_latencies(&mut self, latencies: &Histogram) {
+    /// Adds a figure, unless it is a ratio of times too short to measure.
+    pub fn add(&mut self, name: &'static str, value: f64) {
+        if value.is_finite() {
+            self.figures.push((name, value));
+        }
+    }
+
+    pub fn set_latencies(&mut self, latencies: &Histogram) {
         let ms = |ns: f64| ns / 1e6;
         self.mean_ms = ms(latencies.mean_ns());
         self.p50_ms = ms(latencies.percentile_ns(0.50) as f64);

@@ -6,10 +6,12 @@
 //! over `grpc`, with requests from `workload` and `message`), and reads its cost from `process`.
 //! `report` prints medians and ratios, and `requirements` checks them against the targets. `tools`
 //! measures the command-line tools instead. `module_workload` and `module_client` add the workloads
-//! of modules. docs/benchmark.md describes the method.
+//! of modules, and `scenario` those on Kubernetes-sized objects. docs/benchmark-method.md
+//! describes the method.
 
 mod client;
 mod cluster;
+mod disk;
 mod error;
 mod floor;
 mod generator;
@@ -26,6 +28,7 @@ mod options;
 mod process;
 mod report;
 mod requirements;
+mod scenario;
 mod tools;
 mod workload;
 
@@ -86,7 +89,8 @@ fn subjects(
 ) -> Result<Vec<Subject>, BenchError> {
     let subject = |program, label: &str, binary| {
         let has_modules = program == Program::Instar;
-        Subject { program, label: label.into(), binary, has_modules, cache: None }
+        let quota_bytes = cluster::QUOTA_BYTES;
+        Subject { program, label: label.into(), binary, has_modules, cache: None, quota_bytes }
     };
     let instar = options.instar.clone().unwrap_or_else(|| binary_dir.join("instar"));
     let instar = subject(Program::Instar, "instar", instar);
@@ -146,6 +150,7 @@ fn subjects_of(workload: &Workload, all: &[Subject], cache: &Path) -> Vec<Subjec
         }
     }
     subjects.retain(|subject| !workload.is_instar_only() || is_instar(subject));
+    subjects.retain(|subject| !workload.is_scenario() || subject.program != Program::Floor);
     subjects
 }
 
@@ -170,10 +175,16 @@ fn run_alternating(
         failed_runs: Vec::new(),
     };
     let mut all: Vec<SubjectRuns> = subjects.iter().map(blank).collect();
-    for run in 1..=options.runs_of(requirements::has_targets(workload.name)) {
+    let is_repeated = !workload.is_scenario() && requirements::has_targets(workload.name);
+    for run in 1..=options.runs_of(is_repeated) {
         for (subject, runs) in subjects.iter().zip(&mut all) {
             let prefix = format!("{members} member(s), {}, {}", workload.name, subject.label);
+            let started_at = Instant::now();
             match measure::measure(subject, workload, members, &options.config, directory) {
+                Ok(sample) if workload.is_scenario() => {
+                    eprintln!("{prefix}, run {run}: took {:.0?}", started_at.elapsed());
+                    runs.samples.push(sample);
+                }
                 Ok(sample) => {
                     let (rate, cpu) = (sample.requests_per_s, sample.cpu_us);
                     eprintln!("{prefix}, run {run}: {rate:.0} req/s, {cpu:.1} µs/req");

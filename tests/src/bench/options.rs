@@ -8,23 +8,30 @@ use clap::builder::RangedU64ValueParser;
 
 use super::cluster::Program;
 use super::measure::RunConfig;
-use super::workload::{WORKLOADS, Workload};
+use super::workload::{DEFAULT_WORKLOADS, WORKLOADS, Workload};
 
-/// The default number of runs for a workload that has a target. Other workloads run once.
+/// The default number of runs for a short workload that has a target. Other workloads run once.
 const RUNS_WITH_TARGET: usize = 3;
+
+const PGO_HELP: &str = "`cargo xtask bench` measures the release build, or with --pgo the \
+    profile-guided build.";
 
 /// Benchmarks Instar against etcd on this host and prints the ratios of their results.
 #[derive(Parser)]
-#[command(name = "bench", no_binary_name = true, args_override_self = true)]
+#[command(name = "bench", no_binary_name = true, args_override_self = true, after_help = PGO_HELP)]
 struct Arguments {
     /// One short run of each workload (50,000 keys, 10,000 revisions, 2,000 leases, 10 switches,
-    /// 10,000 filtered values)
+    /// 10,000 filtered values, 4,000 pods, a fiftieth of the Kubernetes objects)
     #[arg(long)]
     quick: bool,
-    /// Run only these: names (put-1000) or kinds (put); see --list
+    /// Run every workload except `scale`
+    #[arg(long, conflicts_with = "workloads")]
+    all: bool,
+    /// Run only these: names (put-1000) or kinds (put); see --list [default: kubernetes-5000,
+    /// pods-random, sizes, start, delay]
     #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = workload_filter)]
     workloads: Vec<String>,
-    /// Cluster sizes [default: per workload, see docs/benchmark.md]
+    /// Cluster sizes [default: per workload, see docs/benchmark-method.md]
     #[arg(long, value_name = "1,3", value_delimiter = ',', value_parser = up_to::<usize>(7))]
     members: Option<Vec<usize>>,
     /// Measure one server only: instar, etcd, or floor (a no-op server)
@@ -42,15 +49,20 @@ struct Arguments {
     /// The etcd binary [default: built from tests/etcd]
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
-    /// Runs per workload, alternating servers [default: 3, or 1 if it has no target]
+    /// Runs per workload, alternating servers [default: 3 for 256-byte workloads with a target,
+    /// otherwise 1]
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
-    /// Measured time per run, after a warm-up of 1 s [default: 2]
+    /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
+    /// `kubernetes` 20, of `pods` 10, of `delay` 5]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
-    /// Keys of `load` and `machine-prepare` [default: 1000000]
+    /// Keys of `load` and `machine-prepare` [default: 1000000], and of `scale` [default: 10000000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     keys: Option<u64>,
+    /// Pods of the `pods` workloads [default: 100000]
+    #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
+    pods: Option<u64>,
     /// Revisions that `watch-catchup` catches up on [default: 100000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     revisions: Option<u64>,
@@ -135,6 +147,11 @@ impl Options {
             let wanted = self.workloads.iter().filter(is_wanted);
             plan.extend(wanted.map(|&workload| (members, workload)));
         }
+        // Scenarios come first, whatever their cluster size.
+        plan.sort_by_key(|(_, workload)| {
+            let position = WORKLOADS.iter().position(|it| it.name == workload.name);
+            position.filter(|_| workload.is_scenario()).unwrap_or(usize::MAX)
+        });
         plan
     }
 
@@ -157,6 +174,10 @@ impl Arguments {
             leases: size(self.leases, 2_000, 100_000),
             switches: size(self.switches, 10, 100),
             values: size(None, 10_000, 100_000),
+            steady: self.seconds.or(self.quick.then_some(1)).map(Duration::from_secs),
+            pods: size(self.pods, 4_000, 100_000) as usize,
+            scale_keys: size(self.keys, 50_000, 10_000_000),
+            is_quick: self.quick,
             threads: self.threads,
             instarctl: self.instarctl.clone().unwrap_or_else(|| {
                 std::env::current_exe().unwrap_or_default().with_file_name("instarctl")
@@ -165,8 +186,10 @@ impl Arguments {
     }
 
     fn into_options(self) -> Options {
-        let is_selected = |workload: &&Workload| {
-            self.workloads.is_empty() || self.workloads.iter().any(|it| workload.is_named(it))
+        let is_selected = |workload: &&Workload| match &self.workloads[..] {
+            [] if self.all => !workload.runs_only_by_name(),
+            [] => DEFAULT_WORKLOADS.contains(&workload.name),
+            filters => filters.iter().any(|it| workload.is_named(it)),
         };
         let format = match (self.json, self.markdown) {
             (true, _) => Format::Json,
@@ -238,6 +261,18 @@ mod tests {
     }
 
     #[test]
+    fn kubernetes_runs_first_and_scale_only_by_name() {
+        assert_eq!(
+            plan(""),
+            ["kubernetes-5000 3", "pods-random 1", "sizes 1", "start 1", "delay 1"]
+        );
+        let all = plan("--all");
+        assert_eq!(all[0], "kubernetes-5000 3");
+        assert!(all.contains(&"put-1 3".into()) && !all.contains(&"scale 1".into()));
+        assert_eq!(plan("--workloads scale"), ["scale 1"]);
+    }
+
+    #[test]
     fn valid_options_are_parsed_and_invalid_ones_rejected() {
         let read = options("--quick --runs 2 --members=3 --workloads list,put-16 --json")
             .expect("a good command line");
@@ -258,6 +293,7 @@ mod tests {
             "--json=1",
             "--against a --program etcd",
             "--check --program etcd",
+            "--all --workloads put",
             "extra",
             "--unknown 3",
         ] {

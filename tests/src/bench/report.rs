@@ -25,6 +25,8 @@ pub enum Metric {
     QuietPause,
     /// The mean duration of a filter. Also printed below the table.
     Filter,
+    /// A figure of a scenario.
+    Named(&'static str),
 }
 
 /// Columns of the tables, in order.
@@ -57,6 +59,7 @@ impl Metric {
             Self::PutsKept => "puts kept",
             Self::QuietPause => "p99 ms without a switch",
             Self::Filter => "ms per filter",
+            Self::Named(name) => name,
         }
     }
 
@@ -81,6 +84,7 @@ impl Metric {
             Self::PutsKept => return sample.puts_kept,
             Self::QuietPause => sample.pauses?.quiet.p99_ms,
             Self::Filter => return sample.filter_ms,
+            Self::Named(name) => sample.figures.iter().find(|figure| figure.0 == name)?.1,
         })
     }
 }
@@ -120,6 +124,18 @@ impl Comparison {
         let [first, second] = &self.subjects[..] else { return None };
         let (first, second) = (first.median(metric)?, second.median(metric)?);
         (second > 0.0).then_some(first / second)
+    }
+
+    /// The figures that any run has. Only scenarios have some.
+    fn figures(&self) -> Vec<Metric> {
+        let samples = self.subjects.iter().flat_map(|subject| &subject.samples);
+        let mut figures = Vec::new();
+        for &(name, _) in samples.flat_map(|sample| &sample.figures) {
+            if !figures.contains(&Metric::Named(name)) {
+                figures.push(Metric::Named(name));
+            }
+        }
+        figures
     }
 }
 
@@ -175,16 +191,45 @@ fn format_value(value: f64) -> String {
     }
 }
 
-fn headings() -> Vec<String> {
-    let fixed = ["workload", "program"].map(str::to_owned);
-    fixed.into_iter().chain(COLUMNS.iter().map(|metric| metric.name().to_owned())).collect()
+/// A table whose first `names` columns are text, and whose other columns are numbers.
+struct Table {
+    names: usize,
+    headings: Vec<String>,
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// The standard columns of several workloads.
+    fn of_workloads(comparisons: &[Comparison]) -> Self {
+        let headings = ["workload", "program"].into_iter().chain(COLUMNS.map(Metric::name));
+        let rows = comparisons.iter().flat_map(rows).collect();
+        Self { names: 2, headings: headings.map(str::to_owned).collect(), rows }
+    }
+
+    /// One row for each figure of a scenario, and one column for each subject.
+    fn of_scenario(comparison: &Comparison) -> Self {
+        let subjects = &comparison.subjects;
+        let ratio = (subjects.len() == 2).then_some("ratio");
+        let labels = subjects.iter().map(|subject| subject.label.as_str()).chain(ratio);
+        let row = |metric: Metric| {
+            let medians = subjects.iter().map(|it| it.median(metric).map(format_value));
+            let ratio = ratio.map(|_| comparison.ratio(metric).map(|it| format!("{it:.2}")));
+            let values = medians.chain(ratio).map(|text| text.unwrap_or_else(|| "-".into()));
+            [metric.name().to_owned()].into_iter().chain(values).collect()
+        };
+        Self {
+            names: 1,
+            headings: [comparison.workload].into_iter().chain(labels).map(str::to_owned).collect(),
+            rows: comparison.figures().into_iter().map(row).collect(),
+        }
+    }
 }
 
 /// Tables for a terminal.
 pub fn text(comparisons: &[Comparison]) -> String {
-    tables(comparisons, |text, headings, rows| {
+    tables(comparisons, |text, Table { names, headings, rows }| {
         let width = |at: usize| {
-            let cells = rows.iter().flatten().map(|row| &row[at]).chain([&headings[at]]);
+            let cells = rows.iter().map(|row| &row[at]).chain([&headings[at]]);
             cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
         };
         let widths: Vec<usize> = (0..headings.len()).map(width).collect();
@@ -193,7 +238,7 @@ pub fn text(comparisons: &[Comparison]) -> String {
                 let gap = if at == 0 { "" } else { "  " };
                 let padding = " ".repeat(width - cell.chars().count());
                 // Left-align names and right-align numbers.
-                *text += &if at < 2 {
+                *text += &if at < names {
                     format!("{gap}{cell}{padding}")
                 } else {
                     format!("{gap}{padding}{cell}")
@@ -202,17 +247,17 @@ pub fn text(comparisons: &[Comparison]) -> String {
             text.truncate(text.trim_end().len());
             text.push('\n');
         };
-        print(headings);
-        rows.iter().flatten().for_each(|row| print(row));
+        print(&headings);
+        rows.iter().for_each(|row| print(row));
     })
 }
 
 /// Tables for `docs/benchmark.md`.
 pub fn markdown(comparisons: &[Comparison]) -> String {
-    tables(comparisons, |text, headings, rows| {
-        *text +=
-            &format!("| {} |\n|---|---|{}\n", headings.join(" | "), "--:|".repeat(COLUMNS.len()));
-        for row in rows.iter().flatten() {
+    tables(comparisons, |text, Table { names, headings, rows }| {
+        let alignment = "---|".repeat(names) + &"--:|".repeat(headings.len() - names);
+        *text += &format!("| {} |\n|{alignment}\n", headings.join(" | "));
+        for row in &rows {
             let bold = row[1] == "ratio";
             let cells =
                 row.iter().map(|cell| if bold { format!("**{cell}**") } else { cell.clone() });
@@ -221,17 +266,21 @@ pub fn markdown(comparisons: &[Comparison]) -> String {
     })
 }
 
-/// One table per cluster size, followed by notes on pauses and problems.
-fn tables(
-    comparisons: &[Comparison],
-    table: impl Fn(&mut String, &[String], &[Vec<Vec<String>>]),
-) -> String {
+/// One table per scenario, and one per cluster size for the other workloads. Each is followed by
+/// notes on pauses and problems.
+fn tables(comparisons: &[Comparison], print: impl Fn(&mut String, Table)) -> String {
     let mut text = String::new();
-    for group in comparisons.chunk_by(|left, right| left.members == right.members) {
+    let share_a_table = |left: &Comparison, right: &Comparison| {
+        left.members == right.members && left.figures().is_empty() && right.figures().is_empty()
+    };
+    for group in comparisons.chunk_by(share_a_table) {
         let members = group[0].members;
         let title = if members == 1 { "One member".into() } else { format!("{members} members") };
         text += &format!("{title}\n\n");
-        table(&mut text, &headings(), &group.iter().map(rows).collect::<Vec<_>>());
+        match group {
+            [one] if !one.figures().is_empty() => print(&mut text, Table::of_scenario(one)),
+            _ => print(&mut text, Table::of_workloads(group)),
+        }
         text.push('\n');
         for (comparison, subject) in group
             .iter()
@@ -296,26 +345,26 @@ pub fn json(comparisons: &[Comparison], machine: &str) -> Value {
         for metric in [Metric::QuietPause, Metric::Filter] {
             run.insert(metric.name().into(), json!(metric.of(sample)));
         }
+        run.extend(sample.figures.iter().map(|&(name, value)| (name.to_owned(), json!(value))));
         run.insert("requests".into(), json!(sample.requests));
         run.insert("failures".into(), json!(sample.failures));
         run.insert("first failure".into(), json!(sample.first_failure));
         run.insert("used by others".into(), json!(sample.others_share));
         Value::Object(run)
     };
-    let named = |value_of: &dyn Fn(Metric) -> Option<f64>| {
-        let values =
-            COLUMNS.iter().map(|&metric| (metric.name().to_owned(), json!(value_of(metric))));
-        Value::Object(values.collect())
-    };
-    let subject = |subject: &SubjectRuns| {
-        json!({
-            "program": subject.label,
-            "median": named(&|metric| subject.median(metric)),
-            "runs": subject.samples.iter().map(run).collect::<Vec<_>>(),
-            "failed runs": subject.failed_runs,
-        })
-    };
     let comparison = |comparison: &Comparison| {
+        let named = |value_of: &dyn Fn(Metric) -> Option<f64>| {
+            let metrics = COLUMNS.into_iter().chain(comparison.figures());
+            Value::Object(metrics.map(|it| (it.name().to_owned(), json!(value_of(it)))).collect())
+        };
+        let subject = |subject: &SubjectRuns| {
+            json!({
+                "program": subject.label,
+                "median": named(&|metric| subject.median(metric)),
+                "runs": subject.samples.iter().map(run).collect::<Vec<_>>(),
+                "failed runs": subject.failed_runs,
+            })
+        };
         json!({
             "members": comparison.members,
             "workload": comparison.workload,
@@ -367,6 +416,19 @@ mod tests {
         let json = json(&comparisons, "a machine");
         assert_eq!(json["comparisons"][0]["ratio"]["req/s"], 2.0);
         assert_eq!(json["comparisons"][0]["programs"][0]["runs"].as_array().map(Vec::len), Some(3));
+    }
+
+    #[test]
+    fn a_scenario_has_its_own_table_with_a_row_per_figure() {
+        let mut scenario = Comparison { workload: "start", ..comparison() };
+        scenario.subjects[0].samples[0].add("first start, ms", 100.0);
+        scenario.subjects[1].samples[0].add("first start, ms", 400.0);
+        let comparisons = [scenario, comparison()];
+        let markdown = markdown(&comparisons);
+        let table = "| start | instar | etcd | ratio |\n|---|--:|--:|--:|\n\
+                     | first start, ms | 100 | 400 | 0.25 |\n\n";
+        assert!(markdown.contains(table) && markdown.contains("| put-1 | etcd |"), "{markdown}");
+        assert_eq!(json(&comparisons, "")["comparisons"][0]["ratio"]["first start, ms"], 0.25);
     }
 
     #[test]

@@ -1,6 +1,11 @@
 //! The benchmark's performance targets, and their evaluation.
 
 use super::report::{Comparison, Metric};
+use super::scenario::figure;
+use super::workload::is_named;
+
+/// How far a result may exceed a `Near` bound, as a factor.
+const TOLERANCE: f64 = 1.2;
 
 /// What the first subject is measured against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,6 +23,10 @@ pub enum Against {
 pub enum Bound {
     AtMost(f64),
     AtLeast(f64),
+    /// Like `AtMost`, within `TOLERANCE`.
+    Near(f64),
+    /// The same for the first subject's median, regardless of the second's.
+    AbsoluteNear(f64),
     /// A lower bound on the first subject's median, regardless of the second's.
     AbsoluteAtLeast(f64),
     /// The first subject's median is at most `most`, or at most `times` its own median of metric
@@ -42,8 +51,35 @@ const fn etcd(workload: &'static str, metric: Metric, bound: Bound) -> Requireme
     Requirement { against: Against::Etcd, workload, metric, bound }
 }
 
-/// The targets. They are minimum requirements, not goals.
-pub const REQUIREMENTS: [Requirement; 27] = [
+const fn ratio(workload: &'static str, figure: &'static str, target: f64) -> Requirement {
+    etcd(workload, Metric::Named(figure), Bound::Near(target))
+}
+
+const fn own(workload: &'static str, figure: &'static str, target: f64) -> Requirement {
+    etcd(workload, Metric::Named(figure), Bound::AbsoluteNear(target))
+}
+
+/// The targets. Each names a workload, or a kind of workloads.
+pub const REQUIREMENTS: [Requirement; 46] = [
+    ratio("pods", figure::CREATE_CPU, 0.35),
+    ratio("pods", figure::UPDATE_CPU, 0.5),
+    ratio("pods", figure::LIST_CPU, 0.2),
+    ratio("pods", figure::LIST_CPU_WITH_WRITES, 0.2),
+    own("pods", figure::LIST_GROWTH, 1.0),
+    own("pods", figure::SIZE, 1.15),
+    ratio("pods", figure::ANONYMOUS, 1.0),
+    own("pods", figure::CREATE_DISK, 3.0),
+    ratio("pods", figure::RESTART, 0.2),
+    ratio("pods", figure::CRASH_RESTART, 0.2),
+    own("sizes", figure::SIZE, 1.15),
+    ratio("start", figure::FIRST_START, 0.5),
+    own("delay", figure::DELAYED, 0.0),
+    own("scale", figure::PUT_GROWTH, 1.5),
+    own("scale", figure::GET_GROWTH, 1.5),
+    own("scale", figure::PAGE_GROWTH, 1.5),
+    own("scale", figure::INDEX_BYTES, 100.0),
+    own("scale", figure::RESTART, 5_000.0),
+    own("scale", figure::CRASH_RESTART, 5_000.0),
     etcd("put-1000", Metric::Cpu, Bound::AtMost(0.4)),
     etcd("put-1000", Metric::Throughput, Bound::AtLeast(2.0)),
     etcd("put-1", Metric::Mean, Bound::AtMost(1.0)),
@@ -89,8 +125,8 @@ impl Bound {
     /// The value that the bound applies to.
     fn value(self, comparison: &Comparison, metric: Metric) -> Option<f64> {
         match self {
-            Self::AtMost(_) | Self::AtLeast(_) => comparison.ratio(metric),
-            Self::AbsoluteAtLeast(_) | Self::AbsoluteAtMostOr { .. } => {
+            Self::AtMost(_) | Self::AtLeast(_) | Self::Near(_) => comparison.ratio(metric),
+            Self::AbsoluteNear(_) | Self::AbsoluteAtLeast(_) | Self::AbsoluteAtMostOr { .. } => {
                 comparison.subjects.first()?.median(metric)
             }
         }
@@ -99,6 +135,7 @@ impl Bound {
     fn holds(self, value: f64, comparison: &Comparison) -> bool {
         match self {
             Self::AtMost(most) => value <= most,
+            Self::Near(target) | Self::AbsoluteNear(target) => value <= target * TOLERANCE,
             Self::AtLeast(least) | Self::AbsoluteAtLeast(least) => value >= least,
             Self::AbsoluteAtMostOr { most, times, of } => {
                 let other = comparison.subjects.first().and_then(|subject| subject.median(of));
@@ -112,6 +149,10 @@ impl std::fmt::Display for Bound {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::AtMost(most) => write!(f, "at most {most}"),
+            Self::Near(target) => {
+                write!(f, "at most {target}, tolerating {:.2}", target * TOLERANCE)
+            }
+            Self::AbsoluteNear(target) => write!(f, "{} (absolute)", Self::Near(*target)),
             Self::AtLeast(least) => write!(f, "at least {least}"),
             Self::AbsoluteAtLeast(least) => write!(f, "at least {least} (absolute)"),
             Self::AbsoluteAtMostOr { most, times, of } => {
@@ -138,7 +179,7 @@ impl Verdict {
 
 /// Whether a workload has any target.
 pub fn has_targets(workload: &str) -> bool {
-    REQUIREMENTS.iter().any(|requirement| requirement.workload == workload)
+    REQUIREMENTS.iter().any(|requirement| is_named(workload, requirement.workload))
 }
 
 /// Evaluates every target whose workload was measured. A failed run, or any error response from the
@@ -148,7 +189,7 @@ pub fn evaluate(comparisons: &[Comparison], against: Against) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     for comparison in comparisons {
         let applicable = REQUIREMENTS.iter().filter(|requirement| {
-            requirement.against == against && requirement.workload == comparison.workload
+            requirement.against == against && is_named(comparison.workload, requirement.workload)
         });
         verdicts.extend(applicable.map(|requirement| verdict(comparison, requirement)));
     }
@@ -191,7 +232,7 @@ mod tests {
     #[test]
     fn every_requirement_names_a_workload() {
         for requirement in &REQUIREMENTS {
-            assert!(WORKLOADS.iter().any(|workload| workload.name == requirement.workload));
+            assert!(WORKLOADS.iter().any(|workload| workload.is_named(requirement.workload)));
         }
     }
 
@@ -227,6 +268,20 @@ mod tests {
             let verdicts = evaluate(&[comparison], Against::Etcd);
             let verdicts: Vec<bool> = verdicts.iter().map(|verdict| verdict.holds).collect();
             assert_eq!(verdicts, [holds], "{p99_ms} vs {quiet_ms}");
+        }
+    }
+
+    #[test]
+    fn scenario_targets_tolerate_a_fifth_more() {
+        let started = |ms| {
+            let mut runs = runs(0.0, 0);
+            runs.samples[0].add(figure::FIRST_START, ms);
+            runs
+        };
+        for (ms, holds) in [(59.0, true), (61.0, false)] {
+            let subjects = vec![started(ms), started(100.0)];
+            let comparison = Comparison { members: 1, workload: "start", subjects };
+            assert_eq!(evaluate(&[comparison], Against::Etcd)[0].holds, holds, "{ms}");
         }
     }
 

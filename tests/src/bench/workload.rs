@@ -9,6 +9,7 @@ use super::message::{
     FRAME_BYTES, GuardedPut, Keyed, VALUE_BYTES, bytes_field, grant, list, number_field,
 };
 use super::module_workload::{Incrementer, Language, ModuleLoad};
+use super::scenario::{Content, Scenario};
 
 /// The number of keys that are loaded before a read workload.
 pub const DATASET_KEYS: u64 = 10_000;
@@ -86,6 +87,8 @@ pub enum Shape {
     WithModules { group: ClientGroup, modules: usize },
     /// A workload with one module of interface version 2.
     Module(ModuleLoad),
+    /// Several phases on Kubernetes-sized objects.
+    Scenario(Scenario),
 }
 
 /// The number of clients: `streams` clients on each of `connections` connections.
@@ -147,6 +150,14 @@ const fn module(name: &'static str, load: ModuleLoad) -> Workload {
     on(&[1], streams(name, Shape::Module(load)))
 }
 
+const fn scenario(name: &'static str, scenario: Scenario) -> Workload {
+    on(&[1], streams(name, Shape::Scenario(scenario)))
+}
+
+const fn kubernetes(name: &'static str, nodes: usize, content: Content) -> Workload {
+    on(&[3], scenario(name, Scenario::Kubernetes { nodes, content }))
+}
+
 const LINEARIZABLE: Action = Action::Get { serializable: false };
 const SERIALIZABLE: Action = Action::Get { serializable: true };
 const GRANT: Action = Action::Grant { ttl_s: LONG_TTL_S };
@@ -154,8 +165,22 @@ const ONE: ClientGroup = group(1, 1);
 const HUNDRED: ClientGroup = group(100, 1);
 const THOUSAND: ClientGroup = group(100, 10);
 
+/// The workloads that run unless others are selected.
+pub const DEFAULT_WORKLOADS: [&str; 5] =
+    ["kubernetes-5000", "pods-random", "sizes", "start", "delay"];
+
 /// All workloads, in run order. A name is the workload's kind followed by its variant.
-pub const WORKLOADS: [Workload; 35] = [
+pub const WORKLOADS: [Workload; 45] = [
+    kubernetes("kubernetes-5000", 5_000, Content::Realistic),
+    kubernetes("kubernetes-5000-random", 5_000, Content::Random),
+    kubernetes("kubernetes-500", 500, Content::Realistic),
+    kubernetes("kubernetes-500-random", 500, Content::Random),
+    scenario("pods-realistic", Scenario::Pods(Content::Realistic)),
+    scenario("pods-random", Scenario::Pods(Content::Random)),
+    scenario("sizes", Scenario::Sizes),
+    scenario("start", Scenario::Start),
+    scenario("delay", Scenario::Delay),
+    scenario("scale", Scenario::Scale),
     timed("put-1", Action::Put, ONE, Target::Leader),
     on(&[3], timed("put-1-follower", Action::Put, ONE, Target::Follower)),
     timed("put-16", Action::Put, group(16, 1), Target::All),
@@ -193,10 +218,14 @@ pub const WORKLOADS: [Workload; 35] = [
     on(&[1], calls("load", Action::Put, THOUSAND, Target::All, EndCondition::Keys)),
 ];
 
+/// Whether a filter (a full name, or a kind such as `put`) matches a workload's name.
+pub fn is_named(name: &str, filter: &str) -> bool {
+    name == filter || name.split('-').next() == Some(filter)
+}
+
 impl Workload {
-    /// Whether a filter (a full name, or a kind such as `put`) matches this workload.
     pub fn is_named(&self, filter: &str) -> bool {
-        self.name == filter || self.name.split('-').next() == Some(filter)
+        is_named(self.name, filter)
     }
 
     /// Whether the workload can run on a cluster of this size.
@@ -209,8 +238,18 @@ impl Workload {
         match self.shape {
             Shape::Switches | Shape::Prepare | Shape::WithModules { .. } => true,
             Shape::Module(load) => !load.runs_on_etcd(),
+            Shape::Scenario(scenario) => scenario == Scenario::Scale,
             _ => false,
         }
+    }
+
+    pub fn is_scenario(&self) -> bool {
+        matches!(self.shape, Shape::Scenario(_))
+    }
+
+    /// Whether the workload needs so much time and disk space that `--all` leaves it out.
+    pub fn runs_only_by_name(&self) -> bool {
+        self.shape == Shape::Scenario(Scenario::Scale)
     }
 
     /// Whether the dataset must be loaded first.

@@ -1,4 +1,4 @@
-//! `bench`: see `--help` and docs/benchmark.md.
+//! `bench`: see `--help` and docs/benchmark-method.md.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,4 @@
-//! Smoke test: the benchmark's streaming and multi-phase workloads run to completion on three
-//! members.
+//! Smoke tests: the benchmark's streaming and multi-phase workloads run to completion.
 //!
 //! The measurements are not checked, because the host may be busy. The benchmark itself checks that
 //! no event is lost or duplicated, and that no request fails during a state machine switch.
@@ -25,12 +24,42 @@ const INSTAR_ONLY: [&str; 5] =
     ["machine-switch", "machine-prepare", "modules-5", "module-react", "module-counter"];
 
 pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
-    let (program, own) =
-        if ctx.is_instar() { ("instar", &INSTAR_ONLY[..]) } else { ("etcd", &[][..]) };
+    let own = if ctx.is_instar() { &INSTAR_ONLY[..] } else { &[] };
     let workloads = [&WORKLOADS[..], own].concat();
+    let runs = run(&ctx, &workloads, &["--members", "3"]).await?;
+    for (run, name) in runs.iter().zip(workloads) {
+        ensure!(run["failures"] == 0, "{name}: {run}");
+        let has_share = run["puts kept"].as_f64().is_some_and(|share| share > 0.0);
+        ensure!(has_share == (name == "watch-catchup"), "{name}: {run}");
+        let has_pauses = run["p99 ms without a switch"].as_f64().is_some_and(|pause| pause > 0.0);
+        ensure!(has_pauses == (name == "machine-switch"), "{name}: {run}");
+    }
+    Ok(Verdict::Passed)
+}
+
+pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
+    // Each workload, with the figure of one of its last phases.
+    let mut expected = vec![
+        ("kubernetes-500", "member replacement, s"),
+        ("pods-random", "restart after SIGKILL, ms"),
+    ];
+    expected.extend(ctx.is_instar().then_some(("scale", "new member, s")));
+    let workloads: Vec<&str> = expected.iter().map(|(name, _)| *name).collect();
+    let runs = run(&ctx, &workloads, &["--pods", "600", "--keys", "1000"]).await?;
+    for (run, (name, figure)) in runs.iter().zip(expected) {
+        for figure in [figure, "database, MiB"] {
+            ensure!(run[figure].as_f64().is_some_and(|value| value > 0.0), "{name}: {run}");
+        }
+    }
+    Ok(Verdict::Passed)
+}
+
+/// Runs each workload once, and returns the results of those runs.
+async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
     let output = Command::new(env!("CARGO_BIN_EXE_bench"))
-        .args(["--quick", "--json", "--members", "3", "--program", program])
+        .args(["--quick", "--json", "--program", if ctx.is_instar() { "instar" } else { "etcd" }])
         .args(["--workloads", &workloads.join(",")])
+        .args(options)
         .arg("--instarctl")
         .arg(instarctl()?)
         .kill_on_drop(true)
@@ -42,14 +71,14 @@ pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     let report: Value = serde_json::from_slice(&output.stdout).context("parse the report")?;
     let comparisons = report["comparisons"].as_array().context("comparisons")?;
     ensure!(comparisons.len() == workloads.len(), "{report}");
-    for (comparison, name) in comparisons.iter().zip(&workloads) {
-        ensure!(comparison["workload"] == *name, "{comparison}");
+    let mut runs = Vec::new();
+    for (comparison, name) in comparisons.iter().zip(workloads) {
         let run = &comparison["programs"][0]["runs"][0];
-        ensure!(run["failures"] == 0 && run["requests"].as_u64() > Some(0), "{comparison}");
-        let has_share = run["puts kept"].as_f64().is_some_and(|share| share > 0.0);
-        ensure!(has_share == (*name == "watch-catchup"), "{comparison}");
-        let has_pauses = run["p99 ms without a switch"].as_f64().is_some_and(|pause| pause > 0.0);
-        ensure!(has_pauses == (*name == "machine-switch"), "{comparison}");
+        ensure!(
+            comparison["workload"] == *name && run["requests"].as_u64() > Some(0),
+            "{comparison}"
+        );
+        runs.push(run.clone());
     }
-    Ok(Verdict::Passed)
+    Ok(runs)
 }

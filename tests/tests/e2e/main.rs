@@ -146,6 +146,7 @@ const CASES: &[Case] = &tests::cases![
     startup::unused_signals_are_ignored,
     startup::sigterm_transfers_leadership: alone,
     startup::warm_start_is_fast: alone,
+    startup::built_in_machine_is_compiled_once,
     discovery::members_form_a_cluster,
     discovery::works_with_tls_and_auth,
     tutorial::tutorial_output_matches_page,
@@ -253,6 +254,7 @@ const CASES: &[Case] = &tests::cases![
     watch::ten_thousand_streams_use_bounded_memory: alone,
     watch::watchers_per_stream_are_limited: alone,
     watch::key_bytes_per_stream_are_limited: alone,
+    bench::scenarios_run_to_completion: alone,
     bench::workloads_run_to_completion: alone,
 ];
 

@@ -1,0 +1,205 @@
+//! The `kubernetes` workloads: the traffic of a control plane, with a backup and the replacement of
+//! a member while it goes on.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::api::{Api, Listing, in_background};
+use super::meter::{self, DiskMeter, MIB, Meter, ms, quantile_ms};
+use super::objects::{Content, Objects};
+use super::resource::Resource;
+use super::traffic::{Flow, Traffic};
+use super::{figure, members};
+use crate::bench::cluster::Cluster;
+use crate::bench::error::BenchError;
+use crate::bench::measure::{RunConfig, Sample};
+
+/// The cluster size to which the rates in `KINDS` apply.
+const MIX_NODES: f64 = 25_000.0;
+/// `--quick` divides the number of objects by this, and keeps the rates.
+const QUICK_DIVISOR: usize = 50;
+const STEADY_TIME: Duration = Duration::from_secs(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+struct Kind {
+    prefix: &'static str,
+    value_bytes: usize,
+    per_node: f64,
+    writes_per_s: f64,
+    /// Events are never updated, and expire with shared leases.
+    is_event: bool,
+}
+
+const fn kind(prefix: &'static str, value_bytes: usize, per_node: f64, writes_per_s: f64) -> Kind {
+    Kind { prefix, value_bytes, per_node, writes_per_s, is_event: false }
+}
+
+/// Pods come first, because revision probes wait for the first resource's watch.
+const KINDS: [Kind; 4] = [
+    kind("/registry/pods/", 9_600, 30.0, 42.0),
+    kind("/registry/minions/", 55_000, 1.0, 98.0),
+    kind("/registry/leases/", 869, 1.0, 1_115.0),
+    // The events of one hour, which is their TTL.
+    Kind { is_event: true, ..kind("/registry/events/", 1_000, 3.6, 25.0) },
+];
+
+pub async fn run(
+    cluster: &mut Cluster,
+    nodes: usize,
+    content: Content,
+    config: &RunConfig,
+) -> Result<Sample, BenchError> {
+    let stored_nodes = if config.is_quick { nodes.div_ceil(QUICK_DIVISOR) } else { nodes };
+    let (meter, mut flows) = (Meter::start(cluster)?, Vec::new());
+    for kind in &KINDS {
+        let resource = load(cluster, kind, stored_nodes, content).await?;
+        let flow = if kind.is_event { Flow::creates } else { Flow::updates };
+        flows.push(flow(&resource, kind.writes_per_s * nodes as f64 / MIX_NODES));
+    }
+    let loading = meter.cost(cluster)?;
+    let traffic = Traffic { flows, watches: &[true, false], probe_interval: Some(PROBE_INTERVAL) };
+    tokio::time::sleep(config.warm_up).await;
+    cluster.wait_until_ready().await?;
+
+    let mut sample = steady(cluster, &traffic, config.steady.unwrap_or(STEADY_TIME)).await?;
+    meter::add_footprint(&mut sample, cluster)?;
+    let payload: u64 = traffic.flows.iter().map(|flow| flow.resource.live_bytes.get()).sum();
+    sample.add(figure::SIZE, cluster.database_bytes()? as f64 / payload as f64);
+    sample.add("initial load, s", loading.elapsed.as_secs_f64());
+    sample.add("initial load: CPU, s", loading.cpu.as_secs_f64());
+    back_up(&mut sample, cluster, &traffic).await?;
+    replace_member(&mut sample, cluster, &traffic).await?;
+    members::add_restarts(&mut sample, cluster, [figure::CRASH_RESTART, figure::RESTART]).await?;
+    traffic.flows.iter().for_each(|flow| meter::add_errors(&mut sample, &flow.resource));
+    Ok(sample)
+}
+
+async fn load(
+    cluster: &Cluster,
+    kind: &Kind,
+    nodes: usize,
+    content: Content,
+) -> Result<Rc<Resource>, BenchError> {
+    // The mix gives mean sizes.
+    let sizes = kind.value_bytes * 3 / 4..=kind.value_bytes * 5 / 4;
+    let resource = Resource::new(Objects::new(kind.prefix, sizes, content));
+    let count = (kind.per_node * nodes as f64) as usize;
+    if kind.is_event {
+        resource.use_leases(&Api::connect(cluster.leader()).await?, count).await?;
+    }
+    resource.grow_to(count, &cluster.members()).await?;
+    Ok(resource)
+}
+
+async fn steady(
+    cluster: &Cluster,
+    traffic: &Traffic,
+    time: Duration,
+) -> Result<Sample, BenchError> {
+    let listed = [0, 1].map(|flow| traffic.flows[flow].resource.listing());
+    let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
+    let (meter, chores) =
+        (Meter::start(cluster)?, list_and_compact(cluster.leader(), listed, time));
+    let ([paged, streamed], latencies) = traffic.during(&cluster.members(), chores).await?;
+    let cost = meter.cost(cluster)?;
+    let (writes, events) = (latencies.writes.take(), latencies.events.take());
+    let mut sample = cost.sample(&writes);
+    sample.add("writes per s", sample.requests_per_s);
+    sample.add("CPU, ms per s", ms(cost.cpu) / cost.elapsed.as_secs_f64());
+    sample.add("write p50, ms", quantile_ms(&writes, 0.5));
+    sample.add("write p99, ms", quantile_ms(&writes, 0.99));
+    sample.add("write p99.9, ms", quantile_ms(&writes, 0.999));
+    sample.add("put to event p50, ms", quantile_ms(&events, 0.5));
+    sample.add("put to event p99, ms", quantile_ms(&events, 0.99));
+    sample.add("probe and progress p99, ms", quantile_ms(&latencies.probes.take(), 0.99));
+    sample.add("list in pages, ms", ms(paged));
+    sample.add("list by RangeStream, ms", ms(streamed));
+    sample
+        .add("disk bytes per byte put", disk.per_byte(cluster, traffic.put_bytes() - put_before)?);
+    Ok(sample)
+}
+
+/// Two rounds in `time`. Each lists at a past revision and then compacts that revision. The first
+/// lists in pages and the second by RangeStream. Returns how long the lists took.
+async fn list_and_compact(
+    member: SocketAddr,
+    listed: [Listing; 2],
+    time: Duration,
+) -> Result<[Duration; 2], BenchError> {
+    let (api, started_at) = (Api::connect(member).await?, tokio::time::Instant::now());
+    let eighth = |count: u32| tokio::time::sleep_until(started_at + time * count / 8);
+    let (mut times, mut compacted) = ([Duration::ZERO; 2], 0);
+    for round in 0..2 {
+        let revision = api.revision().await?;
+        eighth(4 * round + 1).await;
+        let listing_at = Instant::now();
+        in_background(member, async move |api| {
+            for listing in listed {
+                match round {
+                    0 => api.list_in_pages(listing, revision).await?,
+                    _ => api.list_as_stream(listing, revision).await?,
+                }
+            }
+            Ok(())
+        })
+        .await?;
+        times[round as usize] = listing_at.elapsed();
+        eighth(4 * round + 2).await;
+        // A very short round may have had no write.
+        if revision > compacted {
+            api.compact(revision).await?;
+            compacted = revision;
+        }
+        eighth(4 * round + 4).await;
+    }
+    Ok(times)
+}
+
+async fn back_up(
+    sample: &mut Sample,
+    cluster: &Cluster,
+    traffic: &Traffic,
+) -> Result<(), BenchError> {
+    let meter = Meter::start(cluster)?;
+    let backup = in_background(cluster.leader(), async |api| api.back_up().await);
+    let (bytes, latencies) = traffic.during(&cluster.members(), backup).await?;
+    let cost = meter.cost(cluster)?;
+    sample.add("backup, MiB", bytes as f64 / MIB);
+    sample.add("backup, s", cost.elapsed.as_secs_f64());
+    sample.add("backup: CPU, s", cost.cpu.as_secs_f64());
+    sample.add("backup: write p99, ms", quantile_ms(&latencies.writes.take(), 0.99));
+    Ok(())
+}
+
+/// Replaces a follower, whose API server has moved to another member. A single member has none, so
+/// a second member joins and leaves again.
+async fn replace_member(
+    sample: &mut Sample,
+    cluster: &mut Cluster,
+    traffic: &Traffic,
+) -> Result<(), BenchError> {
+    cluster.wait_until_ready().await?;
+    let (old, mut staying) = (members::follower(cluster), cluster.members());
+    staying.retain(|&member| Some(member) != old);
+    let replace = async {
+        if let Some(old) = old {
+            members::remove(cluster, old).await?;
+        }
+        let meter = Meter::start(cluster)?;
+        let new = members::add(cluster).await?;
+        Ok((new, meter.cost(cluster)?))
+    };
+    let ((new, cost), latencies) = traffic.during(&staying, replace).await?;
+    sample.add("member replacement, s", cost.elapsed.as_secs_f64());
+    sample.add("member replacement: CPU, s", cost.cpu.as_secs_f64());
+    sample.add("member replacement: write p99, ms", quantile_ms(&latencies.writes.take(), 0.99));
+    let api = Api::connect(new).await?;
+    for flow in &traffic.flows {
+        api.list_as_stream(flow.resource.listing(), api.revision().await?).await?;
+    }
+    if old.is_none() {
+        members::remove(cluster, new).await?;
+    }
+    Ok(())
+}

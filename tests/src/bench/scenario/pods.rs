@@ -1,0 +1,111 @@
+//! The `pods` workloads: the cost of each thing that an API server does with pods, measured one
+//! after another on the same data.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::api::{Api, in_background};
+use super::meter::{self, DiskMeter, Meter, quantile_ms};
+use super::objects::{Content, Objects};
+use super::resource::Resource;
+use super::traffic::{Flow, Traffic};
+use super::{FLUSH_TIME, figure, members};
+use crate::bench::cluster::Cluster;
+use crate::bench::error::BenchError;
+use crate::bench::measure::{RunConfig, Sample};
+
+const UPDATES_PER_S: f64 = 1_000.0;
+const UPDATE_TIME: Duration = Duration::from_secs(10);
+const COMPACTIONS: u32 = 2;
+/// Low enough that the writes are a small part of the CPU time of a list.
+const UPDATES_PER_S_WHILE_LISTING: f64 = 100.0;
+/// Each measurement of lists reads this many times as many keys as there are pods in the end.
+const LISTS: usize = 2;
+
+pub async fn run(
+    cluster: &mut Cluster,
+    content: Content,
+    config: &RunConfig,
+) -> Result<Sample, BenchError> {
+    let pods = Resource::new(Objects::new("/registry/pods/", 2_000..=9_000, content));
+    let (all, disk) = (config.pods, DiskMeter::start(cluster)?);
+    let flush_time = FLUSH_TIME.min(config.warm_up);
+    let mut creating = Duration::ZERO;
+    let mut list_us = [0.0; 2];
+    for (count, list_us) in [all.div_ceil(4), all].into_iter().zip(&mut list_us) {
+        let meter = Meter::start(cluster)?;
+        pods.grow_to(count, &cluster.members()).await?;
+        tokio::time::sleep(flush_time).await;
+        creating += meter.cost(cluster)?.cpu;
+        *list_us = list(cluster, &pods, LISTS * all).await?;
+    }
+    let created_disk = disk.per_byte(cluster, pods.put_bytes.get())?;
+    let size = cluster.database_bytes()? as f64 / pods.live_bytes.get() as f64;
+
+    let mut sample = update(cluster, &pods, config.steady.unwrap_or(UPDATE_TIME)).await?;
+    sample.add(figure::CREATE_CPU, creating.as_secs_f64() * 1e6 / all as f64);
+    sample.add(figure::CREATE_DISK, created_disk);
+    sample.add(figure::SIZE, size);
+    sample.add("CPU per listed key, a quarter of the pods, µs", list_us[0]);
+    sample.add(figure::LIST_CPU, list_us[1]);
+    sample.add(figure::LIST_GROWTH, list_us[1] / list_us[0]);
+    let flows = vec![Flow::updates(&pods, UPDATES_PER_S_WHILE_LISTING)];
+    let traffic = Traffic { flows, watches: &[], probe_interval: None };
+    let (list_us, _) =
+        traffic.during(&cluster.members(), list(cluster, &pods, LISTS * all)).await?;
+    sample.add(figure::LIST_CPU_WITH_WRITES, list_us);
+    meter::add_footprint(&mut sample, cluster)?;
+    members::add_restarts(&mut sample, cluster, [figure::CRASH_RESTART, figure::RESTART]).await?;
+    meter::add_errors(&mut sample, &pods);
+    Ok(sample)
+}
+
+/// Lists all pods repeatedly, until about `keys` keys have been read. Returns the CPU time per key,
+/// in microseconds.
+async fn list(cluster: &Cluster, pods: &Resource, keys: usize) -> Result<f64, BenchError> {
+    let (listing, meter) = (pods.listing(), Meter::start(cluster)?);
+    let lists = keys.div_ceil(listing.keys);
+    in_background(cluster.leader(), async move |api| {
+        for _ in 0..lists {
+            api.list_in_pages(listing, 0).await?;
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(meter.cost(cluster)?.cpu_us_per((lists * listing.keys) as u64))
+}
+
+async fn update(
+    cluster: &Cluster,
+    pods: &Rc<Resource>,
+    time: Duration,
+) -> Result<Sample, BenchError> {
+    let flows = vec![Flow::updates(pods, UPDATES_PER_S)];
+    let traffic = Traffic { flows, watches: &[true], probe_interval: None };
+    let api = Api::connect(cluster.leader()).await?;
+    let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
+    let (meter, started_at) = (Meter::start(cluster)?, tokio::time::Instant::now());
+    let compactions = async {
+        let part = |count| tokio::time::sleep_until(started_at + time * count / (2 * COMPACTIONS));
+        let mut compacted = 0;
+        for round in 0..COMPACTIONS {
+            // Like an API server, compact an earlier revision, which watchers have passed.
+            part(2 * round).await;
+            let revision = api.revision().await?;
+            part(2 * round + 1).await;
+            if revision > compacted {
+                api.compact(revision).await?;
+                compacted = revision;
+            }
+        }
+        part(2 * COMPACTIONS).await;
+        Ok(())
+    };
+    let ((), latencies) = traffic.during(&cluster.members(), compactions).await?;
+    let writes = latencies.writes.take();
+    let mut sample = meter.cost(cluster)?.sample(&writes);
+    sample.add(figure::UPDATE_CPU, sample.cpu_us);
+    sample.add("update p99, ms", quantile_ms(&writes, 0.99));
+    sample.add(figure::UPDATE_DISK, disk.per_byte(cluster, traffic.put_bytes() - put_before)?);
+    Ok(sample)
+}

@@ -1,0 +1,241 @@
+//! The objects of one resource, such as pods: writes them as an API server does, and keeps what is
+//! needed to check lists and watches.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use proto::etcdserverpb::{self as pb, compare, request_op, response_op};
+use tokio::task::JoinSet;
+
+use super::api::{Api, Listing, joined};
+use super::objects::{Objects, stamp_of};
+use crate::bench::error::BenchError;
+use crate::bench::grpc::{self, CallError};
+
+/// The requests in flight in a closed-loop phase, and their connections.
+pub const CLIENTS: usize = 64;
+const CONNECTIONS: usize = 6;
+/// A write that gets only errors for this long fails the run.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// An API server attaches at most this many events to one lease.
+const OBJECTS_PER_LEASE: usize = 1_000;
+const LEASE_TTL_S: i64 = 3_600;
+
+/// The epoch of the stamps in values.
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// The current time as a value's stamp, in nanoseconds.
+pub fn now_ns() -> u64 {
+    START.elapsed().as_nanos() as u64
+}
+
+/// A summary of a set of revisions, to compare those written with those that a watcher received.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Tally {
+    pub count: u64,
+    sum: i64,
+}
+
+impl Tally {
+    pub fn with(self, revision: i64) -> Self {
+        Self { count: self.count + 1, sum: self.sum.wrapping_add(revision) }
+    }
+}
+
+pub struct Resource {
+    pub objects: Objects,
+    /// Each object's mod revision, or 0 if it does not exist.
+    revisions: RefCell<Vec<i64>>,
+    /// Objects are attached to the leases with IDs from 1 to this.
+    leases: Cell<usize>,
+    /// The revisions of all acknowledged writes.
+    pub written: Cell<Tally>,
+    /// The key and value bytes of all acknowledged writes, and of the objects that exist.
+    pub put_bytes: Cell<u64>,
+    pub live_bytes: Cell<u64>,
+    /// The error responses to writes, which were retried.
+    pub errors: RefCell<Vec<String>>,
+}
+
+impl Resource {
+    pub fn new(objects: Objects) -> Rc<Self> {
+        Rc::new(Self {
+            objects,
+            revisions: RefCell::default(),
+            leases: Cell::default(),
+            written: Cell::default(),
+            put_bytes: Cell::default(),
+            live_bytes: Cell::default(),
+            errors: RefCell::default(),
+        })
+    }
+
+    /// The number of objects. Exact only while none is being created.
+    pub fn count(&self) -> usize {
+        self.revisions.borrow().len()
+    }
+
+    pub fn listing(&self) -> Listing {
+        let (prefix, payload_bytes) = (self.objects.prefix, self.live_bytes.get());
+        Listing { prefix, keys: self.count(), payload_bytes }
+    }
+
+    /// Grants leases for about `objects` objects. Later writes share them.
+    pub async fn use_leases(&self, api: &Api, objects: usize) -> Result<(), BenchError> {
+        self.leases.set(objects / OBJECTS_PER_LEASE + 1);
+        for id in 1..=self.leases.get() as i64 {
+            let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id };
+            api.call::<pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &grant).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates objects, one per request, until there are `count`.
+    pub async fn grow_to(
+        self: &Rc<Self>,
+        count: usize,
+        members: &[SocketAddr],
+    ) -> Result<(), BenchError> {
+        let resource = self.clone();
+        let create = async move |api: &Api, number| resource.write(api, number, now_ns()).await;
+        closed_loop(members, CLIENTS, self.count()..count, create).await
+    }
+
+    /// Creates or updates an object: `if mod_revision = r then put else get`, until it succeeds.
+    pub async fn write(&self, api: &Api, number: usize, stamp: u64) -> Result<(), BenchError> {
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let mut expected = self.revisions.borrow().get(number).copied().unwrap_or(0);
+        let revision = loop {
+            let request = guarded(self.put_request(number, stamp), expected);
+            match api.call::<pb::TxnResponse>(grpc::TXN, &request).await {
+                Ok(done) if done.succeeded => break done.header.unwrap_or_default().revision,
+                Ok(conflict) => match stored(conflict) {
+                    // An attempt that returned an error was applied after all.
+                    Some((revision, found)) if found == stamp => break revision,
+                    Some((revision, _)) if revision > expected => expected = revision,
+                    _ => {
+                        let key = self.objects.key(number);
+                        return Err(BenchError::Load(format!("{key:?} lost revision {expected}")));
+                    }
+                },
+                Err(error @ CallError::Status { .. }) if Instant::now() < deadline => {
+                    self.errors.borrow_mut().push(error.to_string());
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+        self.record(number, revision);
+        Ok(())
+    }
+
+    /// Puts an object unconditionally.
+    pub async fn put(&self, api: &Api, number: usize) -> Result<(), BenchError> {
+        let request = self.put_request(number, now_ns());
+        let response: pb::PutResponse = api.call(grpc::PUT, &request).await?;
+        self.record(number, response.header.unwrap_or_default().revision);
+        Ok(())
+    }
+
+    /// Puts objects in one transaction.
+    pub async fn put_all(&self, api: &Api, numbers: Range<usize>) -> Result<(), BenchError> {
+        let put = |number| request_op::Request::RequestPut(self.put_request(number, 0));
+        let success = numbers.clone().map(|number| operation(put(number))).collect();
+        let request = pb::TxnRequest { success, ..Default::default() };
+        let response: pb::TxnResponse = api.call(grpc::TXN, &request).await?;
+        let revision = response.header.unwrap_or_default().revision;
+        numbers.for_each(|number| self.record(number, revision));
+        Ok(())
+    }
+
+    fn put_request(&self, number: usize, stamp: u64) -> pb::PutRequest {
+        let lease = (number / OBJECTS_PER_LEASE).checked_rem(self.leases.get());
+        pb::PutRequest {
+            key: self.objects.key(number),
+            value: self.objects.value(number, stamp),
+            lease: lease.map_or(0, |lease| lease as i64 + 1),
+            ..Default::default()
+        }
+    }
+
+    fn record(&self, number: usize, revision: i64) {
+        let (mut revisions, bytes) =
+            (self.revisions.borrow_mut(), self.objects.payload_bytes(number));
+        if revisions.len() <= number {
+            revisions.resize(number + 1, 0);
+        }
+        if revisions[number] == 0 {
+            self.live_bytes.set(self.live_bytes.get() + bytes);
+        }
+        revisions[number] = revisions[number].max(revision);
+        self.put_bytes.set(self.put_bytes.get() + bytes);
+        self.written.set(self.written.get().with(revision));
+    }
+}
+
+/// The object that the `turn`th update changes. Updates visit all `count` objects in turn, in an
+/// order that differs from the order of creation.
+pub fn scattered(turn: usize, count: usize) -> usize {
+    const PRIME: usize = 179_424_673;
+    turn * PRIME % count
+}
+
+fn operation(request: request_op::Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
+}
+
+fn guarded(put: pb::PutRequest, mod_revision: i64) -> pb::TxnRequest {
+    let guard = pb::Compare {
+        result: compare::CompareResult::Equal.into(),
+        target: compare::CompareTarget::Mod.into(),
+        key: put.key.clone(),
+        target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
+        ..Default::default()
+    };
+    let get = pb::RangeRequest { key: put.key.clone(), ..Default::default() };
+    pb::TxnRequest {
+        compare: vec![guard],
+        success: vec![operation(request_op::Request::RequestPut(put))],
+        failure: vec![operation(request_op::Request::RequestRange(get))],
+    }
+}
+
+/// The mod revision and the stamp that the get of a failed transaction found.
+fn stored(mut conflict: pb::TxnResponse) -> Option<(i64, u64)> {
+    let response_op::Response::ResponseRange(range) = conflict.responses.pop()?.response? else {
+        return None;
+    };
+    let row = range.kvs.first()?;
+    Some((row.mod_revision, stamp_of(&row.value)?))
+}
+
+/// Calls `request` once for each number, with `clients` calls in flight.
+pub async fn closed_loop(
+    members: &[SocketAddr],
+    clients: usize,
+    numbers: Range<usize>,
+    request: impl AsyncFn(&Api, usize) -> Result<(), BenchError> + 'static,
+) -> Result<(), BenchError> {
+    let connections = Api::connect_all(members, CONNECTIONS).await?;
+    let (numbers, request) = (Rc::new(RefCell::new(numbers)), Rc::new(request));
+    let mut running = JoinSet::new();
+    for api in connections.into_iter().cycle().take(clients) {
+        let (numbers, request) = (numbers.clone(), request.clone());
+        let next = move || numbers.borrow_mut().next();
+        running.spawn_local(async move {
+            while let Some(number) = next() {
+                (*request)(&api, number).await?;
+            }
+            Ok(())
+        });
+    }
+    while let Some(result) = running.join_next().await {
+        joined(result)?;
+    }
+    Ok(())
+}

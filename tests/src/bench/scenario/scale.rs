@@ -1,0 +1,168 @@
+//! The `scale` workload: the same requests on a baseline number of keys and at the full size, then
+//! restarts and a new member at the full size.
+
+use std::rc::Rc;
+
+use proto::etcdserverpb::RangeRequest;
+
+use super::api::{Api, PAGE_KEYS, prefix_range};
+use super::meter::{self, Meter, quantile_ms};
+use super::objects::{Content, NAME_BYTES, Objects};
+use super::resource::{CLIENTS, Resource, closed_loop, scattered};
+use super::traffic::{Flow, Traffic};
+use super::{FLUSH_TIME, figure, members};
+use crate::bench::cluster::Cluster;
+use crate::bench::error::BenchError;
+use crate::bench::measure::{RunConfig, Sample};
+use crate::bench::{disk, process};
+
+pub const QUOTA_BYTES: u64 = 1 << 40;
+const PREFIX: &str = "/registry/pods/";
+const VALUE_BYTES: usize = 2_000;
+const BASELINE_KEYS: usize = 100_000;
+/// The default limit on the operations of a transaction.
+const KEYS_PER_TRANSACTION: usize = 128;
+const LOADERS: usize = 4;
+/// The keys that gets read, and the pages that lists read. Both fit any cache.
+const HOT_KEYS: usize = 1_000;
+const HOT_PAGES: usize = 10;
+const WRITES_PER_S_WHILE_JOINING: f64 = 500.0;
+/// The free space that a new member needs, as a multiple of the database: the leader's snapshot,
+/// the new member's copy, and their logs.
+const JOIN_SPACE: f64 = 2.25;
+
+/// The CPU time of a put, a get and a page, in microseconds, and the memory afterwards.
+struct Costs {
+    cpu_us: [f64; 3],
+    anonymous_bytes: f64,
+}
+
+pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, BenchError> {
+    let keys = (config.scale_keys as usize).max(2);
+    let baseline_keys = BASELINE_KEYS.min(keys / 2);
+    let pods = Resource::new(Objects::new(PREFIX, VALUE_BYTES..=VALUE_BYTES, Content::Random));
+    let mut sample = Sample { requests: keys as u64, ..Sample::default() };
+    let per_key =
+        |growth: f64| growth / (keys - baseline_keys) as f64 - (PREFIX.len() + NAME_BYTES) as f64;
+
+    load(cluster, &pods, baseline_keys).await?;
+    let baseline = costs(cluster, &pods, baseline_keys, config).await?;
+    let names = ["baseline: restart after SIGKILL, ms", "baseline: restart after SIGTERM, ms"];
+    members::add_restarts(&mut sample, cluster, names).await?;
+    let restarted_bytes = anonymous_bytes(cluster)?;
+
+    let meter = Meter::start(cluster)?;
+    load(cluster, &pods, keys).await?;
+    sample.add("load, s", meter.cost(cluster)?.elapsed.as_secs_f64());
+    let full = costs(cluster, &pods, baseline_keys, config).await?;
+    let names = [
+        ["baseline: CPU per put, µs", "CPU per put, µs", figure::PUT_GROWTH],
+        ["baseline: CPU per cached get, µs", "CPU per cached get, µs", figure::GET_GROWTH],
+        ["baseline: CPU per cached page, µs", "CPU per cached page, µs", figure::PAGE_GROWTH],
+    ];
+    for ((names, few), many) in names.into_iter().zip(baseline.cpu_us).zip(full.cpu_us) {
+        names.into_iter().zip([few, many, many / few]).for_each(|(name, it)| sample.add(name, it));
+    }
+    meter::add_footprint(&mut sample, cluster)?;
+    sample.add(figure::INDEX_BYTES, per_key(full.anonymous_bytes - baseline.anonymous_bytes));
+    members::add_restarts(&mut sample, cluster, [figure::CRASH_RESTART, figure::RESTART]).await?;
+    let growth = anonymous_bytes(cluster)? - restarted_bytes;
+    sample.add("memory per key beyond the key after a restart, bytes", per_key(growth));
+    join(&mut sample, cluster, &pods).await?;
+    meter::add_errors(&mut sample, &pods);
+    Ok(sample)
+}
+
+/// Creates keys in transactions until there are `keys`.
+async fn load(cluster: &Cluster, pods: &Rc<Resource>, keys: usize) -> Result<(), BenchError> {
+    let (first, pods) = (pods.count(), pods.clone());
+    let transactions = (keys - first).div_ceil(KEYS_PER_TRANSACTION);
+    closed_loop(&cluster.members(), LOADERS, 0..transactions, async move |api: &Api, number| {
+        let start = first + number * KEYS_PER_TRANSACTION;
+        pods.put_all(api, start..keys.min(start + KEYS_PER_TRANSACTION)).await
+    })
+    .await
+}
+
+/// Measures `requests` puts of random keys, as many gets, and a page for every hundred.
+async fn costs(
+    cluster: &Cluster,
+    pods: &Rc<Resource>,
+    requests: usize,
+    config: &RunConfig,
+) -> Result<Costs, BenchError> {
+    let (keys, flush_time) = (pods.count(), FLUSH_TIME.min(config.warm_up));
+    tokio::time::sleep(flush_time).await;
+    let (meter, written) = (Meter::start(cluster)?, pods.clone());
+    let put = async move |api: &Api, turn| written.put(api, scattered(turn, keys)).await;
+    closed_loop(&cluster.members(), CLIENTS, 0..requests, put).await?;
+    tokio::time::sleep(flush_time).await;
+    let put_us = meter.cost(cluster)?.cpu_us_per(requests as u64);
+
+    let key = |turn| pods.objects.key(scattered(turn, keys));
+    let get = |turn| RangeRequest { key: key(turn), ..Default::default() };
+    let gets = (0..HOT_KEYS).map(get).collect();
+    // Pages start in the first namespaces, so that each has nearly all keys left to count.
+    let page = |namespace| RangeRequest {
+        key: format!("{PREFIX}team-{namespace:02}/").into(),
+        limit: PAGE_KEYS,
+        ..prefix_range(PREFIX)
+    };
+    let pages = (0..HOT_PAGES).map(page).collect();
+    let get_us = read_cached(cluster, gets, CLIENTS, requests).await?;
+    let page_us = read_cached(cluster, pages, 1, requests.div_ceil(100)).await?;
+    Ok(Costs { cpu_us: [put_us, get_us, page_us], anonymous_bytes: anonymous_bytes(cluster)? })
+}
+
+/// Sends each of `reads` once, then `count` of them in turn. Returns the CPU time of one of those,
+/// in microseconds.
+async fn read_cached(
+    cluster: &Cluster,
+    reads: Rc<[RangeRequest]>,
+    clients: usize,
+    count: usize,
+) -> Result<f64, BenchError> {
+    let distinct = reads.len();
+    let read = async move |api: &Api, turn: usize| {
+        let request = &reads[turn % distinct];
+        let response = api.range(request).await?;
+        if response.count > 0 && response.kvs.len() as i64 == response.count.min(PAGE_KEYS) {
+            return Ok(());
+        }
+        Err(BenchError::Load(format!("{request:?} returned {} keys", response.kvs.len())))
+    };
+    closed_loop(&[cluster.leader()], clients, 0..distinct, read.clone()).await?;
+    let meter = Meter::start(cluster)?;
+    closed_loop(&[cluster.leader()], clients, 0..count, read).await?;
+    Ok(meter.cost(cluster)?.cpu_us_per(count as u64))
+}
+
+fn anonymous_bytes(cluster: &Cluster) -> Result<f64, BenchError> {
+    let pids = cluster.pids();
+    Ok(process::memory_of(&pids)?.anonymous_kib as f64 * 1024.0 / pids.len() as f64)
+}
+
+async fn join(
+    sample: &mut Sample,
+    cluster: &mut Cluster,
+    pods: &Rc<Resource>,
+) -> Result<(), BenchError> {
+    let needed = (cluster.database_bytes()? as f64 * JOIN_SPACE) as u64;
+    let free = disk::free_bytes(cluster.directory())?;
+    if free < needed {
+        let (needed, free) = (needed >> 20, free >> 20);
+        eprintln!("the new member is skipped: it needs {needed} MiB of disk, and {free} are free");
+        return Ok(());
+    }
+    let flows = vec![Flow::updates(pods, WRITES_PER_S_WHILE_JOINING)];
+    let traffic = Traffic { flows, watches: &[], probe_interval: None };
+    let (meter, old) = (Meter::start(cluster)?, cluster.members());
+    let (new, latencies) = traffic.during(&old, members::add(cluster)).await?;
+    sample.add("new member, s", meter.cost(cluster)?.elapsed.as_secs_f64());
+    sample.add("new member: write p99, ms", quantile_ms(&latencies.writes.take(), 0.99));
+    let count = RangeRequest { count_only: true, ..prefix_range(PREFIX) };
+    match Api::connect(new).await?.range(&count).await?.count {
+        found if found == pods.count() as i64 => Ok(()),
+        found => Err(BenchError::Load(format!("the new member has {found} keys"))),
+    }
+}
