@@ -262,6 +262,7 @@ fn prepare(stream: TcpStream) -> std::io::Result<std::net::TcpStream> {
     let keepalive =
         TcpKeepalive::new().with_time(limits::TCP_KEEPALIVE).with_interval(limits::TCP_KEEPALIVE);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    SockRef::from(&stream).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
     stream.into_std()
 }
 
@@ -293,5 +294,27 @@ async fn serve_connections<C: Backend>(
     if let Ok(grace) = grace.wait_for(Option::is_some).await.map(|grace| *grace) {
         let all_ended = connections_ended.recv();
         let _ = tokio::time::timeout(grace.unwrap_or_default(), all_ended).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    /// Whatever the socket accepts is ahead of a later watch event.
+    #[tokio::test]
+    async fn socket_queues_little_for_a_slow_client() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpSocket::new_v4().unwrap();
+        client.set_recv_buffer_size(16 << 10).unwrap();
+        let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut socket = prepare(listener.accept().await.unwrap().0).unwrap();
+        let queued: usize = std::iter::from_fn(|| socket.write(&[0; 16 << 10]).ok()).sum();
+        let limit = limits::UNSENT_SOCKET_BYTES as usize;
+        assert!((1..=3 * limit).contains(&queued), "{queued} bytes are queued");
     }
 }

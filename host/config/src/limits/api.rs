@@ -28,6 +28,9 @@ pub const GATEWAY_JSON_FACTOR: usize = 4;
 pub const GATEWAY_LINES: usize = 4;
 /// The idle time before TCP keepalive probes, and their interval. Matches Go.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
+/// Unsent bytes in a client's socket (`TCP_NOTSENT_LOWAT`). The rest waits in HTTP/2, where a watch
+/// event can overtake a list. Without a limit the kernel queues up to 4 MiB ahead of the event.
+pub const UNSENT_SOCKET_BYTES: u32 = 128 << 10;
 /// The size of one message of the Snapshot RPC. Matches etcd.
 pub const CLIENT_SNAPSHOT_CHUNK_BYTES: usize = 32 << 10;
 /// The read size for the file that the Snapshot RPC sends.
@@ -64,6 +67,9 @@ pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
 /// Small writes, such as a frame header, that a connection holds back to coalesce with the next
 /// write.
 pub const COALESCED_WRITE_BYTES: usize = 1 << 10;
+/// Consecutive DATA frames that a connection collects for one write: the most that the kernel
+/// passes through its network stack in one piece.
+pub const COALESCED_FRAMES_BYTES: usize = 64 << 10;
 /// The total size of messages larger than a call's window that are being received or processed.
 /// Further ones wait.
 pub const LARGE_MESSAGES_KIB: usize = 512 << 10;
@@ -75,7 +81,8 @@ pub const SEND_STALL: Duration = Duration::from_secs(60);
 pub const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Messages up to this size are queued without waiting for the client's window.
 pub const SMALL_MESSAGE_BYTES: usize = 4 << 10;
-/// Unread responses on one connection. Above this size no new call starts.
+/// Unread responses on one connection, counted separately for heavy queries and for other calls.
+/// Above this size no new call of that kind starts.
 pub const UNREAD_RESPONSES_BYTES: usize = 4 << 20;
 /// Unread messages on one stream. Above this size nothing more is queued; a single message may be
 /// larger.

@@ -337,8 +337,13 @@ impl<'a> Responder<'a> {
         self.stream.as_mut().ok_or(Disconnected)
     }
 
-    /// Sends one response message, waiting for flow-control capacity.
-    pub(crate) async fn message(&mut self, frame: Frame) -> Result<(), Disconnected> {
+    /// Sends one response message, waiting for flow-control capacity. `is_heavy` says whether it
+    /// comes from a heavy query.
+    pub(crate) async fn message(
+        &mut self,
+        frame: Frame,
+        is_heavy: bool,
+    ) -> Result<(), Disconnected> {
         self.meter.sent(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
             let stream = self.stream()?;
@@ -351,7 +356,7 @@ impl<'a> Responder<'a> {
             stream.send_data(rest, false)?;
             return Ok(());
         }
-        let _waiting = self.backlog.add(frame.bytes());
+        let _waiting = self.backlog.add(frame.bytes(), is_heavy);
         self.is_mid_message = true;
         let stream = self.stream()?;
         for part in [frame.head, frame.body] {

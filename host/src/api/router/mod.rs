@@ -192,9 +192,12 @@ async fn run<C: Backend>(
             Box::pin(maintenance::snapshot(service, caller, message, responder)).await
         }
         unary => {
-            let response = pin!(dispatch_unary(service, unary, caller, message, &mut permit));
-            match unless_disconnected(responder, response).await? {
-                Ok(frame) => responder.message(frame).await.map(Ok),
+            let response = {
+                let response = pin!(dispatch_unary(service, unary, caller, message, &mut permit));
+                unless_disconnected(responder, response).await?
+            };
+            match response {
+                Ok(frame) => responder.message(frame, permit.is_heavy()).await.map(Ok),
                 Err(status) => Ok(Err(status)),
             }
         }

@@ -185,7 +185,7 @@ pub(crate) async fn range_stream<C: Backend>(
             Err(status) => return Ok(Err(status)),
         };
         let header = response.next.is_none().then(|| service.header(response.revision));
-        responder.message(Frame::range_stream(header.as_ref(), response.body)).await?;
+        responder.message(Frame::range_stream(header.as_ref(), response.body), true).await?;
         match response.next {
             Some(next) => request = next,
             None => return Ok(Ok(())),

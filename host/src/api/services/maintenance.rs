@@ -112,14 +112,15 @@ pub(crate) async fn snapshot<C: Backend>(
         };
         if chunk.is_empty() {
             let sum = Bytes::copy_from_slice(reader.sum.finish().as_ref());
-            responder.message(snapshot_response(0, sum)).await?;
+            responder.message(snapshot_response(0, sum), true).await?;
             return Ok(Ok(()));
         }
         // Read and hash the next chunk while this one is sent.
         reading = reader.read(remaining_bytes - chunk.len() as u64);
         for blob in chunk.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
             remaining_bytes -= blob.len() as u64;
-            responder.message(snapshot_response(remaining_bytes, chunk.slice_ref(blob))).await?;
+            let response = snapshot_response(remaining_bytes, chunk.slice_ref(blob));
+            responder.message(response, true).await?;
         }
     }
 }

@@ -229,6 +229,34 @@ async fn client_that_does_not_read_gets_backpressure() {
     running.server.stop(Duration::ZERO);
 }
 
+/// Regression test: once 4 MiB of lists were in flight, every other call on the connection waited
+/// for them, which delayed puts and therefore their events (etcd's `TestWatchDelayForEvent`).
+#[tokio::test]
+async fn puts_and_gets_overtake_an_unread_list() {
+    let running = start();
+    let stream = TcpStream::connect(running.address).await.unwrap();
+    // As with grpc-go, an unread stream does not exhaust the connection's window.
+    let mut builder = h2::client::Builder::new();
+    let handshake = builder.initial_connection_window_size(1 << 20).handshake::<_, Bytes>(stream);
+    let (sender, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let limit = limits::UNREAD_RESPONSES_BYTES as i64 + 1;
+    let list = pb::RangeRequest { limit, range_end: "m".into(), ..range(KEY_THAT_IS_LARGE) };
+    let mut ready = sender.clone().ready().await.unwrap();
+    let (unread, mut stream) = ready.send_request(grpc_request(RANGE), false).unwrap();
+    stream.send_data(frame(&list), true).unwrap();
+    let unread = unread.await.unwrap();
+
+    for (path, request) in [(PUT, frame(&put("k", 1))), (RANGE, frame(&range("k")))] {
+        let reply = exchange(&sender, grpc_request(path), &[request]).await.unwrap();
+        assert_eq!(reply.grpc(), (0, ""));
+    }
+    // Had those calls waited, the server would have reset the list after `SEND_STALL`.
+    let list = collect(unread).await.unwrap().message::<pb::RangeResponse>();
+    assert_eq!(list.kvs[0].value.len(), limit as usize);
+    running.server.stop(Duration::ZERO);
+}
+
 /// Messages that are announced but never sent use no memory and block no other call.
 #[tokio::test]
 async fn announced_messages_allocate_nothing() {

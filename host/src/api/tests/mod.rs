@@ -190,7 +190,12 @@ impl Backend for Fake {
             kv::request::Kind::RangeStreamStep(_) => Route::Read,
             _ => Route::LocalRead,
         };
-        let heavy = matches!(kind, kv::request::Kind::RangeStreamStep(_));
+        let heavy = match &kind {
+            kv::request::Kind::Etcd(etcd) => {
+                etcd.range.as_ref().is_some_and(|range| !range.range_end.is_empty())
+            }
+            kind => matches!(kind, kv::request::Kind::RangeStreamStep(_)),
+        };
         Ok(Admission { route, heavy })
     }
 
@@ -273,7 +278,7 @@ impl Backend for Fake {
         Ok(())
     }
 
-    fn db_size_bytes(&self) -> u64 {
+    fn db_size_in_use_bytes(&self) -> u64 {
         self.db_size_bytes.load(Ordering::SeqCst)
     }
 
@@ -321,6 +326,7 @@ impl Backend for Fake {
             raft_applied_index: 10,
             db_size_bytes: 4096,
             db_size_in_use_bytes: 2048,
+            state_file_bytes: 0,
             alarms: self.alarm.lock().unwrap().iter().copied().collect(),
             errors: Vec::new(),
         }
