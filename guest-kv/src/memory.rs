@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::tables::{Answer, DESCRIPTIONS, Table, TableKind, Tables, Visit};
+use crate::tables::{Answer, DESCRIPTIONS, PastCount, Table, TableKind, Tables, Visit};
 use crate::wire;
 
 /// All tables of a state machine, in ordered maps.
@@ -16,6 +16,10 @@ pub struct MemoryTables {
     writes: u64,
     /// The total number of rows read.
     reads: Cell<u64>,
+    /// The revisions that `count_at` knows, in order, each with the length that `journal` had.
+    batches: Vec<(u64, usize)>,
+    /// The rows inserted (1) and removed (-1) since the first of `batches`.
+    journal: Vec<(Table, Vec<u8>, i64)>,
 }
 
 impl MemoryTables {
@@ -27,11 +31,23 @@ impl MemoryTables {
     /// Returns a copy without the derived tables, which is the state of a member that has just
     /// started.
     pub fn durable_only(&self) -> Self {
-        let mut tables = self.clone();
+        let mut tables = MemoryTables { batches: Vec::new(), journal: Vec::new(), ..self.clone() };
         for description in DESCRIPTIONS.iter().filter(|d| d.kind == TableKind::Derived) {
             tables.rows.remove(&description.table);
         }
         tables
+    }
+
+    /// Records that the tables are at `revision`, as a host does after a batch of entries.
+    /// `count_at` knows only such revisions.
+    pub fn end_batch(&mut self, revision: u64) {
+        self.batches.push((revision, self.journal.len()));
+    }
+
+    fn note_change(&mut self, table: Table, key: &[u8], change: i64) {
+        if !self.batches.is_empty() && is_derived(table) {
+            self.journal.push((table, key.to_vec(), change));
+        }
     }
 
     /// Whether both have the same rows.
@@ -70,6 +86,10 @@ impl MemoryTables {
         let rows = self.rows.get(&table).filter(|_| !inverted).into_iter();
         rows.flat_map(move |rows| rows.range::<[u8], _>((Bound::Included(start), upper)))
     }
+}
+
+fn is_derived(table: Table) -> bool {
+    DESCRIPTIONS.iter().any(|it| it.table == table && it.kind == TableKind::Derived)
 }
 
 impl Tables for MemoryTables {
@@ -116,17 +136,31 @@ impl Tables for MemoryTables {
         rows
     }
 
+    /// Counts as one read.
+    fn count_at(&self, table: Table, start: &[u8], end: &[u8], revision: u64) -> Option<PastCount> {
+        let mut batches = self.batches.iter().filter(|_| is_derived(table));
+        let &(revision, since) = batches.find(|(known, _)| *known >= revision)?;
+        self.note_reads(1);
+        let is_within = |key: &[u8]| key >= start && (end.is_empty() || key < end);
+        let changes = self.journal[since..].iter().filter(|it| it.0 == table && is_within(&it.1));
+        let added: i64 = changes.map(|(.., change)| change).sum();
+        let rows = self.range(table, start, end).count() as i64 - added;
+        Some(PastCount { revision, rows: rows as u64 })
+    }
+
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {
         assert!(!key.is_empty(), "an empty key");
         self.writes += 1;
-        self.rows.entry(table).or_default().insert(key.to_vec(), value.to_vec());
+        if self.rows.entry(table).or_default().insert(key.to_vec(), value.to_vec()).is_none() {
+            self.note_change(table, key, 1);
+        }
     }
 
     fn delete(&mut self, table: Table, key: &[u8]) {
         assert!(!key.is_empty(), "an empty key");
         self.writes += 1;
-        if let Some(rows) = self.rows.get_mut(&table) {
-            rows.remove(key);
+        if self.rows.get_mut(&table).and_then(|rows| rows.remove(key)).is_some() {
+            self.note_change(table, key, -1);
         }
     }
 }

@@ -64,6 +64,13 @@ pub const DESCRIPTIONS: &[TableDescription] = &[
 /// A callback that receives a row's key and value, and decides whether to continue.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
+/// The number of rows that a range had at a revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PastCount {
+    pub revision: u64,
+    pub rows: u64,
+}
+
 /// A consistent view of all tables, in which a call reads its own writes.
 pub trait Tables {
     /// Calls `read` with the value of `key`. Returns `None` if there is no such row.
@@ -95,6 +102,21 @@ pub trait Tables {
 
     /// Counts the rows from `start` to `end`, with bounds as in `scan`.
     fn count(&self, table: Table, start: &[u8], end: &[u8]) -> u64;
+
+    /// Counts the rows that a range of a derived table had at `revision`, or else at the first
+    /// later revision for which the host knows the count.
+    ///
+    /// Members remember different revisions, and any call may return `None`. Use the result to save
+    /// work, but never let a response depend on it.
+    fn count_at(
+        &self,
+        _table: Table,
+        _start: &[u8],
+        _end: &[u8],
+        _revision: u64,
+    ) -> Option<PastCount> {
+        None
+    }
 
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]);
 

@@ -5,5 +5,5 @@ mod component;
 
 fn main() {
     let sources = ["tests/machines/kv", "guest-kv/src", "guest-kv/Cargo.toml"];
-    component::build_into("counting-kv", &sources, "kv-1.1.0");
+    component::build_into("counting-kv", &sources, "kv-1.1");
 }

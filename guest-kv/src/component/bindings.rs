@@ -13,9 +13,10 @@ pub type Row = instar::machine::entries::Row;
 pub enum TableKind {
     /// Stored on disk and included in snapshots.
     Durable,
-    /// Held in host memory. The machine rebuilds it from the durable tables (`rebuild`) when a
-    /// member starts or installs a snapshot. The derived rows must depend only on the durable
-    /// rows, not on their history.
+    /// Held in host memory, and not included in snapshots. The host may save a copy and load it
+    /// at startup. Whenever it has no valid copy, as after a snapshot install or a restore, the
+    /// machine rebuilds the table from the durable ones (`rebuild`). The derived rows must
+    /// depend only on the durable rows, not on their history.
     Derived,
 }
 impl ::core::fmt::Debug for TableKind {
@@ -1050,6 +1051,20 @@ pub mod instar {
             /// - The host ends a page early once its rows exceed 1 MiB, but always includes the first row.
             ///   To continue, pass the last key plus a zero byte as the next `start` or, in reverse, the
             ///   last key as the next `end`.
+            ///
+            /// Counts at past revisions. One form of inverted range asks how many rows a range of a derived
+            /// table had at a revision. (It is not a function of its own, so that the machine also loads on
+            /// hosts that lack it.) `limit` is 0, `end` is one zero byte, and `start` consists of the ASCII
+            /// text `instar:count-at`, the revision (u64), the length of the range's start (u32), the start
+            /// and the end. Numbers are little-endian, and the cost in fuel is fixed.
+            ///
+            /// - If the page has a row, its key is a revision and its value the count then (a u64 each).
+            ///   That is the lowest revision, from the requested one on, for which the host knows the
+            ///   count. It knows recent revisions at which it finished a batch of entries.
+            /// - The page may always be empty. It is empty outside `query`, in a query for a module, and
+            ///   for a durable table.
+            /// - Members know different revisions. A machine may use the result to save work, but its
+            ///   response must be the same whatever the result.
             #[allow(async_fn_in_trait)]
             pub fn scan(
                 table: Table,
@@ -1136,7 +1151,8 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Returns the number of rows in a range, defined as in `scan`.
+            /// Returns the number of rows in a range, defined as in `scan`. It costs 1,000 units of fuel
+            /// per row, so one entry or query can count at most 200 million rows.
             #[allow(async_fn_in_trait)]
             pub fn count(table: Table, start: &[u8], end: &[u8]) -> u64 {
                 unsafe {

@@ -36,6 +36,11 @@ impl Subject for NativeSubject {
         if outcome.response.is_err() {
             assert_eq!(before, self.tables.writes(), "a rejected command wrote to the tables");
         }
+        // Batches of one to four entries: `count_at` knows some revisions, answers with a later one
+        // for others, and has no answer for those of an unfinished batch.
+        if matches!(entry.index % 8, 0 | 1 | 2 | 4) {
+            self.tables.end_batch(outcome.revision);
+        }
         outcome
     }
 

@@ -2,37 +2,56 @@
 //!
 //! At the newest revision this scans `current`. At an earlier revision it merges both index tables:
 //! a key's entry comes from `current` if that is old enough, and otherwise from `history`.
+//!
+//! A count starts from the nearest revision at which the host knows it, and undoes the changes in
+//! between. Its result is the same whatever the host knows; only its cost differs.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use crate::mvcc::counters;
 use crate::mvcc::index::{
-    Entry, HistoryRow, entry_at, escape, escaped, history_entry, history_key, newest, unescape,
+    Entry, HistoryRow, entry_at, escape, escaped, history_entry, history_key, unescape,
 };
 use crate::mvcc::key_value::KeyValue;
-use crate::mvcc::revision::Revision;
+use crate::mvcc::revision::{Revision, TOMBSTONE_KEY_LENGTH};
 use crate::mvcc::state::State;
-use crate::tables::{CURRENT, HISTORY, KEY, Tables, corrupt, scan_all};
+use crate::tables::{CURRENT, HISTORY, KEY, PastCount, Tables, corrupt, scan_all};
 use crate::wire::request::Span;
 
 /// Rows per scan: enough to amortise the host call, while keeping a page small.
 const PAGE_ROWS: u32 = 1000;
+/// Rows per scan when it is unknown how many are needed. Each further page is twice as large, so a
+/// cursor fetches at most about twice the rows that it uses.
+const SMALL_PAGE_ROWS: u32 = 16;
+/// Reading a row of `key` costs as much as visiting this many keys in the index, and one more per
+/// `CHANGE_BYTES_PER_KEY` of its size.
+const CHANGE_COST: u64 = 4;
+const CHANGE_BYTES_PER_KEY: u64 = 256;
 
 /// A callback that receives a user key and its entry, and decides whether to continue.
 pub type VisitEntry<'v> = dyn FnMut(&[u8], Entry) -> ControlFlow<()> + 'v;
 
 /// Counts the keys of a span that are live at `revision`.
 pub fn count<T: Tables>(tables: &T, view: &State, span: Span<'_>, revision: i64) -> u64 {
-    match span.end {
-        None => u64::from(entry_at(tables, view, span.key, revision).is_some()),
-        Some(end) if revision >= view.revision => count_newest(tables, span.key, end),
-        Some(end) => count_past(tables, view, span, end, revision),
+    let Some(end) = span.end else {
+        return u64::from(entry_at(tables, view, span.key, revision).is_some());
+    };
+    if let Some(count) = known_count(tables, view, span, revision) {
+        return count;
     }
+    let nearest = nearest_count(tables, view, span.key, end, revision);
+    undo_changes(tables, span.key, end, revision, nearest).unwrap_or_else(|| {
+        let mut count = 0;
+        let _ = visit(tables, view, span, revision, PAGE_ROWS, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        count
+    })
 }
 
-/// Like `count`, but returns `None` if counting would need a scan.
+/// Like `count`, but returns `None` unless the directory counts have the answer.
 pub fn known_count<T: Tables>(
     tables: &T,
     view: &State,
@@ -43,48 +62,59 @@ pub fn known_count<T: Tables>(
     counters::count(tables, span.key, end)
 }
 
-fn count_newest<T: Tables>(tables: &T, start: &[u8], end: &[u8]) -> u64 {
-    counters::count(tables, start, end).unwrap_or_else(|| tables.count(CURRENT, start, end))
-}
-
-/// Counts at an earlier revision. Adjusts the current count by the changes since then if there are
-/// relatively few, and otherwise scans the keys.
-fn count_past<T: Tables>(
+/// The count at `revision` if the host knows it, or else at a later one.
+fn nearest_count<T: Tables>(
     tables: &T,
     view: &State,
-    span: Span<'_>,
+    start: &[u8],
     end: &[u8],
     revision: i64,
-) -> u64 {
-    // A changed row is read with its value, so it costs more than a key. `CHANGES_MAX` bounds
-    // memory use.
-    const CHANGE_COST: u64 = 4;
-    const CHANGES_MAX: u64 = 1000;
-    let current = count_newest(tables, span.key, end);
-    let changes = (view.revision - revision) as u64;
-    if changes > CHANGES_MAX || changes * CHANGE_COST > current {
-        let mut count = 0;
-        let _ = visit(tables, view, span, revision, PAGE_ROWS, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        });
-        return count;
+) -> PastCount {
+    // Also at the newest revision, because `count` is charged fuel for every row.
+    let usable = revision as u64..=view.revision as u64;
+    let past = tables.count_at(CURRENT, start, end, revision as u64);
+    past.filter(|past| usable.contains(&past.revision)).unwrap_or_else(|| PastCount {
+        revision: view.revision as u64,
+        rows: counters::count(tables, start, end)
+            .unwrap_or_else(|| tables.count(CURRENT, start, end)),
+    })
+}
+
+/// Derives the count at `revision` from a later one, by undoing the creations and deletions in
+/// between. No compaction has removed their rows, since `revision` is readable. Returns `None` if
+/// visiting the keys is cheaper.
+fn undo_changes<T: Tables>(
+    tables: &T,
+    start: &[u8],
+    end: &[u8],
+    revision: i64,
+    later: PastCount,
+) -> Option<u64> {
+    let revisions = later.revision.saturating_sub(revision as u64);
+    if revisions == 0 {
+        return Some(later.rows);
     }
-    let mut changed = BTreeSet::new();
-    let since = Revision { main: revision + 1, sub: 0 }.key();
-    let _ = scan_all(tables, KEY, &since, &[], PAGE_ROWS, &mut |_, row| {
-        let key = KeyValue::expect(row).key;
-        if key >= span.key && (end.is_empty() || key < end) {
-            changed.insert(key.to_vec());
+    if revisions.saturating_mul(CHANGE_COST) > later.rows {
+        return None;
+    }
+    // A revision can have any number of rows, of any size, so the cost is known only as they come.
+    let (mut cost, mut difference) = (0, 0);
+    let page_rows = (later.rows / CHANGE_COST + 1).min(PAGE_ROWS.into()) as u32;
+    let after = |main: i64| Revision { main: main + 1, sub: 0 }.key();
+    let (from, to) = (after(revision), after(later.revision as i64));
+    let flow = scan_all(tables, KEY, &from, &to, page_rows, &mut |row_key, row| {
+        cost += CHANGE_COST + row.len() as u64 / CHANGE_BYTES_PER_KEY;
+        if cost > later.rows {
+            return ControlFlow::Break(());
+        }
+        let kv = KeyValue::expect(row);
+        if kv.key >= start && (end.is_empty() || kv.key < end) {
+            let is_deletion = row_key.len() == TOMBSTONE_KEY_LENGTH;
+            difference += i64::from(is_deletion) - i64::from(kv.version == 1);
         }
         ControlFlow::Continue(())
     });
-    let alive = |entry: Option<Entry>| i64::from(entry.is_some());
-    let difference: i64 = changed
-        .iter()
-        .map(|key| alive(entry_at(tables, view, key, revision)) - alive(newest(tables, key)))
-        .sum();
-    current.saturating_add_signed(difference)
+    flow.is_continue().then(|| later.rows.saturating_add_signed(difference))
 }
 
 /// Visits, in order, the keys of a span that are live at `revision`. `wanted` estimates how many
@@ -125,7 +155,7 @@ fn visit_past<T: Tables>(
     // An empty (unbounded) end must not be escaped: it would become the smallest key.
     let history_end = if end.is_empty() { Vec::new() } else { escaped(end) };
     let mut current = Cursor::new(tables, CURRENT, start.to_vec(), end.to_vec(), page_rows);
-    let mut history = Cursor::new(tables, HISTORY, escaped(start), history_end, PAGE_ROWS);
+    let mut history = Cursor::new(tables, HISTORY, escaped(start), history_end, SMALL_PAGE_ROWS);
     let mut current_escaped = Vec::new();
     loop {
         let order = match (current.row(), history.row()) {
@@ -163,6 +193,7 @@ struct Cursor<'t, T> {
     /// The start of the next page, or `None` after the last page.
     next: Option<Vec<u8>>,
     end: Vec<u8>,
+    /// The size of the next page.
     page_rows: u32,
     /// The page's keys and values, concatenated. `bounds` has the offsets where each key and value
     /// ends.
@@ -174,19 +205,21 @@ struct Cursor<'t, T> {
 }
 
 impl<'t, T: Tables> Cursor<'t, T> {
-    fn new(tables: &'t T, table: u32, start: Vec<u8>, end: Vec<u8>, page_rows: u32) -> Self {
+    /// The first page has `first_rows` rows: as many as the caller expects to need.
+    fn new(tables: &'t T, table: u32, start: Vec<u8>, end: Vec<u8>, first_rows: u32) -> Self {
         let mut cursor = Cursor {
             tables,
             table,
             next: Some(start),
             end,
-            page_rows,
+            page_rows: first_rows,
             bytes: Vec::new(),
             bounds: Vec::new(),
             position: 0,
             begin: 0,
         };
         cursor.fetch();
+        cursor.page_rows = SMALL_PAGE_ROWS;
         cursor
     }
 
@@ -204,6 +237,7 @@ impl<'t, T: Tables> Cursor<'t, T> {
                 bounds.push((middle, bytes.len()));
                 ControlFlow::Continue(())
             });
+            self.page_rows = PAGE_ROWS.min(2 * rows);
         }
     }
 
@@ -225,27 +259,29 @@ impl<'t, T: Tables> Cursor<'t, T> {
     /// For a cursor over `history`: advances past all rows of the current key, and returns the key
     /// and its entry at `revision`, if it was live then.
     fn take_key(&mut self, revision: i64) -> Option<(Vec<u8>, Entry)> {
-        // After this many rows, seek instead, so that a hot key does not cost a scan of all its
-        // revisions.
-        const ROWS_BEFORE_SEEK: usize = 64;
         let (key, value) = self.row()?;
         let prefix = HistoryRow::expect(key, value).escaped_key.to_vec();
-        let mut entry = None;
-        for _ in 0..ROWS_BEFORE_SEEK {
-            match self.row().map(|(key, value)| HistoryRow::expect(key, value)) {
-                Some(past) if past.escaped_key == prefix => {
-                    if past.revision.main <= revision {
-                        entry = past.entry();
-                    }
-                    self.advance();
-                }
-                _ => return entry.map(|entry| (prefix, entry)),
+        let (mut entry, mut rows) = (None, 0);
+        while let Some(past) = self.row().map(|(key, value)| HistoryRow::expect(key, value))
+            && past.escaped_key == prefix
+        {
+            let is_old_enough = past.revision.main <= revision;
+            if is_old_enough {
+                entry = past.entry();
             }
+            rows += 1;
+            let needs_page = self.position + 1 == self.bounds.len() && self.next.is_some();
+            if needs_page && rows >= SMALL_PAGE_ROWS {
+                // Seek, so that a hot key does not cost a scan of all its revisions.
+                if is_old_enough {
+                    entry = history_entry(self.tables, &prefix, revision);
+                }
+                let after = Revision { main: i64::MAX, sub: i64::MAX };
+                self.next = Some(history_key(prefix.clone(), after));
+                self.page_rows = SMALL_PAGE_ROWS;
+            }
+            self.advance();
         }
-        let entry = history_entry(self.tables, &prefix, revision);
-        let after = Revision { main: i64::MAX, sub: i64::MAX };
-        self.next = Some(history_key(prefix.clone(), after));
-        self.fetch();
         entry.map(|entry| (prefix, entry))
     }
 }

@@ -4,6 +4,7 @@
 mod alarms;
 mod auth;
 mod bytes;
+mod counts;
 mod custom;
 mod model;
 mod rules;

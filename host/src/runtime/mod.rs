@@ -31,6 +31,7 @@ mod sandbox;
 mod tests;
 mod types;
 
+pub use engine::built_in::{BuiltInCode, PrecompileError};
 pub use engine::fuel::{Budget, Budgets, PER_KEY_READ, PER_ROW_READ};
 pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, Rejection, RuntimeError,
@@ -56,3 +57,5 @@ pub use types::{Admission, Cost, Description, Entry, Outcome, QueryResponse, Rou
 
 /// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));
+/// The version that [`BUILT_IN`] reports, known without compiling it. A test compares the two.
+pub const BUILT_IN_VERSION: &str = "1.0.1";

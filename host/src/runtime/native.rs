@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use guest_kv::tables::Table;
+use guest_kv::tables::{PastCount, Table};
 use instar_config::Environment;
 use instar_storage::{
     Overlay, Rebuild, StorageError, TableId, TableKind, TableSpec, Tables, View, component_digest,
@@ -38,6 +38,11 @@ impl Runtime {
 
     pub fn with_shared_cache(_cache_dir: PathBuf) -> Result<Self, RuntimeError> {
         Ok(Runtime)
+    }
+
+    #[must_use]
+    pub fn with_built_in(self, _built_in: super::BuiltInCode) -> Self {
+        self
     }
 
     pub fn with_budgets(
@@ -313,6 +318,15 @@ impl Querier {
         Ok((self.query(view, request)?, 0))
     }
 
+    pub fn query_for_module(
+        &mut self,
+        tables: &Arc<impl Tables>,
+        request: &[u8],
+        fuel: u64,
+    ) -> Result<(QueryResponse, u64), QueryError> {
+        self.query_within(tables, request, fuel)
+    }
+
     pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineGauge>, QueryError> {
         let rows = Rows::new(Source::View(&**view));
         let figures = guest_kv::figures(&rows);
@@ -430,6 +444,11 @@ impl guest_kv::tables::Tables for Rows<'_> {
 
     fn count(&self, table: Table, start: &[u8], end: &[u8]) -> u64 {
         self.keep(self.tables().count(table, start, end))
+    }
+
+    fn count_at(&self, table: Table, start: &[u8], end: &[u8], revision: u64) -> Option<PastCount> {
+        let past = self.keep(self.tables().count_at(table, start, end, revision))?;
+        Some(PastCount { revision: past.revision, rows: past.rows })
     }
 
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {

@@ -1,7 +1,7 @@
 //! Compiled state machines for upgrade and rollback tests.
 
 /// The KV state machine with schema 2, which counts keys per directory.
-pub const KV_1_1: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.1.0.wasm"));
+pub const KV_1_1: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.1.wasm"));
 
 /// A checked-in build of the KV state machine against `wit/1/machine.wit`.
 pub const KV_WIT_V1: &[u8] = include_bytes!("../kv-contract-1.wasm");

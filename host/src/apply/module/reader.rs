@@ -79,7 +79,7 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         fuel: u64,
     ) -> Result<(R, u64), QueryError> {
         let mut querier = self.querier.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (reply, used) = querier.query_within(&self.tables, request, fuel)?;
+        let (reply, used) = querier.query_for_module(&self.tables, request, fuel)?;
         let malformed = |_| Fault::new("the machine gave no keys for it to read");
         Ok((R::decode(reply.body).map_err(malformed)?, used))
     }

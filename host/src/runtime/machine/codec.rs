@@ -1,4 +1,4 @@
-//! The packed byte lists of `wit/machine.wit`: row changes, entries and outcomes.
+//! The packed byte lists of `wit/machine.wit`: row changes, entries, outcomes and count requests.
 
 use instar_config::limits::ENTRY_EVENTS;
 
@@ -106,6 +106,30 @@ pub(crate) fn push_entry(entries: &mut Vec<u8>, Entry { index, time_ms, command 
     entries.extend_from_slice(command);
 }
 
+/// A request for the number of rows that a range had at a revision.
+///
+/// It is passed as an inverted range of `scan`, which earlier hosts answer with an empty page. An
+/// import of its own would keep them from loading the built-in state machine: a cluster whose first
+/// members run different binaries could then not be rolled back, nor be joined by an older member.
+pub(crate) struct CountAt<'a> {
+    pub revision: u64,
+    pub start: &'a [u8],
+    pub end: &'a [u8],
+}
+
+impl<'a> CountAt<'a> {
+    /// Decodes the arguments of `scan`. Returns `None` for an ordinary scan.
+    pub fn parse(start: &'a [u8], end: &[u8], limit: u32) -> Option<Self> {
+        if limit != 0 || end != [0] {
+            return None;
+        }
+        let (revision, rest) = start.strip_prefix(b"instar:count-at")?.split_first_chunk()?;
+        let (start_length, rest) = rest.split_first_chunk()?;
+        let (start, end) = rest.split_at_checked(u32::from_le_bytes(*start_length) as usize)?;
+        Some(CountAt { revision: u64::from_le_bytes(*revision), start, end })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,6 +160,18 @@ mod tests {
         assert_eq!(unchecked.events, [(1, b"k".to_vec())]);
         for length in 0..list.len() {
             assert!(Decoder::new(&list[..length]).ended().is_none(), "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn only_a_well_formed_request_asks_for_a_count() {
+        let request = b"instar:count-at\x07\0\0\0\0\0\0\0\x02\0\0\0abc";
+        let CountAt { revision, start, end } = CountAt::parse(request, &[0], 0).expect("a request");
+        assert_eq!((revision, start, end), (7, &b"ab"[..], &b"c"[..]));
+        assert!(CountAt::parse(request, &[0], 1).is_none());
+        assert!(CountAt::parse(request, b"", 0).is_none());
+        for length in 0..request.len() - 1 {
+            assert!(CountAt::parse(&request[..length], &[0], 0).is_none(), "{length}");
         }
     }
 }

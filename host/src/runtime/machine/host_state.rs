@@ -69,6 +69,9 @@ pub(crate) struct HostState {
     pub call: CallState,
     /// The body of a query response. `None` if the call may not build one.
     pub answer: Option<Vec<u8>>,
+    /// Whether the call may get counts at past revisions. They differ between members, so it must
+    /// be false wherever the call's result or fuel is replicated.
+    pub has_past_counts: bool,
     /// The entries to apply. Empty unless the call is `apply`.
     pub batch: ApplyBatch,
     /// Where an apply instance waits for its next batch. `None` for other instances.
@@ -89,6 +92,7 @@ impl HostState {
             source,
             call: CallState::new(budget),
             answer: None,
+            has_past_counts: false,
             batch: ApplyBatch::default(),
             slot: None,
             locked: Arc::default(),

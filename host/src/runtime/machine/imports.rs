@@ -12,7 +12,7 @@ use wasmtime::{Engine, StoreContextMut};
 
 use super::abi;
 use super::apply_instance::next_batch;
-use super::codec::{Change, Decoder};
+use super::codec::{Change, CountAt, Decoder};
 use super::host_state::{HostState, Source, Writable, Written, check_key, check_value};
 use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
@@ -96,6 +96,9 @@ fn scan(
     let page = (|| {
         let (host, start, end) = (cx.data(), start.as_le_slice(&cx), end.as_le_slice(&cx));
         host.kind(table)?;
+        if let Some(request) = CountAt::parse(start, end, limit).filter(|_| host.has_past_counts) {
+            return count_at(host, table, &request);
+        }
         let limit = if limit == 0 { u32::MAX } else { limit };
         let (mut rows, mut count, mut more) = (Vec::new(), 0, false);
         host.tables()?.scan(table, start, end, reverse, &mut |key, value| {
@@ -104,11 +107,7 @@ fn scan(
                 return ControlFlow::Break(());
             }
             count += 1;
-            for part in [key, value] {
-                // The limits on keys and values are far below 4 GiB.
-                rows.extend_from_slice(&(part.len() as u32).to_le_bytes());
-                rows.extend_from_slice(part);
-            }
+            push_row(&mut rows, key, value);
             ControlFlow::Continue(())
         })?;
         Ok((abi::Page { rows, more }, u64::from(count)))
@@ -116,6 +115,24 @@ fn scan(
     let (page, count) = or_abort(&mut cx, page)?;
     charge(&mut cx, count * PER_ROW_READ + page.rows.len() as u64)?;
     Ok((page,))
+}
+
+fn push_row(rows: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    for part in [key, value] {
+        // The limits on keys and values are far below 4 GiB.
+        rows.extend_from_slice(&(part.len() as u32).to_le_bytes());
+        rows.extend_from_slice(part);
+    }
+}
+
+/// Serves the form of `scan` that asks for a count. Returns the page and its number of rows.
+fn count_at(host: &HostState, table: u32, asked: &CountAt<'_>) -> Result<(abi::Page, u64), Abort> {
+    let past = host.tables()?.count_at(table, asked.start, asked.end, asked.revision)?;
+    let mut rows = Vec::new();
+    if let Some(past) = &past {
+        push_row(&mut rows, &past.revision.to_le_bytes(), &past.rows.to_le_bytes());
+    }
+    Ok((abi::Page { rows, more: false }, past.is_some().into()))
 }
 
 fn count(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {
@@ -333,13 +350,15 @@ fn append_rows(
             return Err(Fault::new("it named a field that protobuf does not have").into());
         }
         let tables = host.tables()?;
-        let mut fits = true;
+        let (mut fits, mut appended_rows) = (true, 0);
         let found = tables.get_many(table, keys, key_length, &mut |value| {
             fits &= answer.len() + value.len() <= QUERY_RESPONSE_BYTES;
             if fits {
                 put_varint(answer, u64::from(field) << 3 | 2);
                 put_varint(answer, value.len() as u64);
                 answer.extend_from_slice(value);
+                appended_rows += 1;
+                reserve_for_rows(answer, before, appended_rows, keys.len() / key_length);
             }
         })?;
         if !found {
@@ -353,6 +372,17 @@ fn append_rows(
     });
     let units = or_abort(&mut cx, appended)?;
     charge(&mut cx, units)
+}
+
+/// Reserves room for the rest of `rows`, once the first ones, which start at `start`, show their
+/// size. Growing by doubling would copy a page of a list once more.
+fn reserve_for_rows(answer: &mut Vec<u8>, start: usize, appended_rows: usize, rows: usize) {
+    const SAMPLE_ROWS: usize = 32;
+    const MAX_BYTES: usize = 16 << 20;
+    if appended_rows == SAMPLE_ROWS {
+        let expected = ((answer.len() - start) / SAMPLE_ROWS).saturating_mul(rows - SAMPLE_ROWS);
+        answer.reserve(expected.saturating_add(expected / 4).min(MAX_BYTES));
+    }
 }
 
 fn length(mut cx: Cx, (): ()) -> wasmtime::Result<(u64,)> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use instar_config::limits::{
     CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
-    QUERIES_PER_INSTANCE,
+    QUERIES_PER_INSTANCE, QUERY_INSTANCE_BYTES,
 };
 use instar_storage::{Tables, View};
 use wasmtime::component::TypedFunc;
@@ -71,39 +71,54 @@ impl Querier {
     ///
     /// [`QueryError::Rejected`] if the state machine rejects it. Any partial response is discarded.
     pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
-        self.query_with_budget(view, request, self.machine.budgets().query)
+        Ok(self.query_within(view, request, u64::MAX)?.0)
     }
 
-    fn query_with_budget(
-        &mut self,
-        view: &Arc<impl Tables + Send + Sync + 'static>,
-        request: &[u8],
-        budget: Budget,
-    ) -> Result<QueryResponse, QueryError> {
-        let (reply, body) = self.call(Source::View(view.clone()), budget, |warm| {
-            warm.instance.state().answer = Some(Vec::new());
-            let (reply,) = warm.instance.call(&warm.query, (request.to_vec(),))?;
-            let body = warm.instance.state().answer.take().unwrap_or_default();
-            Ok((reply, body))
-        })?;
-        let abi::Answered { revision, next } = accepted(reply)?;
-        let next = next.map(continuation).transpose().map_err(CallError::Fault)?;
-        Ok(QueryResponse { revision, body: Bytes::from(body), next })
-    }
-
-    /// Like [`Self::query`], on any tables and with at most `fuel`. Also returns the fuel used.
+    /// Like [`Self::query`], with at most `fuel`. Also returns the fuel used.
     pub fn query_within(
         &mut self,
-        view: &Arc<impl Tables + Send + Sync + 'static>,
+        view: &Arc<View>,
         request: &[u8],
         fuel: u64,
+    ) -> Result<(QueryResponse, u64), QueryError> {
+        let response = self.run_query(Source::View(view.clone()), request, fuel, true);
+        self.warm.take_if(|warm| warm.instance.state().call.memory_bytes() > QUERY_INSTANCE_BYTES);
+        response
+    }
+
+    /// Like [`Self::query_within`], on any tables. A module may be charged the fuel, so the query
+    /// gets no counts at past revisions: it then costs the same on every member.
+    pub fn query_for_module(
+        &mut self,
+        tables: &Arc<impl Tables + Send + Sync + 'static>,
+        request: &[u8],
+        fuel: u64,
+    ) -> Result<(QueryResponse, u64), QueryError> {
+        self.run_query(Source::View(tables.clone()), request, fuel, false)
+    }
+
+    fn run_query(
+        &mut self,
+        source: Source,
+        request: &[u8],
+        fuel: u64,
+        has_past_counts: bool,
     ) -> Result<(QueryResponse, u64), QueryError> {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
         let full = self.machine.budgets().query;
         let budget = Budget { fuel: fuel.min(full.fuel), ..full };
-        let response = self.query_with_budget(view, request, budget)?;
+        let (reply, body) = self.call(source, budget, |warm| {
+            let state = warm.instance.state();
+            (state.answer, state.has_past_counts) = (Some(Vec::new()), has_past_counts);
+            let (reply,) = warm.instance.call(&warm.query, (request.to_vec(),))?;
+            let state = warm.instance.state();
+            state.has_past_counts = false;
+            Ok((reply, state.answer.take().unwrap_or_default()))
+        })?;
+        let abi::Answered { revision, next } = accepted(reply)?;
+        let next = next.map(continuation).transpose().map_err(CallError::Fault)?;
         let after = self.warm.as_mut().map_or(before, |warm| warm.instance.fuel_used());
-        Ok((response, after - before))
+        Ok((QueryResponse { revision, body: Bytes::from(body), next }, after - before))
     }
 
     /// Returns the metrics that the state machine exports. Empty for version 1 of the WIT

@@ -18,7 +18,7 @@ use crate::runtime::{BUILT_IN, Entry, native};
 
 const KEYS: u64 = 1_000;
 
-fn encoded(request: InternalRaftRequest) -> Vec<u8> {
+pub(super) fn encoded(request: InternalRaftRequest) -> Vec<u8> {
     Request { kind: Some(Kind::Etcd(request)) }.encode_to_vec()
 }
 

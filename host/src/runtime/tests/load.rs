@@ -33,6 +33,7 @@ fn rejection(component: &[u8]) -> RuntimeError {
 fn built_in_machine_is_kv() {
     let machine = super::kv();
     assert_eq!(machine.description().name, "kv");
+    assert_eq!(machine.description().version, crate::runtime::BUILT_IN_VERSION);
     let linked = guest_kv::describe();
     assert_eq!(machine.description().schema_version, linked.schema_version);
     assert_eq!(machine.description().tables.len(), linked.tables.len());

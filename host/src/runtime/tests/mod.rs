@@ -1,6 +1,7 @@
 //! Runtime tests, with the real KV state machine and a deliberately faulty one.
 
 mod bench;
+mod counts;
 mod faulty_machine;
 mod kv;
 mod load;
@@ -78,7 +79,8 @@ impl<'a> Replica<'a> {
         let applied = machine.apply(overlay, self.revision, &entries).expect("no local failure");
         self.revision = applied.outcomes.last().map_or(self.revision, |outcome| outcome.revision);
         // A random digest, so that no other state is mistaken for this one.
-        let applied_state = AppliedState { digest: rand::random(), ..AppliedState::default() };
+        let (digest, revision) = (rand::random(), self.revision);
+        let applied_state = AppliedState { digest, revision, ..AppliedState::default() };
         self.state.commit(applied.overlay.into_writes(), applied_state).expect("a commit");
         machine.keep_warm(applied.used_instance, &self.view());
         applied.outcomes

@@ -38,7 +38,7 @@ const PAGES: [(&str, &str); 7] = [
 const MIGRATION_PAGE: (&str, &str) = page!("docs/migration.md");
 /// What the README's skipped build commands would produce.
 const BUILT_FILES: [(&str, &[u8]); 2] = [
-    ("target/machines/kv-1.1.0.wasm", machines::KV_1_1),
+    ("target/machines/kv-1.1.1.wasm", machines::KV_1_1),
     ("examples/prefix-quota/prefix-quota.wasm", modules::PREFIX_QUOTA),
 ];
 /// Name, client port and peer port of each member that the `cluster` directive starts.
