@@ -28,7 +28,7 @@ use crate::raft::RaftOptions;
 use crate::raft::builder::Shared;
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{Member, MemberAttributes};
-use crate::runtime::Outcome;
+use crate::runtime::{BUILT_IN_VERSION, Outcome};
 
 /// How often the state is checked while this member waits for the cluster's first environment.
 const STARTING_INTERVAL: Duration = Duration::from_millis(50);
@@ -89,6 +89,7 @@ impl Upgrade {
             environments: Environment::supported_names(),
             architecture: ARCHITECTURE.to_owned(),
             uploads: self.uploads().into(),
+            built_in_machine: BUILT_IN_VERSION.to_owned(),
         }
     }
 
@@ -207,8 +208,11 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
         Reply::None if record.data_incarnation.is_empty() => {}
         Reply::None => member.environments.clone_from(&record.environments),
         Reply::OlderBinary => member.environments = vec![Environment::V3.to_string()],
-        Reply::Described(DescribeResponse { environments, architecture, uploads }) => {
-            member = UpgradeMember { environments, architecture, uploads, ..member };
+        Reply::Described(described) => {
+            member.environments = described.environments;
+            member.architecture = described.architecture;
+            member.uploads = described.uploads;
+            member.built_in_machine = described.built_in_machine;
         }
     }
     member.obstacle = if !member.reachable {
@@ -238,7 +242,7 @@ mod tests {
     fn described(architecture: &str) -> Reply {
         let (environments, architecture) =
             (Environment::supported_names(), architecture.to_owned());
-        Reply::Described(DescribeResponse { environments, architecture, uploads: 0 })
+        Reply::Described(DescribeResponse { environments, architecture, ..Default::default() })
     }
 
     #[test]
@@ -247,7 +251,7 @@ mod tests {
         let stale = record(vec![Environment::V3.to_string()]);
         assert_eq!(surveyed(1, &upgraded, described(ARCHITECTURE)).obstacle, "");
         for (record, reply, obstacle) in [
-            (&upgraded, Reply::OlderBinary, "runs a binary without wasmtime-48/5"),
+            (&upgraded, Reply::OlderBinary, "runs a binary without wasmtime-48/6"),
             (&upgraded, Reply::None, "does not respond"),
             (&upgraded, described("vax"), "runs on vax"),
             (&stale, described(ARCHITECTURE), "has not published"),

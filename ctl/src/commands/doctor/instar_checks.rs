@@ -1,4 +1,5 @@
-//! The checks that apply only to Instar: upgrade status, upload settings and modules.
+//! The checks that apply only to Instar: upgrade status, upload settings, the state machine and
+//! modules.
 
 use instar_config::limits::MODULE_FAILURES;
 use proto::instar::v1 as pb;
@@ -9,12 +10,23 @@ use super::finding::Finding;
 use crate::client::{Client, Retry};
 use crate::failure::Failure;
 
+/// The first version of the built-in state machine. A lower one is a user's own.
+const FIRST_MACHINE_VERSION: [u64; 3] = [1, 0, 0];
+
 pub async fn check(client: &Client) -> Vec<Finding> {
     let status = client.call(Retry::Read, |connection| {
         let mut service = client.upgrade(connection);
         async move { if_served(service.status(pb::UpgradeStatusRequest {}).await) }
     });
-    let mut found = findings("the upgrade", status.await, upgrade);
+    let status = status.await;
+    let members = status.iter().flatten().flat_map(|it| it.members.clone()).collect::<Vec<_>>();
+    let mut found = findings("the upgrade", status, upgrade);
+    let machines = client.call(Retry::Read, |connection| {
+        let mut service = client.machine(connection);
+        async move { if_served(service.list(pb::ListRequest {}).await) }
+    });
+    let active = |machines: &pb::Machines| machine(machines, &members).into_iter().collect();
+    found.extend(findings("the state machine", machines.await, active));
     let listed = client.call(Retry::Read, |connection| {
         let mut service = client.module(connection);
         async move { if_served(service.list(pb::ListModulesRequest {}).await) }
@@ -77,6 +89,34 @@ fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
     found
 }
 
+/// Compares the active state machine with the one that is built into the members' binaries.
+fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Finding> {
+    let active = machines.components.iter().find(|it| it.digest == machines.active)?;
+    let pb::Component { name, version, .. } = active;
+    // `machine put --built-in` takes it from whichever member responds, so all must have the same.
+    let built_in = members.first().map_or("", |member| &member.built_in_machine);
+    let is_shared = members.iter().all(|member| member.built_in_machine == built_in);
+    let is_outdated =
+        name == "kv" && release(version).zip(release(built_in)).is_some_and(|(old, new)| old < new);
+    Some(match is_shared && is_outdated {
+        true => Finding::Problem(
+            format!(
+                "state machine kv {version} is active, and all members have kv {built_in} built in"
+            ),
+            "run `instarctl machine put --built-in`, then `machine prepare` and `machine activate` \
+             with the digest that it prints, then `machine finalise`",
+        ),
+        false => Finding::Ok(format!("state machine {name} {version} is active")),
+    })
+}
+
+/// Parses the version of a built-in state machine. Returns `None` for a user's own, such as
+/// `1.0.0+mine`.
+fn release(version: &str) -> Option<[u64; 3]> {
+    let numbers: Option<Vec<u64>> = version.split('.').map(|part| part.parse().ok()).collect();
+    numbers?.try_into().ok().filter(|numbers| *numbers >= FIRST_MACHINE_VERSION)
+}
+
 fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
     let pb::ModuleStatus { name, failures, last_failure, .. } = module;
     if module.removing {
@@ -131,6 +171,30 @@ mod tests {
         assert_eq!(problems(upgrade(&status)), "");
         status.members[1].architecture = "aarch64".to_owned();
         assert!(problems(upgrade(&status)).contains("both x86_64 and aarch64"));
+    }
+
+    #[test]
+    fn newer_built_in_machine_is_suggested_only_in_place_of_an_older_release() {
+        let is_suggested = |name: &str, version: &str, built_in: &[&str]| {
+            let (name, version) = (name.to_owned(), version.to_owned());
+            let components = vec![pb::Component { name, version, ..Default::default() }];
+            let member = |version: &&str| pb::UpgradeMember {
+                built_in_machine: (*version).to_owned(),
+                ..Default::default()
+            };
+            let members: Vec<_> = built_in.iter().map(member).collect();
+            let found = machine(&pb::Machines { components, ..Default::default() }, &members);
+            matches!(found.expect("a finding"), Finding::Problem(..))
+        };
+        assert!(is_suggested("kv", "1.0.0", &["1.0.1", "1.0.1"]));
+        assert!(is_suggested("kv", "1.0.9", &["1.0.10"]));
+        for version in ["1.0.1", "1.1.0", "1.0.0+mine", "1.0.0-rc1", "0.1.0", "1.0", "mine"] {
+            assert!(!is_suggested("kv", version, &["1.0.1"]), "{version}");
+        }
+        assert!(!is_suggested("other", "1.0.0", &["1.0.1"]));
+        for built_in in [&["1.0.1", ""][..], &["1.0.2", "1.0.1"], &[""], &[]] {
+            assert!(!is_suggested("kv", "1.0.0", built_in), "{built_in:?}");
+        }
     }
 
     #[test]

@@ -4,17 +4,18 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use host::runtime::BUILT_IN;
+use host::runtime::{BUILT_IN, BUILT_IN_VERSION};
 use instar_config::InitialCluster;
 use instar_storage::{DataDir, Identity};
 use proto::etcdserverpb::{AlarmMember, AlarmRequest};
 use proto::instar::v1 as pb;
 use sha2::{Digest, Sha256};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Member};
+use tests::cluster::{Cluster, ClusterSpec, Member, instarctl};
 use tonic::{Code, Status};
 
 use super::{machine_service, put, twin};
+use crate::backups::operator::Ctl;
 
 /// The number of the alarm that a member raises when it cannot run the cluster's state machine.
 const STALLED: i32 = 1_000;
@@ -43,29 +44,44 @@ async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
     Ok(())
 }
 
+/// Ignores the exit code, which also depends on the test host.
+async fn doctor_says(cluster: &Cluster, part: &str) -> Result<()> {
+    let output = Ctl::of(&instarctl()?, &cluster.members[0]).run(&["doctor"]).await?;
+    let printed = String::from_utf8(output.stdout)?;
+    ensure!(printed.contains(part), "{printed}");
+    Ok(())
+}
+
 /// All members, including new ones, run the cluster's state machine until the operator activates
-/// the built-in one. Regression test: a newer version silently ran its own state machine on an
-/// older version's log.
+/// the built-in one, as `doctor` suggests. Regression test: a newer version silently ran its own
+/// state machine on an older version's log.
 pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Verdict> {
     if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
-    init_data_dirs(&cluster.members, &twin())?;
+    let older = hostile::replaced(BUILT_IN, BUILT_IN_VERSION.as_bytes(), b"1.0.0");
+    init_data_dirs(&cluster.members, &older)?;
     cluster.start_all().await?;
     cluster.client(0).put("versions/a", "1").await?;
-    expect_active(&cluster, &twin()).await?;
+    expect_active(&cluster, &older).await?;
 
     for _ in 0..2 {
         let at = cluster.grow(0, false).await?;
         cluster.client(at).put("versions/b", &at.to_string()).await?;
     }
-    expect_active(&cluster, &twin()).await?;
+    expect_active(&cluster, &older).await?;
     let first_machine = cluster.members[2].data_directory.join("member/first-machine");
     ensure!(
-        std::fs::read(first_machine)?.starts_with(&twin()),
+        std::fs::read(first_machine)?.starts_with(&older),
         "the member would send the wrong first machine to new members"
     );
+
+    let suggestion = format!(
+        "MEND  state machine kv 1.0.0 is active, and all members have kv {BUILT_IN_VERSION} built \
+         in\n      run `instarctl machine put --built-in`"
+    );
+    doctor_says(&cluster, &suggestion).await?;
 
     // An empty upload selects the server's built-in state machine.
     let mut client = machine_service(&cluster, 1).await?;
@@ -74,6 +90,7 @@ pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Ver
     client.activate(pb::ActivateRequest { digest, ..Default::default() }).await?;
     cluster.client(2).put("versions/c", "1").await?;
     expect_active(&cluster, BUILT_IN).await?;
+    doctor_says(&cluster, &format!("ok    state machine kv {BUILT_IN_VERSION} is active")).await?;
     Ok(Verdict::Passed)
 }
 
