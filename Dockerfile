@@ -19,6 +19,7 @@ RUN target=$(uname -m)-unknown-linux-musl \
  && mkdir /programs \
  && cp "target/$target/shipped/instar" "target/$target/shipped/instarctl" /programs \
  && strip /programs/instar /programs/instarctl \
+ && /programs/instar --precompile \
  && ln -s instar /programs/etcd \
  && ln -s instarctl /programs/etcdctl \
  && ln -s instarctl /programs/etcdutl

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
+use host::runtime::{BUILT_IN, BuiltInCode};
 use host::{panics, server};
 use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
 
@@ -17,6 +18,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Serve(config)) => config,
         Ok(Invocation::TestModule(component)) => return test_module(&component),
         Ok(Invocation::TestMachine(component)) => return test_machine(&component),
+        Ok(Invocation::Precompile) => return precompile(),
         Ok(Invocation::Print(text)) => return print(&text),
         Err(error) => {
             print_error(&error);
@@ -67,6 +69,16 @@ fn test_machine(component: &Path) -> ExitCode {
     match tested.inspect_err(|error| print_error(error)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
+    }
+}
+
+fn precompile() -> ExitCode {
+    match BuiltInCode::of_process().precompile(BUILT_IN) {
+        Ok(path) => print(&format!("{}\n", path.display())),
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
     }
 }
 

@@ -57,7 +57,8 @@ pub fn check_static(program: &Path) -> Result<(), String> {
     }
 }
 
-/// Copies and strips the binaries, and links them under etcd's names.
+/// Copies and strips the binaries, links them under etcd's names, and precompiles the built-in
+/// state machine.
 pub fn install(programs: &Programs, to: &Path) -> Result<(), String> {
     create_dir(to)?;
     for program in PROGRAMS {
@@ -69,7 +70,7 @@ pub fn install(programs: &Programs, to: &Path) -> Result<(), String> {
         let link = to.join(link);
         symlink(program, &link).map_err(|error| path_error(&link, &error))?;
     }
-    Ok(())
+    setup::run(Command::new(to.join("instar")).arg("--precompile"))
 }
 
 /// Builds the archive in `target/dist`.

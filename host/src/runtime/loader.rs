@@ -9,11 +9,12 @@ use wasmtime::Engine;
 use wasmtime::component::{Component, Linker};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::engine::cache::{Access, Artefact, CacheFile};
 use super::engine::validate::check_preamble;
 use super::engine::{self, GuestKind, cache};
 use super::machine::{Linkers, Machine};
 use super::module::{Code, Module, Telemetry, v1, v2};
-use super::{Budgets, LocalFailure, RuntimeError};
+use super::{BUILT_IN, Budgets, BuiltInCode, LocalFailure, RuntimeError};
 
 /// The engines and linkers for state machines and modules. There is one per process.
 pub struct Runtime {
@@ -23,8 +24,8 @@ pub struct Runtime {
     module_linker: Linker<v1::ModuleState>,
     instrumented_engine: Engine,
     cache_dir: Option<PathBuf>,
-    /// Whether other processes use the cache too.
-    is_cache_shared: bool,
+    cache_access: Access,
+    built_in: BuiltInCode,
     budgets: Budgets,
 }
 
@@ -46,7 +47,13 @@ impl Runtime {
     ///
     /// See [`Self::new`].
     pub fn with_shared_cache(cache_dir: PathBuf) -> Result<Self, RuntimeError> {
-        Ok(Runtime { is_cache_shared: true, ..Self::new(Some(cache_dir))? })
+        Ok(Runtime { cache_access: Access::Shared, ..Self::new(Some(cache_dir))? })
+    }
+
+    /// Looks for the built-in state machine's code in these places if the cache lacks it.
+    #[must_use]
+    pub fn with_built_in(self, built_in: BuiltInCode) -> Self {
+        Runtime { built_in, ..self }
     }
 
     /// Like [`Self::new`], with custom budgets. For tests, where exhausting the pinned ones would
@@ -68,7 +75,8 @@ impl Runtime {
             module_linker,
             instrumented_engine: engine::engine(GuestKind::InstrumentedModule).map_err(broken)?,
             cache_dir,
-            is_cache_shared: false,
+            cache_access: Access::Exclusive,
+            built_in: BuiltInCode::default(),
             budgets,
         })
     }
@@ -84,39 +92,44 @@ impl Runtime {
         telemetry: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
         let Some(core) = v2::core_module(component) else {
-            let (digest, compiled) = self.compiled(&self.module_engine, component)?;
+            let digest = checked_digest(component)?;
+            check_preamble(component)?;
+            let compile = || Component::compile(&self.module_engine, component);
+            let compiled = self.cached(&self.module_engine, (&digest, 0), compile)?;
             let program = v1::Program::new(&self.module_engine, &self.module_linker, &compiled)?;
             return Module::new(Code::V1(Arc::new(program)), digest, telemetry);
         };
         let digest = checked_digest(component)?;
         let instrumented = v2::prepare(&self.module_engine, core)?;
-        let (engine, cache) = (&self.instrumented_engine, self.cache_dir.as_deref());
-        let compiled =
-            cache::compiled(engine, cache, (&digest, xxh3_64(&instrumented)), &instrumented)
-                .map_err(compile_error)?;
+        let engine = &self.instrumented_engine;
+        let compile = || Artefact::compile(engine, &instrumented);
+        let compiled = self.cached(engine, (&digest, xxh3_64(&instrumented)), compile)?;
         Module::new(Code::V2(v2::Program::new(&compiled)?), digest, telemetry)
     }
 
     /// Deletes the cache files of components for which `keep` returns false, unless the cache is
     /// shared.
     pub fn sweep(&self, keep: impl Fn(&[u8; 32]) -> bool) {
-        if let Some(folder) = self.cache_dir.as_ref().filter(|_| !self.is_cache_shared)
+        if let Some(folder) =
+            self.cache_dir.as_ref().filter(|_| self.cache_access == Access::Exclusive)
             && let Err(error) = cache::sweep(folder, keep)
         {
             tracing::warn!(path = %folder.display(), "cannot delete unused compiled components: {error}");
         }
     }
 
-    fn compiled(
+    /// Returns code from the cache, or else from `compile`. `digest` is the hash of the component.
+    /// `variant` is 0 for the component itself, and otherwise identifies code derived from it.
+    fn cached<A: Artefact>(
         &self,
         engine: &Engine,
-        component: &[u8],
-    ) -> Result<([u8; 32], Component), RuntimeError> {
-        let digest = checked_digest(component)?;
-        check_preamble(component)?;
-        let compiled = cache::compiled(engine, self.cache_dir.as_deref(), (&digest, 0), component)
-            .map_err(compile_error)?;
-        Ok((digest, compiled))
+        (digest, variant): (&[u8; 32], u64),
+        compile: impl FnOnce() -> wasmtime::Result<A>,
+    ) -> Result<A, RuntimeError> {
+        let Some(folder) = &self.cache_dir else { return compile().map_err(compile_error) };
+        let file =
+            CacheFile { path: cache::path(folder, digest), variant, access: self.cache_access };
+        file.read_or(engine, compile).map_err(compile_error)
     }
 
     /// Loads a state machine: compiles the component or reads it from the cache, checks its imports
@@ -126,7 +139,14 @@ impl Runtime {
     ///
     /// The component does not conform to the WIT interface.
     pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
-        let (digest, compiled) = self.compiled(&self.engine, component)?;
+        let digest = checked_digest(component)?;
+        check_preamble(component)?;
+        // The cache gets a copy of the built-in machine's code too: the cluster keeps running this
+        // machine after the binary is replaced.
+        let compiled = self.cached(&self.engine, (&digest, 0), || match component == BUILT_IN {
+            true => self.built_in.load(&self.engine, &digest, component),
+            false => Component::compile(&self.engine, component),
+        })?;
         Machine::new(&self.engine, &self.linkers, digest, &compiled, self.budgets)
     }
 }

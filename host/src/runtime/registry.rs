@@ -74,6 +74,12 @@ impl ComponentRegistry {
         self.first.clone()
     }
 
+    /// That component, if it is compiled already.
+    pub fn compiled_first(&self) -> Option<Machine> {
+        let is_first = |(_, component): &(_, &Bytes)| Some(*component) == self.first.as_ref();
+        self.compiled(self.bundled.iter().find(is_first)?.0)
+    }
+
     /// Returns a component that is available without being stored in the state.
     pub fn component(&self, digest: &[u8; 32]) -> Option<Bytes> {
         self.bundled.get(digest).cloned()

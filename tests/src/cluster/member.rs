@@ -118,6 +118,11 @@ impl Member {
         url.unwrap_or_default().to_owned()
     }
 
+    /// The directory that the members of a cluster use instead of `~/.cache`.
+    pub fn user_cache(&self) -> PathBuf {
+        self.log_path.with_file_name("cache")
+    }
+
     /// Starts the process without waiting until it is ready.
     pub fn spawn(&mut self) -> Result<()> {
         ensure!(self.child.is_none(), "{} is already running", self.name);
@@ -126,6 +131,7 @@ impl Member {
         self.log_start = usize::try_from(log.metadata()?.len())?;
         let mut command = Command::new(&self.binary);
         command.args(&self.flags).stdin(Stdio::null());
+        command.env("XDG_CACHE_HOME", self.user_cache());
         command.stdout(log.try_clone()?).stderr(log);
         if self.has_disk_faults {
             self.preload_slow_fsync(&mut command)?;

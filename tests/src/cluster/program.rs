@@ -1,6 +1,7 @@
 //! The servers that a member can run, Instar and etcd, and their binaries.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -33,8 +34,8 @@ impl Program {
         }
     }
 
-    /// The flag that makes members share a cache of compiled state machines. Without it, each new
-    /// member would spend over a second of CPU time compiling.
+    /// The flag that makes members share a cache of compiled components. Without it, each member
+    /// would spend over a second of CPU time compiling each uploaded state machine.
     pub(super) fn cache_flag(self) -> Option<String> {
         static CACHE: OnceLock<Option<PathBuf>> = OnceLock::new();
         let cache = CACHE.get_or_init(|| {
@@ -89,6 +90,12 @@ fn build() -> Result<PathBuf> {
     }
     if !build.status().context("run cargo")?.success() {
         bail!("cargo build of instar and instarctl failed");
+    }
+    // With this file, no server that a case starts needs the cache in the user's home directory.
+    let precompiled = Command::new(profile.join("instar")).arg("--precompile").output();
+    let precompiled = precompiled.context("run instar --precompile")?;
+    if !precompiled.status.success() {
+        bail!("instar --precompile failed: {}", String::from_utf8_lossy(&precompiled.stderr));
     }
     Ok(profile.to_owned())
 }

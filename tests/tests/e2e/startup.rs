@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -492,4 +493,45 @@ pub async fn warm_start_is_fast(ctx: TestContext) -> Result<Verdict> {
         }
     }
     anyhow::bail!("the fastest of {WARM_STARTS} warm starts took {fastest:?}")
+}
+
+/// The first start compiles the state machine into the user's cache, where later ones find it.
+/// After `--precompile`, a new member neither compiles it nor needs that cache.
+pub async fn built_in_machine_is_compiled_once(ctx: TestContext) -> Result<Verdict> {
+    const COMPILING: &str = "compiling the built-in state machine";
+    if !ctx.is_instar() {
+        return Ok(Verdict::Skipped("etcd has no state machine to compile".to_owned()));
+    }
+    let binary = ctx.directory.join("instar");
+    // A file that this process has open for writing cannot be run by the children of other cases.
+    ensure!(Command::new("cp").arg(ctx.subject.binary()?).arg(&binary).status()?.success());
+    let plan = |name: &str| {
+        let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join(name));
+        plan.with_binary(&binary).without_shared_cache()
+    };
+    let mut cluster = plan("cached").prepare()?;
+    // Whatever the umask is, no other user may be able to write the code.
+    let cache = cluster.members[0].user_cache();
+    for directory in cache.ancestors().skip(1).take_while(|it| it.starts_with(&ctx.directory)) {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o700))?;
+    }
+    cluster.start_all().await?;
+    ensure!(cluster.members[0].log().contains(COMPILING));
+    ensure!(fs::read_dir(cache.join("instar"))?.count() == 1, "expected one file in the cache");
+    cluster.members[0].terminate().await?;
+    fs::remove_dir_all(cluster.members[0].data_directory.join("member/machine"))?;
+    cluster.members[0].start().await?;
+    ensure!(!cluster.members[0].log().contains(COMPILING), "the user's cache was not used");
+    drop(cluster);
+
+    let printed = Command::new(&binary).arg("--precompile").output()?;
+    ensure!(
+        printed.status.success() && printed.stdout.ends_with(b"/instar.cwasm\n"),
+        "{printed:?}"
+    );
+    let cluster = plan("shipped").start().await?;
+    cluster.client(0).put("k", "v").await?;
+    ensure!(!cluster.members[0].log().contains(COMPILING), "instar.cwasm was not used");
+    ensure!(!cluster.members[0].user_cache().exists());
+    Ok(Verdict::Passed)
 }

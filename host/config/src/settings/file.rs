@@ -40,8 +40,15 @@ const RENAMED: [(&str, &str); 7] = [
 ];
 
 /// Flags that cannot be set in a file.
-const NO_KEYS: [&str; 6] =
-    ["config-file", "discovery-fallback", "test-module", "test-machine", "version", "help"];
+const NO_KEYS: [&str; 7] = [
+    "config-file",
+    "discovery-fallback",
+    "test-module",
+    "test-machine",
+    "precompile",
+    "version",
+    "help",
+];
 
 /// Why the content of a file is invalid.
 #[derive(Debug, thiserror::Error)]

@@ -16,6 +16,9 @@ use crate::runtime::{ComponentRegistry, Description, Machine};
 /// The machine that the log starts with.
 pub fn first(registry: &Arc<ComponentRegistry>) -> Result<Machine, ApplyFailure> {
     let Some(component) = registry.first() else { return Ok(registry.active()) };
+    if let Some(machine) = registry.compiled_first() {
+        return Ok(machine);
+    }
     let registry = registry.clone();
     compile("the first machine", move || registry.compile(&component))
 }

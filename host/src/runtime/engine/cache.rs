@@ -4,28 +4,36 @@
 //! A file is named after the component's hash and the exact engine version. It holds the XXH3-128
 //! of the artefact, followed by the artefact. Wasmtime embeds and checks its own settings and the
 //! CPU features.
+//!
+//! Invariant: a file is native code, so it is loaded only from a directory that the operator has
+//! named, or that no other user can write to (`ownership`).
 
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use instar_config::{limits, logging};
 use instar_storage::{create_private, create_private_directory};
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::ENGINE_VERSION;
+use super::{ENGINE_VERSION, ownership};
 
+/// How often a process checks whether another one has finished compiling.
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const DIGEST_BYTES: usize = 16;
 
 /// Why a cache file is unusable.
 #[derive(Debug, thiserror::Error)]
-enum ReadError {
+pub(crate) enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("the file is truncated")]
     Truncated,
-    #[error("checksum mismatch")]
+    #[error("the file is damaged, or holds other code")]
     Checksum,
     #[error("{0:#}")]
     Incompatible(wasmtime::Error),
@@ -39,7 +47,7 @@ pub(crate) trait Artefact: Sized {
     fn from_cache(engine: &Engine, cached: Verified<'_>) -> wasmtime::Result<Self>;
 }
 
-/// The artefact in a cache file. Only [`read`] creates this.
+/// The artefact in a cache file. Only [`CacheFile::read`] creates this.
 pub(crate) struct Verified<'a>(&'a [u8]);
 
 macro_rules! artefacts {
@@ -56,9 +64,10 @@ macro_rules! artefacts {
             #[expect(
                 unsafe_code,
                 reason = "Wasmtime cannot verify that machine code came from its own compiler. \
-                 Only `write` below writes this file, in the member's own data directory, and the \
-                 checksum detects corruption. Anyone else who can write there can also replace the \
-                 member's entire state."
+                 Only `CacheFile::write` produces these files, and the checksum detects \
+                 corruption. A file comes from the data directory or `--machine-cache-dir`, which \
+                 the operator entrusts with code, or `ownership` has checked that only this user \
+                 and root can write it, who can run code as this user anyway."
             )]
             fn from_cache(engine: &Engine, cached: Verified<'_>) -> wasmtime::Result<Self> {
                 // SAFETY: the bytes are what `serialize` returned to an earlier process; see above.
@@ -69,29 +78,137 @@ macro_rules! artefacts {
 }
 artefacts!(Component, Module);
 
-/// Returns the compiled code of `wasm`, from the cache if possible. `digest` is the hash of the
-/// component. `variant` is 0 if `wasm` is the component itself. Otherwise it identifies the code
-/// that was derived from it, and a file with another variant fails its checksum.
-pub(crate) fn compiled<A: Artefact>(
-    engine: &Engine,
-    folder: Option<&Path>,
-    (digest, variant): (&[u8; 32], u64),
-    wasm: &[u8],
-) -> wasmtime::Result<A> {
-    let Some(folder) = folder else { return A::compile(engine, wasm) };
-    let path = path(folder, digest);
-    match read(engine, &path, variant) {
-        Ok(Some(compiled)) => return Ok(compiled),
-        Ok(None) => {}
-        Err(reason) => {
-            tracing::warn!(path = %path.display(), "cached component is unusable, recompiling: {reason}");
+/// Who else uses a cache directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// No other process: it is in the data directory.
+    Exclusive,
+    /// The processes that the operator has given it to.
+    Shared,
+    /// Unknown: nobody has named it, so its owner and permissions are checked.
+    Checked,
+}
+
+/// The place of one component's compiled code.
+pub(crate) struct CacheFile {
+    pub path: PathBuf,
+    /// Identifies the code, as far as the file's name does not. A file with another variant fails
+    /// its checksum.
+    pub variant: u64,
+    pub access: Access,
+}
+
+impl CacheFile {
+    /// Returns the cached code. If there is none, gets it from `compile` and stores it. Of the
+    /// processes that share the file, one compiles while the others wait.
+    pub fn read_or<A: Artefact>(
+        &self,
+        engine: &Engine,
+        compile: impl FnOnce() -> wasmtime::Result<A>,
+    ) -> wasmtime::Result<A> {
+        match self.read(engine) {
+            Ok(Some(compiled)) => return Ok(compiled),
+            Ok(None) => {}
+            Err(reason) => self.report(format_args!("cached component is unusable: {reason}")),
+        }
+        let lock = self.lock();
+        // A file that is still unusable has been reported above.
+        if lock.is_some()
+            && let Ok(Some(compiled)) = self.read(engine)
+        {
+            return Ok(compiled);
+        }
+        let compiled = compile()?;
+        if let Err(error) = self.write(&compiled.to_bytes()?) {
+            self.report(format_args!("cannot cache the compiled component: {error}"));
+        }
+        Ok(compiled)
+    }
+
+    /// Logs a problem. It is a warning only in a directory that the operator has chosen.
+    pub fn report(&self, problem: std::fmt::Arguments<'_>) {
+        match self.access {
+            Access::Checked => tracing::info!(path = %self.path.display(), "{problem}"),
+            _ => tracing::warn!(path = %self.path.display(), "{problem}"),
         }
     }
-    let compiled = A::compile(engine, wasm)?;
-    if let Err(error) = write(&path, variant, &compiled.to_bytes()?) {
-        tracing::warn!(path = %path.display(), "cannot cache the compiled component: {error}");
+
+    /// Returns `None` if there is no file.
+    pub fn read<A: Artefact>(&self, engine: &Engine) -> Result<Option<A>, ReadError> {
+        let file = match self.access {
+            Access::Checked => ownership::read(&self.path),
+            Access::Exclusive | Access::Shared => fs::read(&self.path),
+        };
+        let file = match file {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let Some((digest, artefact)) = file.split_first_chunk::<DIGEST_BYTES>() else {
+            return Err(ReadError::Truncated);
+        };
+        if xxh3_128_with_seed(artefact, self.variant).to_le_bytes() != *digest {
+            return Err(ReadError::Checksum);
+        }
+        A::from_cache(engine, Verified(artefact)).map(Some).map_err(ReadError::Incompatible)
     }
-    Ok(compiled)
+
+    /// Writes the file atomically, with mode 0600.
+    pub fn write(&self, artefact: &[u8]) -> io::Result<()> {
+        self.create_directory()?;
+        let temporary = self.path.with_extension(format!("{}.tmp", std::process::id()));
+        let mut file = create_private(&temporary)?;
+        file.write_all(&xxh3_128_with_seed(artefact, self.variant).to_le_bytes())
+            .and_then(|()| file.write_all(artefact))
+            .and_then(|()| fs::rename(&temporary, &self.path))
+            // Report the first error.
+            .inspect_err(|_| drop(fs::remove_file(&temporary)))
+    }
+
+    fn create_directory(&self) -> io::Result<()> {
+        self.path.parent().map_or(Ok(()), create_private_directory)
+    }
+
+    /// Waits until no other process compiles this file. `None` if there is no other process, or the
+    /// lock is unavailable: it only saves work.
+    fn lock(&self) -> Option<CompileLock> {
+        if self.access == Access::Exclusive {
+            return None;
+        }
+        let path = self.path.with_extension("lock");
+        let locked = self.create_directory().and_then(|()| CompileLock::acquire(path));
+        locked.inspect_err(|error| logging::debug!(%error, "compiling without a lock")).ok()
+    }
+}
+
+/// A lock file that exists while a process compiles. The kernel releases it if the process dies.
+struct CompileLock {
+    path: PathBuf,
+    _file: File,
+}
+
+impl CompileLock {
+    /// Gives up after `limits::COMPILE_LOCK_WAIT`, because the holder may be suspended.
+    fn acquire(path: PathBuf) -> io::Result<Self> {
+        let file = File::options().append(true).create(true).mode(0o600).open(&path)?;
+        let deadline = Instant::now() + limits::COMPILE_LOCK_WAIT;
+        loop {
+            match file.try_lock() {
+                Ok(()) => return Ok(Self { path, _file: file }),
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                    std::thread::sleep(LOCK_POLL_INTERVAL);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+impl Drop for CompileLock {
+    fn drop(&mut self) {
+        // An earlier holder may have removed it. A file that remains is reused.
+        drop(fs::remove_file(&self.path));
+    }
 }
 
 /// Deletes the files of components for which `keep` returns false, and those of other engine
@@ -100,7 +217,7 @@ pub(crate) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Resu
     for file in fs::read_dir(folder)? {
         let path = file?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let hash = name.split('-').next().and_then(digest_of);
+        let hash = component_of(name);
         let is_kept =
             hash.is_some_and(|hash| keep(&hash) && path == super::cache::path(folder, &hash));
         // Skip temporary files: their component is still being compiled.
@@ -111,41 +228,16 @@ pub(crate) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Resu
     Ok(())
 }
 
-fn digest_of(hash: &str) -> Option<[u8; 32]> {
+/// The component that a file in a cache directory belongs to, judging by its name.
+pub(crate) fn component_of(name: &str) -> Option<[u8; 32]> {
+    let hash = name.split('-').next()?;
     let byte = |at| u8::from_str_radix(hash.get(at..at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..hash.len()).step_by(2).map(byte).collect();
     bytes?.try_into().ok()
 }
 
-fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
+/// The file of the component with this hash.
+pub(crate) fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
     let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}.cwasm"))
-}
-
-fn read<A: Artefact>(engine: &Engine, path: &Path, variant: u64) -> Result<Option<A>, ReadError> {
-    let file = match fs::read(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    let Some((digest, artefact)) = file.split_first_chunk::<DIGEST_BYTES>() else {
-        return Err(ReadError::Truncated);
-    };
-    if xxh3_128_with_seed(artefact, variant).to_le_bytes() != *digest {
-        return Err(ReadError::Checksum);
-    }
-    A::from_cache(engine, Verified(artefact)).map(Some).map_err(ReadError::Incompatible)
-}
-
-/// Writes the file atomically.
-fn write(path: &Path, variant: u64, artefact: &[u8]) -> io::Result<()> {
-    let mut file = Vec::with_capacity(DIGEST_BYTES + artefact.len());
-    file.extend_from_slice(&xxh3_128_with_seed(artefact, variant).to_le_bytes());
-    file.extend_from_slice(artefact);
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-    if let Some(folder) = path.parent() {
-        create_private_directory(folder)?;
-    }
-    create_private(&temporary)?.write_all(&file)?;
-    fs::rename(&temporary, path)
 }

@@ -29,7 +29,7 @@ use self::replica::{Failed, Machines};
 use self::workload::Workload;
 use crate::apply::machine::schema::tables_of;
 use crate::apply::{as_activated, check_successor};
-use crate::runtime::{BUILT_IN, Budget, Budgets, Machine, Runtime, RuntimeError};
+use crate::runtime::{BUILT_IN, Budget, Budgets, BuiltInCode, Machine, Runtime, RuntimeError};
 
 /// The checks write under this prefix, for which no state machine is likely to have its own rules.
 const PREFIX: &str = "/conformance/";
@@ -103,7 +103,8 @@ struct Suite {
 
 impl Suite {
     fn new() -> Result<Self, RuntimeError> {
-        let runtime = Runtime::with_budgets(None, BUDGETS)?;
+        let runtime =
+            Runtime::with_budgets(None, BUDGETS)?.with_built_in(BuiltInCode::of_process());
         let built_in = runtime.load(BUILT_IN)?.in_environment(Environment::NEWEST);
         Ok(Suite { runtime, built_in })
     }

@@ -32,8 +32,9 @@ use self::reader::{TestReader, keys_by_lease};
 use self::wire::{Answer, Done, Export, Request};
 use crate::apply::{MachineReader, Origin, ReadMode, SharedQuerier, row_prefix};
 use crate::runtime::{
-    Access, BUILT_IN, CallError, Configured, Fault, Hook, LocalFailure, Machine, Module, Moment,
-    QueryError, Rejection, Reply, Runtime, RuntimeError, StepError, Telemetry, Written,
+    Access, BUILT_IN, BuiltInCode, CallError, Configured, Fault, Hook, LocalFailure, Machine,
+    Module, Moment, QueryError, Rejection, Reply, Runtime, RuntimeError, StepError, Telemetry,
+    Written,
 };
 
 /// The state machine's key table, named after etcd's bucket.
@@ -100,6 +101,7 @@ impl Harness {
     /// process and compiling the state machine takes a second.
     fn new(component: &Path) -> Result<Self, ModuleTestError> {
         let runtime = Runtime::new(Some(component.with_extension("compiled")))?;
+        let runtime = runtime.with_built_in(BuiltInCode::of_process());
         let component = fs::read(component).map_err(|error| {
             let path = component.display().to_string();
             ModuleTestError::File { path, error }
