@@ -10,7 +10,7 @@ use super::reconfigure::changer::MembershipChanger;
 use super::transport::client::Peers;
 use super::types::Member;
 
-/// How often a member retries publishing its name and URLs.
+/// The longest pause before a member retries publishing its name and URLs.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 /// The retry interval once only attributes that an older leader does not know are missing.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +27,8 @@ pub async fn publish(
     published: Arc<Notify>,
 ) {
     loop {
+        let (leader_id, applied_index) =
+            (peers.status().leader_id(), peers.status().applied_index());
         let membership = peers.status().membership();
         let known = membership.get_node(&peers.own_id()).map(Member::attributes);
         let is_published = known.is_some_and(|known| {
@@ -34,16 +36,14 @@ pub async fn publish(
             (&known.name, &known.client_urls, &known.data_incarnation)
                 == (&own.name, &own.client_urls, &own.data_incarnation)
         });
-        let mut pause = PUBLISH_INTERVAL;
         if is_published {
             published.notify_one();
             if known.is_some_and(|it| it.environments == own.attributes().environments) {
                 return;
             }
-            pause = REPUBLISH_INTERVAL;
         }
         let publishing = async {
-            match peers.status().leader_id() {
+            match leader_id {
                 Some(leader_id) if leader_id == peers.own_id() => {
                     changer.set_attributes(peers.own_id(), own.clone()).await;
                 }
@@ -58,6 +58,15 @@ pub async fn publish(
         // Time out, because the leader may change, and this member is not ready until one
         // responds.
         drop(tokio::time::timeout(request_timeout, publishing).await);
-        tokio::time::sleep(pause).await;
+        if is_published {
+            tokio::time::sleep(REPUBLISH_INTERVAL).await;
+            continue;
+        }
+        // Both the success of a request and the end of what made it fail show up as one of these.
+        tokio::select! {
+            () = peers.status().wait_leader(|id| id != leader_id) => {}
+            () = peers.status().wait_applied(applied_index + 1) => {}
+            () = tokio::time::sleep(PUBLISH_INTERVAL) => {}
+        }
     }
 }

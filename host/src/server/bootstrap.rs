@@ -16,6 +16,20 @@ use crate::metrics::metrics;
 use crate::raft::{self, PeerConnector};
 use crate::runtime::BUILT_IN;
 
+/// Checks that a member whose flags describe a new cluster has not run before. Call it before the
+/// peer port is bound: members that start together would otherwise wait for each other's response.
+/// With discovery the peers are not known yet, and `open_files` makes the check.
+pub(super) fn check_first_start(
+    config: &Config,
+    connector: &Arc<PeerConnector>,
+) -> Result<(), ServerError> {
+    let is_new = config.initial_cluster_state == ClusterState::New;
+    if is_new && config.discovery.is_none() && !DataDir::exists(&config.data_dir) {
+        raft::check_not_bootstrapped(&config.initial_cluster, &config.name, connector)?;
+    }
+    Ok(())
+}
+
 /// Opens the data directory and its log. `None` if a stop signal arrived during discovery.
 pub(super) fn open_files(
     config: &mut Config,
@@ -97,7 +111,9 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
         };
         return Ok(DataDir::begin(&config.data_dir, identity, machine)?);
     }
-    raft::check_not_bootstrapped(cluster, name, connector)?;
+    if config.discovery.is_some() {
+        raft::check_not_bootstrapped(cluster, name, connector)?;
+    }
     Ok(DataDir::begin(&config.data_dir, fresh, BUILT_IN)?)
 }
 

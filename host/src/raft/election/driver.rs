@@ -134,6 +134,12 @@ impl Elections {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, Stopped> {
+        if self.leading_vote().is_some() {
+            // The candidate has probably just started, and cannot serve until it hears from its
+            // leader.
+            self.raft.trigger().heartbeat().await?;
+            self.raft.trigger().reset_backoff([request.vote.leader_id.node_id]).await?;
+        }
         if self.timer().rejects_pre_vote(self.voted_at(), Instant::now()) || !self.can_vote() {
             return Ok(self.rejection(&request));
         }
@@ -208,6 +214,10 @@ impl Elections {
     }
 
     async fn run_timers(&self, membership: &MembershipChanger) -> Result<(), Stopped> {
+        // There may be no leader to wait for. If there is one, the pre-vote fails, and makes the
+        // leader contact this member.
+        let delay = self.timing.heartbeat_interval / 10 * self.rank(NO_MEMBER);
+        self.timer().expedite(Instant::now(), delay);
         loop {
             let vote = self.follow().await?;
             self.lead(vote, membership).await?;
@@ -219,9 +229,6 @@ impl Elections {
         let mut changes = self.raft.server_metrics();
         if self.is_only_voter() {
             self.raft.trigger().elect(false).await?;
-        } else if self.log.vote().is_none() {
-            // A new cluster has no leader to wait for.
-            self.timer().expedite(Instant::now(), Duration::ZERO);
         }
         loop {
             if let Some(vote) = self.leading_vote() {
@@ -345,13 +352,18 @@ impl Elections {
             if self.refuses_connections(leader_id).await
                 && self.status.leader_id() == Some(leader_id)
             {
-                let membership = self.status.membership();
-                let before = membership.voter_ids().filter(|id| *id != leader_id && *id < own_id);
-                let rank = u32::try_from(before.count()).unwrap_or(u32::MAX);
+                let rank = self.rank(leader_id);
                 self.timer().leader_crashed(rank, Instant::now());
                 self.deadline_moved.notify_one();
             }
         }
+    }
+
+    /// This member's place in the order in which the voters other than `absent` campaign.
+    fn rank(&self, absent: u64) -> u32 {
+        let (membership, own_id) = (self.status.membership(), self.peers.own_id());
+        let before = membership.voter_ids().filter(|id| *id != absent && *id < own_id);
+        u32::try_from(before.count()).unwrap_or(u32::MAX)
     }
 
     async fn refuses_connections(&self, member_id: u64) -> bool {

@@ -11,7 +11,7 @@ use crate::raft::state_machine::Raft;
 use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::{PeerError, Peers};
 
-/// The delay before retrying when there is no leader, or it gave no response.
+/// The longest delay before retrying when there is no leader, or it gave no response.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A client for the current leader. Must be used on the Raft runtime.
@@ -53,7 +53,8 @@ impl LeaderClient {
         Pending: Future<Output = Result<Option<Response>, PeerError>>,
     {
         loop {
-            let response = match self.status.leader_id() {
+            let known = self.status.leader_id();
+            let response = match known {
                 Some(leader_id) if leader_id != self.peers.own_id() => {
                     // No timeout, since it would have to exceed any round trip. Pings detect a dead
                     // connection.
@@ -68,10 +69,11 @@ impl LeaderClient {
                 _ if self.raft.is_leader() => self.leadership_check.confirm().await.map(&local),
                 _ => None,
             };
-            match response {
-                Some(response) => return response,
-                None => tokio::time::sleep(RETRY_DELAY).await,
+            if let Some(response) = response {
+                return response;
             }
+            let changed = self.status.wait_leader(|id| id != known);
+            drop(tokio::time::timeout(RETRY_DELAY, changed).await);
         }
     }
 }

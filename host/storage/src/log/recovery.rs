@@ -12,7 +12,9 @@ use redb::StorageBackend;
 use super::batch::Meta;
 use super::correction::Corrected;
 use super::index::{Index, Row};
-use super::layout::{Extent, FILE_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES};
+use super::layout::{
+    Extent, FILE_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, FrameHead, SECTOR_BYTES,
+};
 use super::record::{Record, Records};
 use super::segments::{Segment, Segments};
 use super::{FILE, corrupt, failed};
@@ -30,13 +32,49 @@ pub struct Recovered {
 }
 
 /// A segment with at least one valid frame.
-#[derive(Debug, Clone, Copy)]
 struct ScannedSegment {
     extent: Extent,
     first_sequence: u64,
     last_sequence: u64,
     /// The offset after its last valid frame.
     end: u64,
+    steps: Vec<Step>,
+    /// The last of each kind in this segment.
+    meta: Meta,
+}
+
+/// What a record does to the index. Keeping these saves a second read of the file.
+enum Step {
+    Start { next_index: u64 },
+    Truncate { from: u64 },
+    Entry { index: u64, row: Row },
+    Purge { through: u64 },
+    Malformed { sequence: u64 },
+}
+
+impl ScannedSegment {
+    /// Adds the frame that starts at `self.end`.
+    fn add(&mut self, head: FrameHead, payload: &[u8]) {
+        let offset = self.end + FRAME_HEAD_BYTES as u64;
+        for record in Records::of(payload) {
+            let Some((row_at, record)) = record else {
+                self.steps.push(Step::Malformed { sequence: head.sequence });
+                continue;
+            };
+            self.meta.note(&record);
+            self.steps.push(match record {
+                Record::Start { next_index } => Step::Start { next_index },
+                Record::Truncate { from } => Step::Truncate { from },
+                Record::Entry { index, row } => {
+                    Step::Entry { index, row: Row::new(offset + row_at as u64, row) }
+                }
+                Record::Purge { through, .. } => Step::Purge { through },
+                Record::Vote(_) | Record::Committed(_) => continue,
+            });
+        }
+        self.last_sequence = head.sequence;
+        self.end += head.frame_bytes();
+    }
 }
 
 pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
@@ -56,7 +94,7 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
 
     let mut replay = Replay::default();
     for segment in &chain {
-        replay.segment(file, &header, segment)?;
+        replay.segment(segment)?;
     }
     if let Some(index) = replay.index.missing() {
         return Err(corrupt(format!("entry {index} is missing")));
@@ -111,8 +149,8 @@ fn scan_segment(
     let mut at = SECTOR_BYTES;
     let mut found: Option<ScannedSegment> = None;
     while let Some(rest) = bytes.get_mut(at as usize..) {
-        let sequence = found.map(|found| found.last_sequence + 1);
-        let Some((head, _)) = header.whole_frame(rest) else {
+        let sequence = found.as_ref().map(|found| found.last_sequence + 1);
+        let Some((head, payload)) = header.whole_frame(rest) else {
             match file.frame(header, (extent.offset + at, rest), sequence) {
                 true => continue,
                 false => break,
@@ -121,10 +159,16 @@ fn scan_segment(
         if sequence.is_some_and(|sequence| head.sequence != sequence) {
             break;
         }
+        let segment = found.get_or_insert_with(|| ScannedSegment {
+            extent,
+            first_sequence: head.sequence,
+            last_sequence: head.sequence,
+            end: extent.offset + at,
+            steps: Vec::new(),
+            meta: Meta::default(),
+        });
+        segment.add(head, payload);
         at += head.frame_bytes();
-        let first_sequence = found.map_or(head.sequence, |found| found.first_sequence);
-        let end = extent.offset + at;
-        found = Some(ScannedSegment { extent, first_sequence, last_sequence: head.sequence, end });
     }
     Ok(found)
 }
@@ -147,51 +191,28 @@ struct Replay {
 }
 
 impl Replay {
-    fn segment(
-        &mut self,
-        file: &Corrected<'_>,
-        header: &FileHeader,
-        found: &ScannedSegment,
-    ) -> Result<(), StorageError> {
-        let bytes = file.read(found.extent.offset, found.end - found.extent.offset)?;
-        let is_first = self.live.is_empty();
-        self.live.push_back(Segment { extent: found.extent, last_index: None });
-        let mut at = SECTOR_BYTES as usize;
-        while let Some((head, payload)) = bytes.get(at..).and_then(|rest| header.whole_frame(rest))
-        {
-            let offset = found.extent.offset + (at + FRAME_HEAD_BYTES) as u64;
-            for record in Records::of(payload) {
-                let (row_at, record) = record
-                    .ok_or_else(|| corrupt(format!("its frame {} is malformed", head.sequence)))?;
-                self.record(&record, offset + row_at as u64, is_first && head.sequence > 1)?;
-            }
-            at += head.frame_bytes() as usize;
-        }
-        Ok(())
-    }
-
-    fn record(
-        &mut self,
-        record: &Record<'_>,
-        offset: u64,
-        has_predecessors: bool,
-    ) -> Result<(), StorageError> {
-        match *record {
-            Record::Start { next_index } if has_predecessors => {
-                self.index = Index::starting_at(next_index);
-            }
-            Record::Start { .. } => {}
-            Record::Truncate { from } => self.index.truncate(from),
-            Record::Entry { index, row } => {
-                self.index.append(index, Row::new(offset, row)).map_err(corrupt)?;
-                if let Some(segment) = self.live.back_mut() {
-                    segment.last_index = segment.last_index.max(Some(index));
+    fn segment(&mut self, found: &ScannedSegment) -> Result<(), StorageError> {
+        let has_predecessors = self.live.is_empty() && found.first_sequence > 1;
+        let mut last_index = None;
+        for step in &found.steps {
+            match *step {
+                Step::Start { next_index } if has_predecessors => {
+                    self.index = Index::starting_at(next_index);
+                }
+                Step::Start { .. } => {}
+                Step::Truncate { from } => self.index.truncate(from),
+                Step::Entry { index, row } => {
+                    self.index.append(index, row).map_err(corrupt)?;
+                    last_index = last_index.max(Some(index));
+                }
+                Step::Purge { through } => self.index.purge(through),
+                Step::Malformed { sequence } => {
+                    return Err(corrupt(format!("its frame {sequence} is malformed")));
                 }
             }
-            Record::Purge { through, .. } => self.index.purge(through),
-            Record::Vote(_) | Record::Committed(_) => {}
         }
-        self.meta.note(record);
+        self.live.push_back(Segment { extent: found.extent, last_index });
+        found.meta.records().for_each(|record| self.meta.note(&record));
         Ok(())
     }
 }
