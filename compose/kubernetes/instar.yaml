@@ -92,7 +92,8 @@ spec:
           startupProbe:
             httpGet: {path: /livez, port: client}
             periodSeconds: 2
-            failureThreshold: 60
+            # An hour: a new member answers only once it has received the cluster's data.
+            failureThreshold: 1800
           livenessProbe:
             httpGet: {path: /livez, port: client}
             periodSeconds: 10

@@ -88,8 +88,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let reader = log.reader();
         let (writer, thread) =
             LogWriter::start(log, sync_scheduler.clone(), flushes.clone(), status.clone())?;
-        let log =
-            LogStore::new(writer, reader, recovered, durable_applied_index.clone(), status.clone());
+        let (durable, cache_bytes) = (durable_applied_index.clone(), options.log_cache_bytes);
+        let log = LogStore::new(writer, reader, recovered, cache_bytes, durable, status.clone());
 
         let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
         let (read_batches, reads) = mpsc::channel(limits::READ_INDEX_BATCHES);
@@ -153,7 +153,9 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let elections =
             Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
         tokio::spawn(elections.clone().run(membership.clone()));
-        tokio::spawn(Retention::new(raft.clone(), log, peers.clone(), options.kept_entries).run());
+        tokio::spawn(
+            Retention::new(raft.clone(), log, peers.clone(), views.clone(), &options).run(),
+        );
         disk_watchdog::start(&handles, status)?;
 
         let inputs = ServiceInputs {

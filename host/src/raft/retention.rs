@@ -7,19 +7,28 @@
 //! - a lagging follower, for as long as it keeps acknowledging entries;
 //! - a follower that is sent a snapshot, during the transfer and while it catches up afterwards.
 //!
-//! Invariant: at most `limits::LOG_RETAINED_BYTES` of the log are held for a follower.
+//! Each count of entries also has a limit in bytes, so that large entries do not make a large log.
+//!
+//! Invariant: the log held for a follower is bounded by the size of the state and by free disk
+//! space ([`retained_bytes`]).
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
+use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use super::config::RaftOptions;
 use super::log::store::LogStore;
 use super::state_machine::Raft;
 use super::transport::client::Peers;
 use super::transport::peer_state::SentSnapshot;
+
+const TOO_FAR_BEHIND: &str = "cannot keep more of the log for a member that is catching up, so it \
+    will need another snapshot; free disk space, write less, or give it a faster link or disk";
 
 /// The progress of one follower.
 #[derive(Debug)]
@@ -45,17 +54,11 @@ impl Follower {
         }
     }
 
-    /// Whether to hold the log for this follower, which lacks `missing_bytes` of it. The timeout is
-    /// longer after a snapshot, because purging would then cost another snapshot.
-    fn holds_log(
-        &self,
-        missing_bytes: u64,
-        had_snapshot: bool,
-        lag_timeout: Duration,
-        now: Instant,
-    ) -> bool {
+    /// Whether this follower makes enough progress to hold the log. The timeout is longer after a
+    /// snapshot, because purging would then cost another snapshot.
+    fn holds_log(&self, had_snapshot: bool, lag_timeout: Duration, now: Instant) -> bool {
         let timeout = if had_snapshot { limits::TRANSFER_STALL } else { lag_timeout };
-        now < self.advanced + timeout && missing_bytes <= limits::LOG_RETAINED_BYTES
+        now < self.advanced + timeout
     }
 
     fn has_timed_out(&mut self, now: Instant) -> bool {
@@ -67,29 +70,66 @@ impl Follower {
     }
 }
 
+/// How much of the log may be held for a follower. A large state takes long to send, and the writes
+/// of that time must be kept, or every snapshot would need another. Beyond the state's size, a new
+/// snapshot is less to send than the log. The log never takes more space than it leaves free.
+fn retained_bytes(state_bytes: u64, free_bytes: u64) -> u64 {
+    state_bytes.max(limits::LOG_RETAINED_BYTES).min(free_bytes)
+}
+
+/// The free space for the log, which is next to the snapshot directory. If that is unknown, only
+/// the fixed limit applies.
+fn free_bytes(snapshot_directory: &Path) -> u64 {
+    let member = snapshot_directory.parent().unwrap_or(snapshot_directory);
+    instar_storage::free_bytes(member).unwrap_or(limits::LOG_RETAINED_BYTES)
+}
+
 pub struct Retention {
     raft: Raft,
     log: LogStore,
     peers: Arc<Peers>,
+    views: Views,
     kept_entries: u64,
+    kept_bytes: u64,
     followers: BTreeMap<u64, Follower>,
 }
 
 impl Retention {
-    pub fn new(raft: Raft, log: LogStore, peers: Arc<Peers>, kept_entries: u64) -> Self {
-        Self { raft, log, peers, kept_entries, followers: BTreeMap::new() }
+    pub fn new(
+        raft: Raft,
+        log: LogStore,
+        peers: Arc<Peers>,
+        views: Views,
+        options: &RaftOptions,
+    ) -> Self {
+        let RaftOptions { kept_entries, kept_bytes, .. } = *options;
+        Self { raft, log, peers, views, kept_entries, kept_bytes, followers: BTreeMap::new() }
     }
 
     /// Runs on the Raft runtime until Raft stops.
     pub async fn run(mut self) {
         loop {
             tokio::time::sleep(limits::LOG_PURGE_INTERVAL).await;
+            if self.is_snapshot_due() && self.raft.trigger().snapshot().await.is_err() {
+                return;
+            }
             if let Some(through) = self.review(Instant::now())
                 && self.raft.trigger().purge_log(through).await.is_err()
             {
                 return;
             }
         }
+    }
+
+    /// Roughly the size of the entries after `after`, up to `through`.
+    fn bytes_between(&self, after: u64, through: u64) -> u64 {
+        self.log.bytes_after(after).saturating_sub(self.log.bytes_after(through))
+    }
+
+    /// openraft schedules snapshots only by the number of entries.
+    fn is_snapshot_due(&self) -> bool {
+        let snapshot = self.raft.metrics().borrow_watched().snapshot.map_or(0, |last| last.index);
+        self.bytes_between(snapshot, self.log.durable_applied_index()) >= limits::LOG_SNAPSHOT_BYTES
     }
 
     /// Returns the last index to purge now, if any.
@@ -100,12 +140,26 @@ impl Retention {
         let snapshot = metrics.snapshot.map_or(0, |snapshot| snapshot.index);
         // After a restart, openraft's snapshot includes replayed entries that are not persisted
         // yet.
-        let wanted =
-            snapshot.min(self.log.durable_applied_index()).saturating_sub(self.kept_entries);
+        let covered = snapshot.min(self.log.durable_applied_index());
+        let by_size = self.log.index_before(covered, self.kept_bytes);
+        let wanted = covered.saturating_sub(self.kept_entries).max(by_size);
         let mut replication = metrics.replication.unwrap_or_default();
         replication.remove(&self.peers.own_id());
         self.followers.retain(|id, _| replication.contains_key(id));
 
+        let has_room = |id: u64, index: u64, had_snapshot: bool| {
+            let missing_bytes = self.log.bytes_after(index);
+            let limit_bytes = retained_bytes(
+                self.views.latest().size().in_use_bytes(),
+                free_bytes(self.peers.snapshot_directory()),
+            );
+            // Logged about once, because the purge follows.
+            if missing_bytes > limit_bytes && had_snapshot {
+                let peer = format!("{id:x}");
+                tracing::warn!(peer, missing_bytes, limit_bytes, "{TOO_FAR_BEHIND}");
+            }
+            missing_bytes <= limit_bytes
+        };
         let (mut through, mut left_behind) = (wanted, Vec::new());
         for (id, matched) in replication {
             let matched = matched.map_or(0, |log_id| log_id.index);
@@ -123,19 +177,17 @@ impl Retention {
                     peer.set_snapshot(None);
                 }
             } else if follower.index + 1 >= first
-                && follower.holds_log(
-                    self.log.bytes_after(follower.index),
-                    sent.is_some(),
-                    self.peers.election_timeout() / 2,
-                    now,
-                )
+                && follower.holds_log(sent.is_some(), self.peers.election_timeout() / 2, now)
+                && has_room(id, follower.index, sent.is_some())
             {
                 through = through.min(follower.index);
             } else {
                 left_behind.push((follower.index, peer));
             }
         }
-        if through + 1 < first + limits::LOG_PURGE_ENTRIES {
+        if through + 1 < first + limits::LOG_PURGE_ENTRIES
+            && self.bytes_between(first.saturating_sub(1), through) < limits::LOG_PURGE_BYTES
+        {
             return None;
         }
         // openraft does not purge entries that a replication stream may still read.
@@ -158,9 +210,9 @@ mod tests {
         let start = Instant::now();
         let mut follower = Follower::new(start);
         follower.observe(10, 9_000, None, start + HOUR);
-        assert!(follower.holds_log(0, false, LAG, start + HOUR));
+        assert!(follower.holds_log(false, LAG, start + HOUR));
         follower.observe(10, 9_500, None, start + HOUR + LAG);
-        assert!(!follower.holds_log(0, false, LAG, start + HOUR + LAG));
+        assert!(!follower.holds_log(false, LAG, start + HOUR + LAG));
     }
 
     #[test]
@@ -172,8 +224,8 @@ mod tests {
         follower.observe(10, 90_000, sent(true), start + HOUR);
         follower.observe(500, 90_000, sent(false), start + HOUR + LAG);
         assert_eq!(follower.index, 500);
-        assert!(follower.holds_log(0, true, LAG, start + HOUR + LAG));
-        assert!(!follower.holds_log(0, true, LAG, start + HOUR + limits::TRANSFER_STALL));
+        assert!(follower.holds_log(true, LAG, start + HOUR + LAG));
+        assert!(!follower.holds_log(true, LAG, start + HOUR + limits::TRANSFER_STALL));
     }
 
     #[test]
@@ -191,13 +243,11 @@ mod tests {
     }
 
     #[test]
-    fn log_held_for_an_advancing_follower_is_bounded() {
-        let now = Instant::now();
-        let mut follower = Follower::new(now);
-        follower.observe(10, 9_000, None, now);
-        for had_snapshot in [false, true] {
-            assert!(follower.holds_log(limits::LOG_RETAINED_BYTES, had_snapshot, LAG, now));
-            assert!(!follower.holds_log(limits::LOG_RETAINED_BYTES + 1, had_snapshot, LAG, now));
-        }
+    fn log_held_for_a_follower_is_bounded_by_the_state_and_the_disk() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(retained_bytes(0, 50 * GIB), limits::LOG_RETAINED_BYTES);
+        assert_eq!(retained_bytes(20 * GIB, 50 * GIB), 20 * GIB);
+        assert_eq!(retained_bytes(20 * GIB, 5 * GIB), 5 * GIB);
+        assert_eq!(retained_bytes(0, GIB / 8), GIB / 8);
     }
 }

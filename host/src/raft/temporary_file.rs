@@ -20,10 +20,17 @@ impl TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
+        // The space is released when the last descriptor is closed, which can take a second per
+        // gigabyte. The Raft and apply threads must not wait for that.
+        let last_descriptor = std::fs::File::open(&self.0);
         if let Err(error) = std::fs::remove_file(&self.0)
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(file = %self.0.display(), error = %error, "cannot remove a temporary snapshot");
+        }
+        if let Ok(file) = last_descriptor {
+            // Without a thread, the file is closed here.
+            drop(std::thread::Builder::new().name("delete".to_owned()).spawn(move || drop(file)));
         }
     }
 }

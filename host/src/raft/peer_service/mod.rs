@@ -268,7 +268,7 @@ impl Peer for PeerService {
         let received =
             snapshot_stream::receive(self.peers.snapshot_directory(), from, header, parts)
                 .await
-                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                .map_err(|error| error.into_status())?;
         if let Err(higher) = self.elections.heard_leader(received.vote) {
             return Ok(Response::new(pb::SnapshotResponse {
                 vote: Some(types::vote_to_pb(&higher)),

@@ -249,7 +249,7 @@ impl Peers {
             };
             Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
         };
-        // The peer sends nothing while it writes the file, so probe it separately.
+        // The peer sends nothing while it computes the size, so probe it separately.
         let fetched = tokio::select! {
             fetched = fetching => fetched,
             () = self.wait_silent(peer_id) => Err(PeerError::Stalled),

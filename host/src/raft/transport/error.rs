@@ -55,6 +55,11 @@ impl PeerError {
         }
     }
 
+    /// Whether the peer rejected a snapshot for lack of disk space.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Status(status) if status.code() == tonic::Code::ResourceExhausted)
+    }
+
     /// Whether the peer certainly never saw the request, because no connection could be made.
     pub fn was_never_sent(&self) -> bool {
         let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
@@ -115,4 +120,21 @@ pub enum SnapshotError {
     WrongSize { received: u64, expected: u64 },
     #[error("the snapshot does not match its header")]
     Mismatch,
+    #[error(
+        "the snapshot needs {needed_mib} MiB on the disk of the data directory, but only \
+         {free_mib} MiB are free; free some space, and the transfer is retried"
+    )]
+    NoSpace { needed_mib: u64, free_mib: u64 },
+}
+
+impl SnapshotError {
+    /// The receiver's response to the sender.
+    pub fn into_status(self) -> tonic::Status {
+        match self {
+            Self::NoSpace { .. } => {
+                tonic::Status::resource_exhausted(format!("on the peer, {self}"))
+            }
+            _ => tonic::Status::invalid_argument(self.to_string()),
+        }
+    }
 }

@@ -12,4 +12,6 @@ pub(crate) mod message_age;
 pub(crate) mod peer_state;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_progress;
+mod snapshot_sink;
+mod snapshot_space;
 pub(crate) mod stream_pool;

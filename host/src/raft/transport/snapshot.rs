@@ -1,23 +1,26 @@
-//! Streams a snapshot between members in chunks, with a temporary file on each side.
+//! Streams a snapshot between members in chunks.
 //!
-//! The sender writes its view to a file, and deletes it when the stream ends. The receiver verifies
-//! the complete file before passing it to openraft. A transfer has no time limit as long as chunks
-//! keep arriving.
+//! The sender encodes its view straight into the stream, and needs a file only for a slow peer
+//! (`snapshot_sink`). The receiver verifies the chunks as it writes them to a temporary file, and
+//! passes only a complete and valid file to openraft. That file is not synced: a restart deletes
+//! it. A transfer has no time limit as long as chunks keep arriving.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use bytes::{Buf, Bytes};
+use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
-use instar_storage::snapshot;
+use instar_storage::{AppliedState, View, snapshot};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 
 use super::error::SnapshotError;
 use super::snapshot_progress::{Direction, TransferReport};
+use super::snapshot_sink::ChunkSink;
+use super::snapshot_space::{SpaceCheckedFile, check_room_to_install};
 use crate::raft::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::raft::temporary_file::TemporaryFile;
 use crate::raft::types::{self, Vote};
@@ -25,8 +28,8 @@ use crate::raft::types::{self, Vote};
 /// Makes file names unique within this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
-fn new_file(directory: &Path, purpose: &str) -> PathBuf {
-    directory.join(format!("{purpose}-{}.tmp", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
+fn new_file(directory: &Path, extension: &str) -> PathBuf {
+    directory.join(format!("{}.{extension}", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
 }
 
 /// Runs blocking file I/O on the blocking thread pool.
@@ -49,12 +52,8 @@ pub async fn send(
     let SnapshotData::View(view) = snapshot.snapshot else {
         return Err(SnapshotError::NotLocal);
     };
-    let file = TemporaryFile::new(new_file(directory, "send"));
-    let (size_bytes, file) = blocking(move || {
-        snapshot::write(&view, file.path())?;
-        Ok((std::fs::metadata(file.path())?.len(), file))
-    })
-    .await?;
+    let measured = view.clone();
+    let size_bytes = blocking(move || Ok(snapshot::size(&measured)?)).await?;
     let report =
         Arc::new(TransferReport::begin(Direction::Send, identity.to_member_id, size_bytes));
     let header = pb::SnapshotHeader {
@@ -64,44 +63,35 @@ pub async fn send(
         last_membership: Some(types::stored_membership_to_pb(&snapshot.meta.last_membership)),
         size_bytes,
     };
-    let (parts, stream) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
+    let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
+    let spill_path = new_file(directory, "unsent");
+    let reported = Arc::downgrade(&report);
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = send_parts(file.path(), header, &parts) {
-            // The receiver will reject the truncated file.
-            tracing::warn!(error = %error, "cannot read the snapshot that is being sent");
+        let mut sink = ChunkSink::new(chunks, spill_path, limits::SNAPSHOT_DIRECT_SLACK);
+        // The receiver rejects the truncated stream. A closed connection reports its own error.
+        if let Err(error) = send_chunks(view, &mut sink)
+            && !sink.is_closed()
+            && let Some(report) = reported.upgrade()
+        {
+            report.finish(Some(&error));
         }
     });
     let counted = Arc::downgrade(&report);
-    let stream = tokio_stream::wrappers::ReceiverStream::new(stream).inspect(move |message| {
-        if let Some(pb::snapshot_request::Part::Chunk(chunk)) = &message.part
-            && let Some(report) = counted.upgrade()
-        {
+    let chunks = tokio_stream::wrappers::ReceiverStream::new(queue).map(move |chunk: Bytes| {
+        if let Some(report) = counted.upgrade() {
             report.advance(chunk.len());
         }
+        pb::snapshot_request::Part::Chunk(chunk)
     });
-    Ok((stream, report))
+    let parts = stream::iter([pb::snapshot_request::Part::Header(header)]).chain(chunks);
+    Ok((parts.map(|part| pb::SnapshotRequest { part: Some(part) }), report))
 }
 
-fn send_parts(
-    path: &Path,
-    header: pb::SnapshotHeader,
-    parts: &mpsc::Sender<pb::SnapshotRequest>,
-) -> io::Result<()> {
-    let mut file = std::fs::File::open(path)?;
-    let mut part = pb::snapshot_request::Part::Header(header);
-    loop {
-        if parts.blocking_send(pb::SnapshotRequest { part: Some(part) }).is_err() {
-            // The connection is closed, and reports that to openraft itself.
-            return Ok(());
-        }
-        let mut chunk = vec![0; limits::SNAPSHOT_CHUNK_BYTES];
-        let length = file.read(&mut chunk)?;
-        if length == 0 {
-            return Ok(());
-        }
-        chunk.truncate(length);
-        part = pb::snapshot_request::Part::Chunk(Bytes::from(chunk));
-    }
+fn send_chunks(view: Arc<View>, sink: &mut ChunkSink) -> Result<(), snapshot::WriteError> {
+    let mut buffered = BufWriter::with_capacity(limits::SNAPSHOT_CHUNK_BYTES, &mut *sink);
+    snapshot::write_to(&view, &mut buffered)?;
+    drop((view, buffered));
+    Ok(sink.drain()?)
 }
 
 /// A complete, verified snapshot, and its sender's vote.
@@ -110,9 +100,10 @@ pub struct Received {
     pub snapshot: Snapshot,
 }
 
-/// Writes the chunks that follow the header to a file, and verifies it.
+/// Verifies the chunks that follow the header, and writes them to a file.
 ///
-/// Fails if the stream breaks or stalls, or if the file is incomplete or does not match the header.
+/// Fails if the disk lacks space, the stream breaks or stalls, or the snapshot is invalid or does
+/// not match the header.
 pub async fn receive<S>(
     directory: &Path,
     peer_id: u64,
@@ -146,12 +137,12 @@ where
     let vote = types::vote_from_pb(header.vote)?;
     let last_log_id = types::optional_log_id_from_pb(header.last_log_id)?;
 
-    let file = TemporaryFile::new(new_file(directory, "receive"));
+    let file = TemporaryFile::new(new_file(directory, snapshot::READ_ONCE_EXTENSION));
     let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
     let size_bytes = header.size_bytes;
     // The thread owns the file, so that it is deleted even if the transfer ends before the thread
     // creates it.
-    let writing = blocking(move || write_chunks(file.path(), queue, size_bytes).map(|()| file));
+    let writing = blocking(move || Ok((write_chunks(file.path(), queue, size_bytes)?, file)));
     let feeding = async move {
         while let Some(part) = with_stall_timeout(parts.next()).await? {
             let part = part.map_err(|error| SnapshotError::Stream(Box::new(error)))?;
@@ -165,9 +156,7 @@ where
         }
         Ok(())
     };
-    let ((), file) = tokio::try_join!(feeding, writing)?;
-    let path = file.path().to_owned();
-    let state = blocking(move || Ok(snapshot::verify(&path)?)).await?;
+    let ((), (state, file)) = tokio::try_join!(feeding, writing)?;
     let (applied, last_membership) = applied_state(&state)?;
     if applied != last_log_id || applied.is_none() {
         return Err(SnapshotError::Mismatch);
@@ -177,22 +166,128 @@ where
     Ok(Received { vote, snapshot })
 }
 
+/// Returns the snapshot's applied state.
 fn write_chunks(
     path: &Path,
-    mut queue: mpsc::Receiver<Bytes>,
+    queue: mpsc::Receiver<Bytes>,
     size_bytes: u64,
-) -> Result<(), SnapshotError> {
-    let mut file = instar_storage::create_private(path)?;
-    let mut written = 0;
-    while let Some(chunk) = queue.blocking_recv() {
-        written += chunk.len() as u64;
-        if written > size_bytes {
-            break;
+) -> Result<AppliedState, SnapshotError> {
+    let file = instar_storage::create_private(path)?;
+    check_room_to_install(&file, size_bytes)?;
+    let file = SpaceCheckedFile::new(file);
+    let mut chunks =
+        SavedChunks { queue, file, size_bytes, received: 0, unread: Bytes::new(), failure: None };
+    let verified = snapshot::verify_stream(&mut chunks, size_bytes, path);
+    // A failed transfer is the cause of the error that the verification reports.
+    let state = chunks.failure.take().map_or_else(|| Ok(verified?), Err)?;
+    while chunks.save_next()? {}
+    Ok(state)
+}
+
+/// Reads the chunks of a transfer, and saves each to a file first.
+struct SavedChunks {
+    queue: mpsc::Receiver<Bytes>,
+    file: SpaceCheckedFile,
+    /// The size that the header announced.
+    size_bytes: u64,
+    received: u64,
+    unread: Bytes,
+    /// Why `read` reported an early end.
+    failure: Option<SnapshotError>,
+}
+
+impl SavedChunks {
+    /// Returns false at the end of the stream.
+    fn save_next(&mut self) -> Result<bool, SnapshotError> {
+        let chunk = self.queue.blocking_recv();
+        self.received += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        let (received, expected) = (self.received, self.size_bytes);
+        match chunk {
+            Some(chunk) if received <= expected => {
+                self.file.append(&chunk)?;
+                self.unread = chunk;
+                Ok(true)
+            }
+            None if received == expected => Ok(false),
+            _ => Err(SnapshotError::WrongSize { received, expected }),
         }
-        file.write_all(&chunk)?;
     }
-    if written != size_bytes {
-        return Err(SnapshotError::WrongSize { received: written, expected: size_bytes });
+}
+
+impl Read for SavedChunks {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
+            match self.save_next() {
+                Ok(true) => {}
+                ended => {
+                    self.failure = ended.err();
+                    return Ok(0);
+                }
+            }
+        }
+        let length = bytes.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut bytes[..length]);
+        Ok(length)
     }
-    Ok(file.sync_all()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use instar_storage::{State, TableKind, TableSpec, in_memory};
+
+    use super::*;
+
+    fn valid_snapshot() -> Vec<u8> {
+        let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
+        let mut state = State::open(Path::new(""), &in_memory(), &[table]).expect("a state");
+        let mut overlay = state.overlay();
+        overlay.put(1, b"key", &[7; 100]).expect("a row");
+        let applied_state = AppliedState { revision: 9, ..AppliedState::default() };
+        let view = state.commit(overlay.into_writes(), applied_state).expect("a commit");
+        let mut bytes = Vec::new();
+        snapshot::write_to(&view, &mut bytes).expect("a snapshot");
+        bytes
+    }
+
+    /// Receives `bytes` in small chunks with empty ones in between. Returns the revision and the
+    /// file's content.
+    fn received(bytes: &[u8], announced: u64) -> Result<(u64, Vec<u8>), SnapshotError> {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("snapshot");
+        let (chunks, queue) = mpsc::channel(2 * bytes.len());
+        for chunk in bytes.chunks(7).flat_map(|chunk| [chunk, &[]]) {
+            chunks.try_send(Bytes::copy_from_slice(chunk)).expect("there is room");
+        }
+        drop(chunks);
+        let state = write_chunks(&path, queue, announced)?;
+        Ok((state.revision, std::fs::read(path).expect("a file")))
+    }
+
+    #[test]
+    fn only_a_complete_and_valid_snapshot_is_received() {
+        let bytes = valid_snapshot();
+        let size = bytes.len() as u64;
+        assert_eq!(received(&bytes, size).expect("it is valid"), (9, bytes.clone()));
+
+        let longer = [&bytes[..], &[0; 7]].concat();
+        for wrong in [&bytes[..bytes.len() - 1], &bytes[..10], &longer] {
+            let rejected = received(wrong, size);
+            assert!(matches!(rejected, Err(SnapshotError::WrongSize { .. })), "{rejected:?}");
+        }
+        let mut damaged = bytes.clone();
+        damaged[bytes.len() - 30] ^= 1;
+        for (wrong, reason) in [(&damaged, "checksum is wrong"), (&longer, "trailing data")] {
+            let rejected = received(wrong, wrong.len() as u64).expect_err(reason).to_string();
+            assert!(rejected.contains(reason), "{rejected}");
+        }
+    }
+
+    #[test]
+    fn snapshot_that_cannot_fit_is_rejected_before_its_first_chunk() {
+        let rejected = received(b"never read", u64::MAX).expect_err("no disk is that large");
+        assert!(matches!(rejected, SnapshotError::NoSpace { .. }), "{rejected:?}");
+        let reported = crate::raft::transport::error::PeerError::from(rejected.into_status());
+        assert!(reported.is_out_of_space(), "{reported:?}");
+        assert!(reported.to_string().contains("free some space"), "{reported}");
+    }
 }

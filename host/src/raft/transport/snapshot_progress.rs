@@ -55,10 +55,10 @@ impl TransferReport {
         }
     }
 
-    /// Finishes a transfer that gets no response. It succeeded if the whole file was sent.
+    /// Finishes a transfer that gets no response. It succeeded if the whole snapshot was sent.
     pub fn finish_sent(&self) {
         let bytes = self.progress.lock().unwrap_or_else(PoisonError::into_inner).bytes;
-        self.finish((bytes != self.size_bytes).then_some(&"the file was not read to its end"));
+        self.finish((bytes != self.size_bytes).then_some(&"the stream ended early"));
     }
 
     /// Only the first call has an effect.

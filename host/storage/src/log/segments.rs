@@ -88,10 +88,12 @@ impl Segments {
     }
 
     /// Drops excess free segments at the end of the file. Returns the length to truncate the file
-    /// to, if it shrinks.
+    /// to, if it shrinks. A large excess takes several calls, because writes wait for the
+    /// truncation, which can take a second per gigabyte.
     pub fn cut(&mut self) -> Option<u64> {
         let before = self.end;
-        while self.free.len() > limits::LOG_FREE_SEGMENTS
+        let kept = self.free.len().saturating_sub(limits::LOG_FREE_SEGMENTS);
+        while self.free.len() > kept.max(limits::LOG_FREE_SEGMENTS)
             && let Some(last) = self.free.iter().position(|extent| extent.end() == self.end)
         {
             self.end = self.free.swap_remove(last).offset;

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is written from a view in one pass, with bounded memory. The reader checks every
 //! length against a limit and the file size before using it, and verifies the checksum at the end.
-//! The format is in `docs/on-disk-format.md`.
+//! Both also work on a stream. The format is in `docs/on-disk-format.md`.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, ErrorKind, Read, Write};
@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use instar_config::limits;
+use rustix::fs::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::chunk::{Chunk, ROW_HEAD_BYTES, fields, row_head};
@@ -25,28 +26,48 @@ const VERSION: u32 = 2;
 const END: u32 = u32::MAX;
 const END_BYTES: usize = size_of::<TableId>();
 
+/// The extension of a file that is read only once. Its disk space is released as it is read, so
+/// that it and the state that is built from it need little more room than one of them.
+pub const READ_ONCE_EXTENSION: &str = "received";
+
 /// Writes a view to a new file, and syncs the file and its directory.
 pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
     let failed = |error| StorageError::path(path, error);
     let file = create_private(path).map_err(failed)?;
-    let mut inner = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
+    let mut sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, &file);
+    write_to(view, &mut sink).map_err(|error| match error {
+        WriteError::Storage(error) => error,
+        WriteError::Sink(error) => failed(error),
+    })?;
+    file.sync_all().map_err(failed)?;
+    sync_directory(path).map_err(failed)
+}
+
+/// Writes a view to `sink` in small writes, and flushes it.
+pub fn write_to(view: &View, sink: &mut impl Write) -> Result<(), WriteError> {
     let tables = view.durable_tables();
     let head = head(view.applied_state(), &tables);
-    inner.write_all(&head).map_err(failed)?;
-    let mut writer = HashingWriter { inner, sum: Xxh3::new() };
-
+    sink.write_all(&head)?;
+    let mut writer = HashingWriter { inner: sink, sum: Xxh3::new() };
     let mut count = 0u64;
     for table in &tables {
-        count += write_table(view, table.id, &mut writer).map_err(|error| match error {
-            WriteError::Storage(error) => error,
-            WriteError::File(error) => failed(error),
-        })?;
+        count += write_table(view, table.id, &mut writer)?;
     }
-    let HashingWriter { mut inner, sum } = writer;
-    inner.write_all(&end(sum, &head, count)).map_err(failed)?;
-    inner.flush().map_err(failed)?;
-    inner.get_ref().sync_all().map_err(failed)?;
-    sync_directory(path).map_err(failed)
+    let HashingWriter { inner: sink, sum } = writer;
+    sink.write_all(&end(sum, &head, count))?;
+    Ok(sink.flush()?)
+}
+
+/// The exact length of a view's snapshot. This takes a scan of its rows.
+pub fn size(view: &View) -> Result<u64, StorageError> {
+    let tables = view.durable_tables();
+    let head = head(view.applied_state(), &tables);
+    let mut bytes = (head.len() + end(Xxh3::new(), &head, 0).len()) as u64;
+    for table in &tables {
+        let totals = view.totals(table.id)?;
+        bytes += totals.rows * ROW_HEAD_BYTES as u64 + totals.bytes;
+    }
+    Ok(bytes)
 }
 
 /// Encodes the header. Its length depends only on the membership and the tables.
@@ -77,9 +98,13 @@ pub(crate) fn end(mut sum: Xxh3, head: &[u8], rows: u64) -> Vec<u8> {
     end
 }
 
-enum WriteError {
-    Storage(StorageError),
-    File(std::io::Error),
+/// Why a snapshot could not be written.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Sink(#[from] std::io::Error),
 }
 
 fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u64, WriteError> {
@@ -98,9 +123,8 @@ fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u
                 ControlFlow::Break(())
             }
         }
-    })
-    .map_err(WriteError::Storage)?;
-    failure.map_or(Ok(count), |error| Err(WriteError::File(error)))
+    })?;
+    failure.map_or(Ok(count), |error| Err(WriteError::Sink(error)))
 }
 
 /// A writer that hashes the bytes that it forwards.
@@ -123,16 +147,53 @@ impl<T: Write> Write for HashingWriter<T> {
 
 /// Reads and verifies a whole snapshot. Returns its applied state.
 pub fn verify(path: &Path) -> Result<AppliedState, StorageError> {
-    let mut reader = SnapshotReader::open(path)?;
+    let failed = |error| StorageError::path(path, error);
+    let file = File::open(path).map_err(failed)?;
+    verify_stream(BufReader::new(&file), file.metadata().map_err(failed)?.len(), path)
+}
+
+/// Like `verify`, for the first `size` bytes of `source`. Errors name `path`.
+pub fn verify_stream(
+    source: impl Read,
+    size: u64,
+    path: &Path,
+) -> Result<AppliedState, StorageError> {
+    let mut reader = SnapshotReader::new(source, size, path)?;
     let mut chunk = Chunk::default();
-    while reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)? {}
+    while reader.next_rows(&mut chunk, limits::COPY_BYTES)? {}
     Ok(reader.applied_state)
 }
 
+/// A snapshot file that is read from its start to its end.
+pub struct SnapshotFile {
+    file: File,
+    read_bytes: u64,
+    /// The length of the hole at the start. `None` if the file is to be kept.
+    released_bytes: Option<u64>,
+}
+
+impl Read for SnapshotFile {
+    fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
+        if let Some(released) = self.released_bytes
+            && self.read_bytes - released >= limits::SNAPSHOT_RELEASE_BYTES
+        {
+            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            let punched = fallocate(&self.file, hole, released, self.read_bytes - released);
+            if let Err(error) = punched {
+                tracing::info!(%error, "cannot release a snapshot's disk space while reading it");
+            }
+            self.released_bytes = punched.ok().map(|()| self.read_bytes);
+        }
+        let length = self.file.read(bytes)?;
+        self.read_bytes += length as u64;
+        Ok(length)
+    }
+}
+
 /// Reads a snapshot sequentially.
-pub struct SnapshotReader {
+pub struct SnapshotReader<R = BufReader<SnapshotFile>> {
     path: PathBuf,
-    reader: BufReader<File>,
+    reader: R,
     /// The header and trailer, which are hashed after the rows.
     framing: Vec<u8>,
     sum: Xxh3,
@@ -148,14 +209,22 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     /// Opens a snapshot and reads its header. Nothing is verified until `next_rows` reaches the
-    /// end.
+    /// end. Reading the rows destroys a file with [`READ_ONCE_EXTENSION`].
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         let failed = |error| StorageError::path(path, error);
-        let file = File::open(path).map_err(failed)?;
+        let is_read_once = path.extension().is_some_and(|it| it == READ_ONCE_EXTENSION);
+        let file = File::options().read(true).write(is_read_once).open(path).map_err(failed)?;
         let size = file.metadata().map_err(failed)?.len();
+        let file = SnapshotFile { file, read_bytes: 0, released_bytes: is_read_once.then_some(0) };
+        Self::new(BufReader::with_capacity(1 << 20, file), size, path)
+    }
+}
+
+impl<R: Read> SnapshotReader<R> {
+    fn new(source: R, size: u64, path: &Path) -> Result<Self, StorageError> {
         let mut reader = Self {
             path: path.to_owned(),
-            reader: BufReader::with_capacity(1 << 20, file),
+            reader: source,
             framing: Vec::new(),
             sum: Xxh3::new(),
             offset: 0,
@@ -327,5 +396,64 @@ impl SnapshotReader {
     pub(super) fn bad(&self, reason: &str) -> StorageError {
         let file = self.path.display().to_string();
         StorageError::Corrupt { file, reason: format!("at byte {}: {reason}", self.offset) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::{State, StateFormat, TableKind, in_memory};
+
+    /// Small batches stay in the write buffer, where they hide rows of the file.
+    #[test]
+    fn size_is_exact_for_stored_packed_and_buffered_rows() {
+        for format in [StateFormat::V1, StateFormat::V2] {
+            let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
+            let mut state = State::open(Path::new(""), &in_memory(), &[table]).unwrap();
+            let stored = (0..20).map(|key| (key, Some(usize::from(key) * 700))).collect();
+            let buffered = vec![(3, Some(5)), (4, None), (30, Some(900)), (31, None)];
+            for batch in [Vec::new(), stored, buffered] {
+                let mut overlay = state.overlay();
+                for (key, length) in batch {
+                    match length {
+                        Some(length) => overlay.put(1, &[key], &vec![key; length]).unwrap(),
+                        None => overlay.delete(1, &[key]).unwrap(),
+                    }
+                }
+                let applied_state = AppliedState { format, ..AppliedState::default() };
+                let view = state.commit(overlay.into_writes(), applied_state).unwrap();
+                let mut bytes = Vec::new();
+                write_to(&view, &mut bytes).unwrap();
+                assert_eq!(size(&view), Ok(bytes.len() as u64));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_received_file_shrinks_as_it_is_read() {
+        const VALUE_BYTES: usize = 1 << 20;
+        let rows = limits::SNAPSHOT_RELEASE_BYTES / VALUE_BYTES as u64 + 3;
+        let directory = tempfile::tempdir().unwrap();
+        let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
+        let mut state = State::open(directory.path(), &in_memory(), &[table]).unwrap();
+        let mut overlay = state.overlay();
+        for row in 0..rows {
+            overlay.put(1, &row.to_be_bytes(), &vec![7; VALUE_BYTES]).unwrap();
+        }
+        let view = state.commit(overlay.into_writes(), AppliedState::default()).unwrap();
+        let mut path = directory.path().join("snapshot");
+        write(&view, &path).unwrap();
+        let length = path.metadata().unwrap().len();
+
+        for extension in ["restored", READ_ONCE_EXTENSION] {
+            std::fs::rename(&path, path.with_extension(extension)).unwrap();
+            path.set_extension(extension);
+            let (mut reader, mut chunk) = (SnapshotReader::open(&path).unwrap(), Chunk::default());
+            while reader.next_rows(&mut chunk, VALUE_BYTES).unwrap() {}
+            let has_shrunk = path.metadata().unwrap().blocks() * 512 < length / 2;
+            assert_eq!(has_shrunk, extension == READ_ONCE_EXTENSION);
+        }
     }
 }

@@ -163,7 +163,7 @@ impl Connection {
         Ok(response)
     }
 
-    /// Runs one snapshot transfer, from writing the file until the peer has installed it.
+    /// Runs one snapshot transfer, from reading the state until the peer has installed it.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -303,8 +303,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             } else {
                 drop(hold);
                 self.peers.disconnect(self.target, Purpose::Snapshot);
-                // Back off, because each attempt writes the whole state to a file.
-                tokio::time::sleep(election_timeout).await;
+                // Back off, because each attempt scans the state.
+                let pause = match sent.as_ref().is_err_and(PeerError::is_out_of_space) {
+                    true => limits::SNAPSHOT_NO_SPACE_PAUSE,
+                    false => election_timeout,
+                };
+                tokio::time::sleep(pause).await;
             }
             sent
         };
