@@ -1,6 +1,7 @@
 //! Runs everything that CI checks, cheapest step first, and reports how long each step took.
 
 use std::process::{Child, Command, Stdio};
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::{compat, fuzz, manifests, released, setup};
@@ -24,8 +25,19 @@ pub fn run() -> Result<(), String> {
 fn check(steps: &mut Steps) -> Result<(), String> {
     steps.run("format", &["fmt", "--all", "--check"])?;
     steps.time("format of the standard modules", crate::library::check_format)?;
-    steps.time("Go", crate::go::run)?;
-    steps.time("TypeScript", crate::typescript::run)?;
+    // These wait for downloads and mostly use one core, so they run in parallel with the lints.
+    std::thread::scope(|scope| {
+        let others = scope.spawn(|| {
+            crate::go::run().map_err(|error| format!("Go: {error}"))?;
+            crate::typescript::run().map_err(|error| format!("TypeScript: {error}"))
+        });
+        lint(steps)?;
+        steps.time("the rest of Go and TypeScript", || joined(others))
+    })?;
+    test(steps)
+}
+
+fn lint(steps: &mut Steps) -> Result<(), String> {
     steps.run(
         "lints",
         &[&["clippy"], &ALL[..], &["--all-targets", "--", "--deny", "warnings"]].concat(),
@@ -42,29 +54,32 @@ fn check(steps: &mut Steps) -> Result<(), String> {
     steps.run(
         "lints of the SDK's glue",
         &[&["clippy"], &glue[..], &["--", "--deny", "warnings"]].concat(),
-    )?;
+    )
+}
+
+fn test(steps: &mut Steps) -> Result<(), String> {
     // The same selection that the end-to-end tests build, so that nothing is compiled twice.
     steps.run("programs and tests", &[&["build"], &ALL[..], &["--bins", "--tests"]].concat())?;
-    steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;
-    steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
     let build = released::Build::prepare()?;
-    // End-to-end tests mostly wait, so the fuzzer and the released commit's build run in parallel.
+    // Many tests mostly wait, so two builds run in parallel at low priority. The fuzzer has the
+    // normal one, and leaves the unit tests alone.
     let programs = std::thread::scope(|scope| {
-        let fuzzing = scope.spawn(|| fuzz::run(&[]));
         let library = scope.spawn(crate::library::test);
         let building = scope.spawn(|| build.finish());
+        steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;
+        steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
+        let fuzzing = scope.spawn(|| fuzz::run(&[]));
         steps.run("end-to-end tests", &[&["test"], &ALL[..], &["--test", "*"]].concat())?;
-        let fuzzed = fuzzing.join().map_err(|_| "the fuzzer's thread has panicked".to_owned());
-        steps.time("the rest of fuzzing", || fuzzed?)?;
-        steps.time("the rest of the standard modules' lints and tests", || {
-            library.join().map_err(|_| "its thread has panicked".to_owned())?
-        })?;
-        steps.time("the rest of the released commit's build", || {
-            building.join().map_err(|_| "its thread has panicked".to_owned())?
-        })
+        steps.time("the rest of fuzzing", || joined(fuzzing))?;
+        steps.time("the rest of the standard modules' lints and tests", || joined(library))?;
+        steps.time("the rest of the released commit's build", || joined(building))
     })?;
     steps.time("compatibility", || compat::short(&programs))?;
     steps.time("manifests", manifests::run)
+}
+
+fn joined<T>(thread: ScopedJoinHandle<'_, Result<T, String>>) -> Result<T, String> {
+    thread.join().map_err(|_| "its thread has panicked".to_owned())?
 }
 
 /// The steps so far, with their durations.
