@@ -31,6 +31,10 @@ pub struct RaftOptions {
     pub snapshot_entries: u64,
     /// The number of entries that the log keeps before the last snapshot.
     pub kept_entries: u64,
+    /// The size above which it keeps fewer.
+    pub kept_bytes: u64,
+    /// The size of the newest entries that are cached in memory.
+    pub log_cache_bytes: usize,
     /// The directory for snapshots that are being sent or received.
     pub snapshot_directory: PathBuf,
     /// The number of client runtimes.

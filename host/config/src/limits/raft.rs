@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-/// The in-memory cache of the newest entries, which saves replication and apply from reading the
-/// disk. Entries that are not yet durable stay cached even above this size.
-pub const LOG_TAIL_BYTES: usize = 32 << 20;
 /// The size of the entries in one message to a follower or the apply thread. A larger entry is sent
 /// alone.
 pub const APPEND_REQUEST_BYTES: usize = 1 << 20;
@@ -33,12 +30,21 @@ pub const LOG_FRAME_BYTES: usize = 2 << 20;
 /// Entries kept after a log purge for slightly lagging followers: etcd's
 /// `--snapshot-catchup-entries`.
 pub const LOG_KEPT_ENTRIES: u64 = 5_000;
+/// The size of those entries, unless that flag is set.
+pub const LOG_KEPT_BYTES: u64 = 128 << 20;
 /// Entries that are purged from the log at a time.
 pub const LOG_PURGE_ENTRIES: u64 = 1_000;
+/// Entries of this total size are purged even if they are fewer: one segment of the file.
+pub const LOG_PURGE_BYTES: u64 = 4 << 20;
+/// Persisted entries of this total size cause a snapshot even if they are fewer than
+/// `--snapshot-count`. It is well below the size of the log's free segments, so that the file is
+/// not truncated and zero-filled again in every cycle.
+pub const LOG_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// How often the log is checked for entries to purge.
 pub const LOG_PURGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The amount of log that a leader retains for a follower that is catching up or receiving a
-/// snapshot. Above it, the follower needs another snapshot.
+/// snapshot, or the size of the state if that is more. Above it, the follower needs another
+/// snapshot.
 pub const LOG_RETAINED_BYTES: u64 = 1 << 30;
 /// How long one write to the raft log may take before the disk counts as stalled.
 pub const LOG_STALL: Duration = Duration::from_secs(5);
@@ -111,8 +117,20 @@ pub const DIGESTS_KEPT: usize = 8_192;
 pub const DIGESTS_COMPARED: usize = 32;
 /// The chunk size of a snapshot transfer to a member.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
-/// Chunks queued between the file and the connection.
+/// Chunks queued between the disk and the connection.
 pub const SNAPSHOT_CHUNKS: usize = 32;
+/// The rate, in bytes per second, down to which a snapshot is sent straight from the state. What a
+/// slower peer has not taken yet goes to a temporary file.
+pub const SNAPSHOT_DIRECT_RATE: u64 = 32 << 20;
+/// How far a peer may fall behind that rate first.
+pub const SNAPSHOT_DIRECT_SLACK: Duration = Duration::from_secs(2);
+/// The unit in which a received snapshot's disk space is released while it is installed.
+pub const SNAPSHOT_RELEASE_BYTES: u64 = 16 << 20;
+/// The disk space that a snapshot file leaves free for the log and the state. Free space is checked
+/// each time the file has grown by a quarter of this.
+pub const SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
+/// The pause before a snapshot is sent again to a peer that had no disk space for it.
+pub const SNAPSHOT_NO_SPACE_PAUSE: Duration = Duration::from_secs(30);
 /// How long a transfer of a snapshot or of entries may make no progress. One chunk in this time is
 /// 2 KiB per second.
 pub const TRANSFER_STALL: Duration = Duration::from_secs(30);

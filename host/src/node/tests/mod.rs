@@ -45,13 +45,13 @@ use crate::raft::membership::{ChangePolicy, ChangeRejected, MemberRecord, Member
 use crate::raft::reconfigure::changer::ChangeError;
 use crate::raft::transport::client::LocalIdentity;
 use crate::raft::types::{Member, Membership};
-use crate::runtime::{BUILT_IN, ComponentRegistry, Machine, Runtime};
+use crate::runtime::{BUILT_IN, BuiltInCode, ComponentRegistry, Machine, Runtime};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn machine() -> Machine {
     Runtime::new(None)
-        .and_then(|runtime| runtime.load(BUILT_IN))
+        .and_then(|runtime| runtime.with_built_in(BuiltInCode::of_process()).load(BUILT_IN))
         .expect("the built-in machine loads")
 }
 
@@ -137,6 +137,8 @@ impl TestCluster {
                 election_timeout_ms: 1_000,
                 snapshot_entries: 100,
                 kept_entries: 100,
+                kept_bytes: u64::MAX,
+                log_cache_bytes: 1 << 20,
                 snapshot_directory: snapshots.clone(),
                 client_runtimes: 1,
                 request_timeout: Duration::from_secs(7),

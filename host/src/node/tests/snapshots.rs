@@ -12,7 +12,7 @@ use super::*;
 use crate::raft::state_machine::snapshot_of;
 use crate::raft::transport::client::Network;
 
-/// The log is never purged by fewer than `LOG_PURGE_ENTRIES`.
+/// A log of small entries is never purged by fewer than `LOG_PURGE_ENTRIES`.
 const MISSED_PUTS: u64 = 2 * limits::LOG_PURGE_ENTRIES;
 
 /// Real files, except that a snapshot install blocks after creating `state.new` while `gate` is
@@ -128,4 +128,29 @@ fn restart_purges_only_what_the_state_on_disk_covers() {
         cluster.node(0).raft.openraft().metrics().borrow_watched().purged.is_some()
     });
     assert_eq!(cluster.get(0, "a").unwrap(), "after");
+}
+
+/// Far fewer entries are written than cause a snapshot or are kept by their count.
+#[test]
+fn large_entries_are_purged_by_size() {
+    const VALUE_BYTES: u64 = 1 << 20;
+    const KEPT: u64 = 4;
+    let mut cluster = TestCluster::new(1);
+    cluster.crash(0);
+    let options = std::mem::replace(&mut cluster.members[0].options, Box::new(|| unreachable!()));
+    cluster.members[0].options = Box::new(move || RaftOptions {
+        snapshot_entries: 10_000,
+        kept_bytes: KEPT * VALUE_BYTES,
+        ..options()
+    });
+    cluster.start(0, &files());
+    let value = "v".repeat(VALUE_BYTES as usize);
+    for _ in 0..limits::LOG_SNAPSHOT_BYTES / VALUE_BYTES + 2 {
+        cluster.propose(cluster.leader(), put("a", &value));
+    }
+    let metrics = || cluster.node(0).raft.openraft().metrics().borrow_watched().clone();
+    wait_until("the log is purged", || metrics().purged.is_some());
+    let metrics = metrics();
+    let kept = metrics.snapshot.expect("a snapshot").index - metrics.purged.expect("a purge").index;
+    assert!(kept >= KEPT, "{kept} entries are kept");
 }

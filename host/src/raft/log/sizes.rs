@@ -34,6 +34,14 @@ impl LogSizes {
         self.samples.get(self.first_after(index)).map_or(0, |(_, at)| self.appended_bytes - at)
     }
 
+    /// An index after which about `bytes` were appended up to `end`, or 0 if there were no more.
+    pub fn index_before(&self, end: u64, bytes: u64) -> u64 {
+        let at_end = self.appended_bytes - self.bytes_after(end);
+        let Some(start) = at_end.checked_sub(bytes) else { return 0 };
+        let sample = self.samples.partition_point(|(_, at)| *at <= start).checked_sub(1);
+        sample.map_or(0, |sample| self.samples[sample].0.saturating_sub(1).min(end))
+    }
+
     fn first_after(&self, index: u64) -> usize {
         self.samples.partition_point(|(sampled, _)| *sampled <= index)
     }
@@ -49,6 +57,8 @@ mod tests {
         (1..=40).for_each(|index| sizes.append(index, SAMPLE_BYTES / 4));
         let mebibytes = |sizes: &LogSizes, index| sizes.bytes_after(index) / SAMPLE_BYTES;
         assert_eq!([0, 20, 21, 40].map(|index| mebibytes(&sizes, index)), [10, 5, 4, 0]);
+        let before = |end, mebibytes| sizes.index_before(end, mebibytes * SAMPLE_BYTES);
+        assert_eq!([before(40, 2), before(20, 2), before(20, 5), before(20, 6)], [32, 12, 0, 0]);
         sizes.truncate_after(32);
         sizes.purge(8);
         assert_eq!([8, 20].map(|index| mebibytes(&sizes, index)), [6, 3]);

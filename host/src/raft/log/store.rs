@@ -61,6 +61,9 @@ struct Shared {
     writer: LogWriter,
     disk: LogReader,
     tail: Mutex<Tail>,
+    /// The size of the tail, which saves replication and apply from reading the file. Entries that
+    /// are not yet durable stay cached even above it.
+    cache_bytes: usize,
     /// The state on disk covers the log up to this index. Written by the apply thread.
     durable_applied_index: Arc<AtomicU64>,
     status: Arc<MemberStatus>,
@@ -99,10 +102,14 @@ impl LogStore {
         writer: LogWriter,
         disk: LogReader,
         recovered: Recovered,
+        cache_bytes: usize,
         durable_applied_index: Arc<AtomicU64>,
         status: Arc<MemberStatus>,
     ) -> Self {
+        let mut sizes = LogSizes::default();
+        disk.visit_sizes(|index, bytes| sizes.append(index, bytes));
         let tail = Tail {
+            sizes,
             vote: recovered.vote,
             committed: recovered.committed,
             last_purged: recovered.last_purged,
@@ -116,6 +123,7 @@ impl LogStore {
                 writer,
                 disk,
                 tail: Mutex::new(tail),
+                cache_bytes,
                 durable_applied_index,
                 status,
             }),
@@ -151,9 +159,14 @@ impl LogStore {
         self.tail().last
     }
 
-    /// Roughly how many bytes this process has appended after `index`.
+    /// Roughly how many bytes the log holds after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.tail().sizes.bytes_after(index)
+    }
+
+    /// The last entry to purge so that about `bytes` remain up to `end`. 0 if no more are there.
+    pub fn index_before(&self, end: u64, bytes: u64) -> u64 {
+        self.tail().sizes.index_before(end, bytes)
     }
 
     /// The number of writes that are not on disk yet.
@@ -281,8 +294,8 @@ impl Tail {
     }
 
     /// Evicts the oldest flushed entries until the tail is within its size limit.
-    fn shrink(&mut self) {
-        while self.bytes > limits::LOG_TAIL_BYTES {
+    fn shrink(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes {
             let Some(entry) = self.entries.front() else { return };
             if entry.log_id.index > self.flushed_index {
                 return;
@@ -461,7 +474,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 tail.append(entry.clone())?;
             }
             tail.flushed_index = tail.flushed_index.max(self.shared.writer.flushed_index());
-            tail.shrink();
+            tail.shrink(self.shared.cache_bytes);
             tail.take_deferred_vote().as_ref().map(types::vote_to_row)
         };
         let is_small = entries.len() <= limits::LOG_INLINE_ENTRIES;
@@ -527,7 +540,7 @@ mod tests {
         let leader_id = types::LeaderId { term: 1, node_id: 1 };
         let last = Some(LogId { leader_id, index: 7 });
         let recovered = Recovered { last, ..Recovered::default() };
-        let mut store = LogStore::new(writer, disk, recovered, Arc::default(), status);
+        let mut store = LogStore::new(writer, disk, recovered, 0, Arc::default(), status);
         let missing: Vec<_> = store.entries_stream(5..8).await.collect().await;
         assert!(matches!(&missing[..], [Err(_)]), "{missing:?}");
         let past_end: Vec<_> = store.entries_stream(8..9).await.collect().await;

@@ -125,6 +125,11 @@ impl Index {
         rows.zip(start..).map(|(row, index)| (index, *row)).collect()
     }
 
+    /// The index and size of every entry.
+    pub fn sizes(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.rows.iter().zip(self.first..).map(|(row, index)| (index, u64::from(row.bytes)))
+    }
+
     pub fn has(&self, index: u64) -> bool {
         (self.first..self.next_index()).contains(&index)
     }

@@ -307,6 +307,11 @@ impl Shared {
 }
 
 impl LogReader {
+    /// Calls `visit` with the index and size of every entry, in order. Writes block meanwhile.
+    pub fn visit_sizes(&self, mut visit: impl FnMut(u64, u64)) {
+        self.shared.index().sizes().for_each(|(index, bytes)| visit(index, bytes));
+    }
+
     /// Reads the entries of a range, up to about `max_bytes`; at least one if the range has any.
     pub fn read(
         &self,
