@@ -67,6 +67,8 @@ pub(super) fn node_options(
         election_timeout_ms,
         snapshot_entries: config.snapshot_count,
         kept_entries: config.maintenance.kept_entries,
+        kept_bytes: config.maintenance.kept_bytes,
+        log_cache_bytes: config.caches.log_bytes(),
         snapshot_directory: data.snapshots(),
         client_runtimes,
         // As in etcd: 5 s for a slow disk, plus time for an election.

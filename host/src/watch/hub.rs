@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use bytes::Bytes;
-use instar_config::limits;
+use instar_config::{Caches, limits};
 use tokio::sync::Notify;
 
 use super::history_cache::{HistoryCache, HistoryError};
@@ -50,8 +50,15 @@ impl Hub {
     /// `history_cache` is shared by all hubs of the feed.
     pub fn new(feed: Arc<EventFeed>, number: usize, history_cache: Arc<HistoryCache>) -> Hub {
         let (revision, prefix_filter) = (feed.revision(), feed.filter(number));
-        let state = Mutex::new(State { revision, prefix_filter, ..State::default() });
-        Hub { feed, number, state, lagging: Notify::new(), history_cache }
+        let max_recent_bytes = Caches::default().watch_bytes();
+        let state = State { revision, prefix_filter, max_recent_bytes, ..State::default() };
+        Hub { feed, number, state: Mutex::new(state), lagging: Notify::new(), history_cache }
+    }
+
+    /// Sets the size of the recent events that are kept for slightly lagging watchers.
+    pub fn with_recent_bytes(self, bytes: usize) -> Hub {
+        self.lock().max_recent_bytes = bytes;
+        self
     }
 
     /// Delivers events forever. Call it once.
@@ -277,6 +284,7 @@ pub(super) struct State {
     /// The latest batches, with no gaps.
     pub(super) recent: VecDeque<Arc<EventBatch>>,
     recent_bytes: usize,
+    max_recent_bytes: usize,
     /// Streams whose progress request waits for a later revision.
     progress_wanted: Vec<u64>,
     pub(super) last_watcher: WatcherKey,
@@ -501,7 +509,7 @@ impl State {
     fn remember(&mut self, batch: Arc<EventBatch>) {
         self.recent_bytes += batch.bytes;
         self.recent.push_back(batch);
-        while self.recent_bytes > limits::WATCH_RECENT_BYTES
+        while self.recent_bytes > self.max_recent_bytes
             || self.recent.len() > limits::WATCH_RECENT_BATCHES
         {
             let Some(oldest) = self.recent.pop_front() else { return };
@@ -557,5 +565,17 @@ mod tests {
         assert_eq!(hub.lock().recent_bytes, 7);
         stream.create(&WatchRequest::default());
         assert_eq!(hub.lock().recent_bytes, 0);
+    }
+
+    #[test]
+    fn recent_batches_stay_within_their_size() {
+        let hub = Hub::new(Arc::new(EventFeed::new(1, 1)), 0, Arc::default()).with_recent_bytes(20);
+        for revision in 2..10 {
+            let events = Some(Vec::new());
+            let batch = EventBatch { before: revision - 1, revision, events, bytes: 7 };
+            hub.lock().receive(Arc::new(batch), revision);
+        }
+        let kept: Vec<_> = hub.lock().recent.iter().map(|batch| batch.revision).collect();
+        assert_eq!(kept, [8, 9]);
     }
 }

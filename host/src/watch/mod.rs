@@ -32,6 +32,7 @@ mod history_cache;
 mod hub;
 mod intervals;
 mod outbox;
+mod previous_cache;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -42,4 +43,5 @@ mod watcher_index;
 pub use history_cache::{HistoryCache, HistoryError};
 pub use hub::{History, Hub, WatchStream};
 pub use outbox::{Shortcut, WatchMessage};
+pub use previous_cache::PreviousCache;
 pub use watcher::WatchRequest;

@@ -161,6 +161,9 @@ pub const REPLAYED_ENTRIES: u64 = 1_000;
 pub const REPLAYED_BYTES: usize = 1 << 20;
 /// Queries that an instance serves before it is replaced.
 pub const QUERIES_PER_INSTANCE: u32 = 10_000;
+/// An instance whose memory a query has grown beyond this size, for example to sort a list, is
+/// replaced at once. Wasm memory never shrinks.
+pub const QUERY_INSTANCE_BYTES: usize = 8 << 20;
 /// Batches that an instance applies before it is replaced.
 pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold
@@ -168,6 +171,12 @@ pub const APPLIED_BATCHES: u32 = 1_000;
 pub const COMPONENT_FUNCTIONS: u64 = 50_000;
 /// Components queued for compilation. Further ones fail with an error that asks for a retry.
 pub const COMPILATIONS: usize = 8;
+/// How long a process waits for another that compiles the same component into a shared cache. Then
+/// it compiles the component itself.
+pub const COMPILE_LOCK_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+/// Files in a user's cache of the built-in state machine: one per build of the server. The oldest
+/// are deleted.
+pub const USER_CACHE_FILES: usize = 8;
 /// Lines that one state machine call may log. Further ones are dropped.
 pub const LOG_LINES_PER_CALL: u32 = 16;
 /// The length at which such a line is truncated.

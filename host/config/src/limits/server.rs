@@ -31,8 +31,13 @@ pub const CLIENT_SNAPSHOTS: usize = 4;
 /// and a member that cannot write them stops.
 pub const CLIENT_SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
 
-/// Freed memory that a thread caches per size class. There are 32 classes.
-pub const KEPT_CLASS_BYTES: usize = 8 << 10;
+/// The default of `--cache-bytes`. It is small, because the kernel's page cache holds the files.
+pub const CACHE_BYTES: usize = 80 << 20;
+/// The default is at most the container's memory limit divided by this. The rest is for the key
+/// index, requests in flight and the page cache.
+pub const CACHE_MEMORY_DIVISOR: u64 = 8;
+/// The minimum of `--cache-bytes`. A smaller number was most likely meant in another unit.
+pub const MIN_CACHE_BYTES: usize = 8 << 20;
 
 /// Log lines queued for output. Further ones are dropped and counted.
 pub const QUEUED_LOG_LINES: usize = 8_192;

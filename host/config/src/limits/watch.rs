@@ -12,11 +12,11 @@ pub const WATCH_QUIET_BATCHES: usize = 256;
 pub const WATCH_QUIET_BYTES: usize = 1 << 20;
 /// A batch with at most this many revisions is sent directly, bypassing the streams' queues.
 pub const WATCH_SHORTCUT_REVISIONS: i64 = 4;
-/// Recent events that a worker thread keeps for slightly lagging watchers. All threads share the
-/// memory.
-pub const WATCH_RECENT_BYTES: usize = 16 << 20;
-/// The number of batches that those events may come from.
+/// Recent batches that a worker thread keeps for slightly lagging watchers. `--cache-bytes` limits
+/// their size, and all threads share the memory.
 pub const WATCH_RECENT_BATCHES: usize = 16_384;
+/// The part of the watch cache that holds the previous values of events, as a divisor.
+pub const WATCH_PREVIOUS_DIVISOR: usize = 4;
 /// The send queue of one watch stream. Above this size, its watchers catch up later.
 pub const WATCH_STREAM_QUEUE_BYTES: usize = 512 << 10;
 /// The send queues of all streams on one worker thread, divided by `fair_share`.

@@ -63,6 +63,13 @@ pub enum ConfigError {
     ElectionTooLong { election_ms: u32, max_ms: u32 },
     #[error("--max-request-bytes[{bytes}] is too large; it can be at most {most}")]
     RequestBytes { bytes: u32, most: u32 },
+    #[error("--cache-bytes[{bytes}] is too small; write at least {least}, or 0 for the default")]
+    CacheTooSmall { bytes: u64, least: u64 },
+    #[error(
+        "--cache-bytes[{bytes}] must be below the cgroup's memory limit of {limit} bytes; lower \
+         it, or raise the limit"
+    )]
+    CacheTooLarge { bytes: u64, limit: u64 },
     #[error(
         "error parsing CompactionRetention: time: invalid duration {0:?}; write 12, 90m or 1h30m"
     )]

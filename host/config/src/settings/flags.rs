@@ -171,9 +171,19 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Text,
         "",
-        "Cache directory for compiled state machines, which members on one host can share. A new \
-         member that finds its state machine there starts in a tenth of the time. Anyone who can \
-         write to it can run code as this server. By default the cache is in the data directory.",
+        "Cache directory for compiled state machines and modules, which members on one host can \
+         share, so that each is compiled once. Anyone who can write to it can run code as this \
+         server. By default the cache is in the data directory, and the built-in state machine is \
+         also cached in ~/.cache/instar.",
+    ),
+    flag(
+        "cache-bytes",
+        Member,
+        Unsigned64,
+        "0",
+        "Total size (in bytes) of the caches for the database, the Raft log and watch events. At \
+         least 8 MiB. 0 means 80 MiB, or an eighth of the container's (cgroup's) memory limit if \
+         that is less.",
     ),
     flag(
         "snapshot-count",
@@ -181,7 +191,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Unsigned64,
         "10000",
         "Number of committed entries after which a snapshot is taken and the log before it is \
-         purged. 0 selects the default.",
+         purged. 0 selects the default. Large entries cause a snapshot earlier, after 16 MiB.",
     ),
     flag(
         "heartbeat-interval",
@@ -561,6 +571,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "Log a warning for, and count, entries that take longer than this to apply.",
     ),
     flag(
+        "auto-defrag",
+        Features,
+        Boolean,
+        "true",
+        "Defragment in the background when the state file has much space that new writes will not \
+         reuse soon.",
+    ),
+    flag(
         "bootstrap-defrag-threshold-megabytes",
         Features,
         Unsigned64,
@@ -574,7 +592,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Unsigned64,
         "5000",
         "Number of entries to keep in the log after a snapshot, for slightly lagging followers. \
-         0 selects the default.",
+         0 selects the default. Unless this flag is set, at most 128 MiB of entries are kept.",
     ),
     flag(
         "unsafe-no-fsync",
@@ -607,6 +625,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Instead of starting a server, run the conformance checks on the state machine in this \
          file, with options from standard input. Used by `instarctl machine test`.",
+    ),
+    flag(
+        "precompile",
+        Program,
+        Boolean,
+        "false",
+        "Instead of starting a server, compile the built-in state machine to the file instar.cwasm \
+         next to this executable, so that no first start has to.",
     ),
     flag("version", Program, Boolean, "false", "Print the version and exit."),
     flag("help", Program, Boolean, "false", "Print this help and exit; -h is the same."),

@@ -5,6 +5,7 @@
 
 mod authentication;
 mod auto_compaction;
+mod caches;
 mod cluster;
 mod discovery;
 mod distributed_tracing;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 pub use authentication::{AuthConfig, AuthToken, JwtConfig};
 pub use auto_compaction::AutoCompaction;
+pub use caches::Caches;
 pub use cluster::{ClusterError, InitialCluster, InitialMember, added_member_id};
 pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDiscovery};
 pub use distributed_tracing::DistributedTracing;
@@ -82,6 +84,8 @@ pub enum Invocation {
     TestModule(PathBuf),
     /// Check the state machine in this file for `instarctl machine test`.
     TestMachine(PathBuf),
+    /// Compile the built-in state machine to a file next to the executable.
+    Precompile,
     /// Print this text to standard output, and exit with 0.
     Print(String),
 }
@@ -129,6 +133,7 @@ pub struct Config {
     /// In log entries.
     pub snapshot_count: u64,
     pub maintenance: MaintenanceConfig,
+    pub caches: Caches,
     /// Whether to set `SO_REUSEPORT`.
     pub reuse_port: bool,
     /// Whether to lock the process's memory with `mlockall`.
@@ -197,10 +202,13 @@ pub struct LogConfig {
 pub struct MaintenanceConfig {
     /// Entries kept after a snapshot, for slightly lagging followers.
     pub kept_entries: u64,
+    /// The size above which fewer entries are kept.
+    pub kept_bytes: u64,
     /// Entries that take longer to apply are logged.
     pub slow_apply: Duration,
     /// Defragment at startup if that would free at least this much.
     pub defragment_from_bytes: Option<u64>,
+    pub auto_defragment: bool,
     pub hash_checks: HashChecksConfig,
 }
 
@@ -245,6 +253,9 @@ impl Config {
         }
         if boolean(&given, "version") {
             return Ok(Invocation::Print(help::version()));
+        }
+        if boolean(&given, "precompile") {
+            return Ok(Invocation::Precompile);
         }
         if let Some(component) = path(&given, "test-module") {
             return Ok(Invocation::TestModule(component));
@@ -318,6 +329,7 @@ impl Config {
             )?,
             snapshot_count: snapshot_count(given),
             maintenance: maintenance_config(given),
+            caches: Caches::new(unsigned(given, "cache-bytes"), caches::memory_limit())?,
             reuse_port: boolean(given, "socket-reuse-port"),
             mlock: boolean(given, "memory-mlock"),
             heartbeat_interval_ms,
@@ -398,17 +410,20 @@ fn snapshot_count(given: &FlagValues) -> u64 {
 }
 
 fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
+    let (kept_entries, kept_bytes) = match unsigned(given, "snapshot-catchup-entries") {
+        entries if entries > 0 && given.is_set("snapshot-catchup-entries") => (entries, u64::MAX),
+        // Frequent snapshots imply a short log.
+        _ => (limits::LOG_KEPT_ENTRIES.min(snapshot_count(given)), limits::LOG_KEPT_BYTES),
+    };
     MaintenanceConfig {
-        // Frequent snapshots imply a short log, unless the flag is set explicitly.
-        kept_entries: match unsigned(given, "snapshot-catchup-entries") {
-            entries if entries > 0 && given.is_set("snapshot-catchup-entries") => entries,
-            _ => limits::LOG_KEPT_ENTRIES.min(snapshot_count(given)),
-        },
+        kept_entries,
+        kept_bytes,
         slow_apply: duration(given, "warning-apply-duration"),
         defragment_from_bytes: match unsigned(given, "bootstrap-defrag-threshold-megabytes") {
             0 => None,
             mebibytes => Some(mebibytes.saturating_mul(1 << 20)),
         },
+        auto_defragment: boolean(given, "auto-defrag"),
         hash_checks: feature_gates::hash_checks(given),
     }
 }

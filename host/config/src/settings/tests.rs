@@ -50,6 +50,22 @@ fn defaults_match_etcd() {
 }
 
 #[test]
+fn cache_size_is_validated() {
+    let caches = config(&["--cache-bytes=16777216"]).caches;
+    let shares = [caches.state_bytes(), caches.log_bytes(), caches.watch_bytes()];
+    assert_eq!(shares, [8 << 20, 2 << 20, 2 << 20]);
+    let too_small = "--cache-bytes[512] is too small; write at least 8388608, or 0 for the default";
+    assert_eq!(rejection(&["--cache-bytes=512"]), (too_small.to_owned(), 1));
+    assert_eq!(rejection(&["--cache-bytes=1GiB"]).1, 2);
+}
+
+#[test]
+fn explicit_catch_up_entries_are_kept_whatever_their_size() {
+    assert_eq!(config(&[]).maintenance.kept_bytes, limits::LOG_KEPT_BYTES);
+    assert_eq!(config(&["--snapshot-catchup-entries=5000"]).maintenance.kept_bytes, u64::MAX);
+}
+
+#[test]
 fn log_rotation_flags_parse() {
     let rotated = |arguments: &[&str]| {
         config(&[&["--enable-log-rotation", "--log-outputs=a.log"], arguments].concat())

@@ -149,13 +149,13 @@ impl<C: Backend> Shortcut for Direct<C> {
 /// Looks up the values that keys had before events.
 #[derive(Default)]
 struct PreviousValues {
-    /// The number of queries so far.
+    /// The number of lookups so far.
     looked_up: usize,
 }
 
 impl PreviousValues {
-    /// Returns the KeyValue before each event, if any. Each takes a query, and one deletion may
-    /// have 100,000 events, so this yields regularly.
+    /// Returns the KeyValue before each event, if any. Each may take a query, and one deletion
+    /// may have 100,000 events, so this yields regularly.
     async fn of(
         &mut self,
         events: &[Arc<WatchEvent>],
@@ -167,21 +167,13 @@ impl PreviousValues {
                 found.push(None);
                 continue;
             }
-            if let Some(known) = event.previous.get() {
-                found.push(known.clone());
-                continue;
+            if !event.has_cached_previous() {
+                self.looked_up += 1;
+                if self.looked_up.is_multiple_of(LOOKUPS_PER_YIELD) {
+                    tokio::task::yield_now().await;
+                }
             }
-            self.looked_up += 1;
-            if self.looked_up.is_multiple_of(LOOKUPS_PER_YIELD) {
-                tokio::task::yield_now().await;
-            }
-            let value = previous(event);
-            // Cache the value for other watchers, but only if it is small: a deleted value can be
-            // much larger than its event, which may be retained for a long time.
-            if value.as_ref().is_none_or(|value| value.len() <= event.bytes()) {
-                event.previous.get_or_init(|| value.clone());
-            }
-            found.push(value);
+            found.push(previous(event));
         }
         found
     }
@@ -409,23 +401,6 @@ mod tests {
         };
         tokio::join!(looking_up, others);
         assert!(turns.get() >= EVENTS / LOOKUPS_PER_YIELD);
-    }
-
-    /// Events are retained for minutes, and a cached previous value is not counted in their size.
-    #[tokio::test]
-    async fn event_caches_only_a_small_previous_value() {
-        let (event, mut previous_values) = ([deleted(7)], PreviousValues::default());
-        let long = Bytes::from(vec![0; event[0].bytes() + 1]);
-        assert_eq!(previous_values.of(&event, |_| Some(long.clone())).await, [Some(long.clone())]);
-        assert_eq!(event[0].previous.get(), None);
-        let short = Bytes::from_static(b"short");
-        for _ in 0..2 {
-            assert_eq!(
-                previous_values.of(&event, |_| Some(short.clone())).await,
-                [Some(short.clone())]
-            );
-        }
-        assert_eq!(previous_values.looked_up, 2);
     }
 
     #[test]

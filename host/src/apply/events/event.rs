@@ -5,7 +5,7 @@
 //! no other buffer alive, so `bytes` approximates its memory use.
 
 use std::ops::Range;
-use std::sync::OnceLock;
+use std::sync::{Mutex, Weak};
 
 use bytes::Bytes;
 use prost::Message;
@@ -38,8 +38,8 @@ pub struct WatchEvent {
     pub is_create: bool,
     /// An `mvccpb.Event` without the previous value.
     pub encoded: Box<[u8]>,
-    /// The previous `mvccpb.KeyValue`. Looked up on first use, and cached if it is small.
-    pub previous: OnceLock<Option<Bytes>>,
+    /// The previous `mvccpb.KeyValue`. Set on first use, and valid while a cache keeps it.
+    pub previous: Mutex<Weak<Option<Bytes>>>,
 }
 
 impl WatchEvent {
@@ -76,11 +76,16 @@ impl WatchEvent {
             }
         }
         let is_create = !is_delete && create_revision == mod_revision;
-        Some(WatchEvent { revision, key, is_delete, is_create, encoded, previous: OnceLock::new() })
+        let previous = Mutex::default();
+        Some(WatchEvent { revision, key, is_delete, is_create, encoded, previous })
     }
 
     pub fn key(&self) -> &[u8] {
         &self.encoded[self.key.start as usize..self.key.end as usize]
+    }
+
+    pub fn has_cached_previous(&self) -> bool {
+        self.previous.try_lock().is_ok_and(|previous| previous.strong_count() > 0)
     }
 
     pub fn bytes(&self) -> usize {

@@ -51,6 +51,7 @@ pub(crate) struct CallState {
     /// Fuel used up to the last renewal of the budget or the end of the last call.
     fuel_used: u64,
     has_grown: bool,
+    memory_bytes: usize,
     /// Set when an import or the resource limiter aborts the call.
     abort: Option<Abort>,
     log_lines: u32,
@@ -58,7 +59,8 @@ pub(crate) struct CallState {
 
 impl CallState {
     pub fn new(budget: Budget) -> Self {
-        CallState { budget, fuel_used: 0, has_grown: false, abort: None, log_lines: 0 }
+        let (has_grown, memory_bytes) = (false, 0);
+        CallState { budget, fuel_used: 0, has_grown, memory_bytes, abort: None, log_lines: 0 }
     }
 
     pub fn budget(&self) -> Budget {
@@ -82,6 +84,11 @@ impl CallState {
     /// Whether the instance has grown its memory.
     pub fn has_grown(&self) -> bool {
         self.has_grown
+    }
+
+    /// The size of the instance's memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Counts a log line, and returns whether it is within the per-call limit.
@@ -117,6 +124,7 @@ impl ResourceLimiter for CallState {
         self.has_grown |= current > 0;
         let limit = self.budget.memory_bytes.min(maximum.unwrap_or(usize::MAX));
         if desired <= limit {
+            self.memory_bytes = desired;
             return Ok(true);
         }
         self.abort = Some(Fault::from(FaultKind::MemoryLimit).into());

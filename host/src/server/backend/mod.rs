@@ -40,7 +40,7 @@ use crate::panics;
 use crate::raft::error::MoveLeaderError;
 use crate::raft::{self, ChangeError, MembershipChange, OutOfService};
 use crate::runtime::{ActiveQuerier, Admission, QueryError, QueryResponse, Telemetry};
-use crate::watch::{History, HistoryCache, HistoryError, Hub};
+use crate::watch::{History, HistoryCache, HistoryError, Hub, PreviousCache};
 use module_queries::ModuleQueries;
 use query_pool::QueryPool;
 pub use shared::Shared;
@@ -60,12 +60,15 @@ pub struct NodeBackend {
     /// Limits the number of snapshots written concurrently.
     snapshots: Arc<Semaphore>,
     watches: Hub,
+    previous_values: Arc<PreviousCache>,
 }
 
 impl NodeBackend {
-    /// Creates one backend per worker thread. They share the query threads and a history cache.
+    /// Creates one backend per worker thread. They share the query threads and the caches of
+    /// watches, which take `watch_cache_bytes`.
     pub fn for_all_workers(
         shared: &Shared,
+        watch_cache_bytes: usize,
         leases: impl Fn() -> LeaseClient,
     ) -> std::io::Result<Vec<Arc<Self>>> {
         let handle_count = shared.node.handle_count();
@@ -73,9 +76,13 @@ impl NodeBackend {
         let module_queries = ModuleQueries::start(&shared.machines)?;
         let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
         let history = Arc::<HistoryCache>::default();
+        let previous_bytes = watch_cache_bytes / limits::WATCH_PREVIOUS_DIVISOR;
+        let previous_values = Arc::new(PreviousCache::new(previous_bytes));
         let backend = |(number, handle)| {
             Arc::new(NodeBackend {
-                watches: Hub::new(shared.node.feed.clone(), number, history.clone()),
+                watches: Hub::new(shared.node.feed.clone(), number, history.clone())
+                    .with_recent_bytes(watch_cache_bytes - previous_bytes),
+                previous_values: previous_values.clone(),
                 shared: shared.clone(),
                 handle,
                 reader: Mutex::new(shared.machines.reader()),
@@ -122,6 +129,31 @@ impl NodeBackend {
         });
         alarms.extend(own.filter(|own| !alarms.contains(own)));
         alarms
+    }
+
+    /// The key's value at the revision before the event.
+    fn read_previous(&self, event: &WatchEvent) -> Option<Bytes> {
+        let range = RangeRequest {
+            key: Bytes::copy_from_slice(event.key()),
+            revision: event.revision - 1,
+            ..RangeRequest::default()
+        };
+        let etcd = InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() };
+        // The watcher's permission was checked when the watch was created.
+        let request = apply::internal_request(kv::request::Kind::Etcd(etcd));
+        let view = self.shared.views.latest();
+        match self.with_reader(|reader| reader.query(&view, &request)) {
+            Ok(reply) => {
+                let response = RangeResponse::decode(reply.body).ok()?;
+                Some(response.kvs.into_iter().next()?.encode_to_vec().into())
+            }
+            // The revision has been compacted.
+            Err(QueryError::Rejected(_)) => None,
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the previous value; sending the watch event without it");
+                None
+            }
+        }
     }
 
     /// The revision of the last compaction that has removed all its rows.
@@ -249,8 +281,8 @@ impl Backend for NodeBackend {
         }
     }
 
-    fn db_size_bytes(&self) -> u64 {
-        self.shared.views.latest().size_bytes()
+    fn db_size_in_use_bytes(&self) -> u64 {
+        self.shared.views.latest().size().in_use_bytes()
     }
 
     fn disk_free_bytes(&self) -> Option<u64> {
@@ -309,8 +341,9 @@ impl Backend for NodeBackend {
             revision: self.revision(),
             raft_index: self.shared.node.status.committed_index(),
             raft_applied_index: self.shared.node.status.applied_index(),
-            db_size_bytes: view.size_bytes(),
-            db_size_in_use_bytes: view.size_in_use_bytes(),
+            db_size_bytes: view.size().peak_bytes(),
+            db_size_in_use_bytes: view.size().in_use_bytes(),
+            state_file_bytes: view.size().file_bytes(),
             alarms: self.alarms(),
             errors: match self.shared.node.status.out_of_service() {
                 None | Some(OutOfService::Corrupt) => {
@@ -338,29 +371,8 @@ impl Backend for NodeBackend {
         &self.watches
     }
 
-    /// The key's value at the revision before the event.
     fn previous(&self, event: &WatchEvent) -> Option<Bytes> {
-        let range = RangeRequest {
-            key: Bytes::copy_from_slice(event.key()),
-            revision: event.revision - 1,
-            ..RangeRequest::default()
-        };
-        let etcd = InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() };
-        // The watcher's permission was checked when the watch was created.
-        let request = apply::internal_request(kv::request::Kind::Etcd(etcd));
-        let view = self.shared.views.latest();
-        match self.with_reader(|reader| reader.query(&view, &request)) {
-            Ok(reply) => {
-                let response = RangeResponse::decode(reply.body).ok()?;
-                Some(response.kvs.into_iter().next()?.encode_to_vec().into())
-            }
-            // The revision has been compacted.
-            Err(QueryError::Rejected(_)) => None,
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the previous value; sending the watch event without it");
-                None
-            }
-        }
+        self.previous_values.get(event, || self.read_previous(event))
     }
 
     fn is_authentication_on(&self) -> Result<bool, RequestError> {
