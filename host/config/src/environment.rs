@@ -21,11 +21,12 @@ pub enum Environment {
     V3,
     V4,
     V5,
+    V6,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 3] = [Self::V3, Self::V4, Self::V5];
+    pub const ALL: [Self; 4] = [Self::V3, Self::V4, Self::V5, Self::V6];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
@@ -36,6 +37,7 @@ impl Environment {
             Self::V3 => "wasmtime-48/3",
             Self::V4 => "wasmtime-48/4",
             Self::V5 => "wasmtime-48/5",
+            Self::V6 => "wasmtime-48/6",
         }
     }
 
@@ -74,6 +76,11 @@ impl Environment {
     /// any version then also sees revision 1, not 0, in a store that was never written to.
     pub fn has_module_settings(self) -> bool {
         self >= Self::V5
+    }
+
+    /// Whether members write state format 2. It changes the result of no entry.
+    pub fn has_state_format_2(self) -> bool {
+        self >= Self::V6
     }
 }
 

@@ -64,8 +64,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Waits until the compaction up to `revision` is physically complete on this member.
     fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// The size of this member's database on disk. Called for every write, so it must be cheap.
-    fn db_size_bytes(&self) -> u64;
+    /// The size that the quota limits. Called for every write, so it must be cheap.
+    fn db_size_in_use_bytes(&self) -> u64;
 
     /// Free space on the database's disk, if known.
     fn disk_free_bytes(&self) -> Option<u64> {
@@ -345,6 +345,7 @@ pub struct NodeStatus {
     pub raft_applied_index: u64,
     pub db_size_bytes: u64,
     pub db_size_in_use_bytes: u64,
+    pub state_file_bytes: u64,
     pub alarms: Vec<Alarm>,
     /// Other problems of this member, as messages for the operator.
     pub errors: Vec<String>,

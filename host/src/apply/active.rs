@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use instar_storage::{AppliedState, State, Views};
 use proto::instar::log::Slots;
@@ -61,7 +62,7 @@ pub struct RecoveredState {
 }
 
 impl RecoveredState {
-    /// Loads the active components of a state that was just opened, and rebuilds its derived
+    /// Loads the active components of a state that was just opened, and its derived
     /// tables. If the components cannot run, the member starts stalled, and the registry's active
     /// machine is a placeholder that applies nothing.
     ///
@@ -69,7 +70,7 @@ impl RecoveredState {
     /// The state cannot be read or written.
     pub fn new(mut state: State, machines: Arc<ComponentRegistry>) -> io::Result<Self> {
         let ready = ActiveComponents::of(&mut state, &machines).and_then(|running| {
-            rebuild(&running.machine, &mut state)?;
+            load_derived(&running.machine, &mut state)?;
             Ok(running)
         });
         let (running, stall) = match ready {
@@ -92,7 +93,14 @@ impl RecoveredState {
     }
 }
 
-/// Rebuilds the derived tables.
-pub fn rebuild(machine: &Machine, state: &mut State) -> Result<(), StepError> {
-    state.rebuild(|tables| machine.rebuild(tables))
+/// Loads the derived tables from the state file, or rebuilds them if it has none.
+pub fn load_derived(machine: &Machine, state: &mut State) -> Result<(), StepError> {
+    let started = Instant::now();
+    if state.load_derived()? {
+        tracing::info!(took = ?started.elapsed(), "loaded the saved key index");
+        return Ok(());
+    }
+    state.rebuild(|tables| machine.rebuild(tables))?;
+    tracing::info!(took = ?started.elapsed(), "built the key index from the rows");
+    Ok(())
 }

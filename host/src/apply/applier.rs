@@ -20,20 +20,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use instar_storage::host_table::digest_name;
-use instar_storage::{AppliedId, Defragmentation, State, StorageError, View, Writes, snapshot};
+use instar_storage::{
+    AppliedId, Defragmentation, State, StateFormat, StorageError, View, Writes, snapshot,
+};
 use proto::instar::log::Slots;
 
-use super::active::{ActiveComponents, RecoveredState, rebuild};
+use super::active::{ActiveComponents, RecoveredState, load_derived};
 use super::digests::{Digest, DigestHistory};
 use super::entries::{advance, assert_continues, command_of, out_of_term};
 use super::events::feed::{self, EventFeed};
 use super::execution::Execution;
 use super::failure::{ApplyFailure, SequenceError};
 use super::handles::Handles;
-use super::machine::auto_rollback;
 use super::machine::context::MachineContext;
 use super::machine::shadow::{ShadowBatch, ShadowSlot};
 use super::machine::upload_views::UploadViews;
+use super::machine::{auto_rollback, environment};
 use super::module::active::ActiveModules;
 use super::observer::Observer;
 use super::stall::{LogReplay, Stall};
@@ -56,6 +58,10 @@ const CHECKPOINT_ENTRIES: u64 = 5_000;
 const CHECKPOINT_REMOVALS: u64 = 1_000;
 /// How often a due checkpoint is retried while the disk is busy.
 const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The pause between two slices of the derived tables that are saved. It limits their share of the
+/// apply thread to about a tenth.
+const SAVE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The parts of Raft that the `Applier` reads from and reports to.
 pub struct RaftLinks {
@@ -89,6 +95,7 @@ pub struct Applier {
     /// Batches that take longer are logged and counted.
     slow_apply: Duration,
     unpersisted: Unpersisted,
+    last_save: Instant,
     /// The last entry that was skipped while this member was out of service.
     skipped_index: Option<u64>,
     /// Set while this member cannot run the active components, or is replaying skipped entries.
@@ -141,6 +148,7 @@ impl Applier {
             observers,
             slow_apply,
             unpersisted: Unpersisted::default(),
+            last_save: Instant::now(),
             skipped_index: None,
             stall,
         }
@@ -169,10 +177,18 @@ impl Applier {
             // Do not spin while a checkpoint is due and the disk is busy.
             .max(BUSY_DISK_INTERVAL);
         let resumption = self.until_resumption().unwrap_or(Duration::MAX);
-        checkpoint.min(resumption).min(Duration::from_secs(3600))
+        let save = self.until_save().unwrap_or(Duration::MAX);
+        checkpoint.min(resumption).min(save).min(Duration::from_secs(3600))
     }
 
-    /// Does the work that is due between two tasks: stall recovery and checkpoints.
+    /// The time until the next slice of the derived tables is due, if one is needed.
+    fn until_save(&self) -> Option<Duration> {
+        let has_work = self.state.has_derived_to_save();
+        has_work.then(|| SAVE_INTERVAL.saturating_sub(self.last_save.elapsed()))
+    }
+
+    /// Does the work that is due between two tasks: stall recovery, saving the derived tables, and
+    /// checkpoints.
     pub(super) fn tick(&mut self) {
         // The caller of a failed task may only retry it, so report the failure here too.
         if let Some(failure) = self.state.failure() {
@@ -183,7 +199,15 @@ impl Applier {
             self.resume();
             self.unpersisted.add(self.applied_index() - before);
         }
+        if self.until_save() == Some(Duration::ZERO) {
+            match self.state.save_derived_step() {
+                Ok(()) => self.unpersisted.add(0),
+                Err(error) => self.raft.status.storage_failed(&error),
+            }
+            self.last_save = Instant::now();
+        }
         let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
+            || self.state.is_cache_filling()
             || self.state.removed_rows() >= CHECKPOINT_REMOVALS
             || self.unpersisted.since.is_some_and(|since| since.elapsed() >= CHECKPOINT_INTERVAL);
         if is_due
@@ -204,11 +228,21 @@ impl Applier {
             return;
         }
         let persisted = self
-            .start_checkpoint()
+            .complete_saved_derived()
+            .and_then(|()| self.start_checkpoint())
             .and_then(|()| self.state.wait_for_disk().map_err(io::Error::other));
         if let Err(error) = persisted {
             tracing::error!(%error, "cannot persist the state at shutdown; the next start replays the log");
         }
+    }
+
+    /// Completes the first copy of the derived tables, which is much faster than rebuilding them.
+    fn complete_saved_derived(&mut self) -> io::Result<()> {
+        while self.state.lacks_saved_derived() {
+            self.state.save_derived_step().map_err(io::Error::other)?;
+            self.unpersisted.add(0);
+        }
+        Ok(())
     }
 
     /// Starts a checkpoint, and calls `done` with its view once that is on disk, or with `None` if
@@ -335,7 +369,9 @@ impl Applier {
         if let Some(membership) = &membership {
             applied_state.membership = membership.encode();
         }
-        let machine = switch.as_ref().map_or(&self.active.machine, |(machine, _)| machine);
+        let active = (&self.active.machine, &self.active.slots);
+        let (machine, slots) = switch.as_ref().map_or(active, |(machine, slots)| (machine, slots));
+        applied_state.format = StateFormat::of(environment::of(slots));
         applied_state.machine = machine.digest();
         // Declare the tables first: the new machine's queries read the view that this commit
         // publishes.
@@ -507,9 +543,7 @@ impl Applier {
             Err(ApplyFailure::Fatal(error)) => return Err(error),
             Err(ApplyFailure::CannotRun(reason)) => {
                 self.stall(&reason, true);
-                // Publish the snapshot's durable rows to readers. The derived tables stay empty.
-                let published: Result<(), StorageError> = self.state.rebuild(Ok);
-                published.map_err(io::Error::other)?;
+                self.state.publish_without_derived();
             }
         }
         let view = self.state.view();
@@ -547,7 +581,7 @@ impl Applier {
         self.switch_machine(machine, slots);
         self.active.modules = modules;
         if must_rebuild {
-            rebuild(&self.active.machine, &mut self.state)?;
+            load_derived(&self.active.machine, &mut self.state)?;
         }
         Ok(())
     }

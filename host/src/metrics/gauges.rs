@@ -25,6 +25,7 @@ pub struct Gauges {
     pub proposals_pending: u64,
     pub db_size_bytes: u64,
     pub db_size_in_use_bytes: u64,
+    pub state_file_bytes: u64,
     /// `None` if unknown.
     pub disk_free_bytes: Option<u64>,
     pub quota_bytes: i64,
@@ -70,6 +71,7 @@ pub(super) struct SampledGauges {
     size: IntGauge,
     debugging_size: IntGauge,
     size_in_use: IntGauge,
+    state_file: IntGauge,
     disk_free: IntGauge,
     quota: IntGauge,
     known_peers: IntGaugeVec,
@@ -96,6 +98,7 @@ impl SampledGauges {
             size: to.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             debugging_size: to.gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             size_in_use: to.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes."),
+            state_file: to.gauge("instar_state_file_bytes", "Disk space that the state file occupies."),
             disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
             quota: to.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes."),
             known_peers: to.gauges("etcd_network_known_peers", "The current number of known peers.", &["Local", "Remote"]),
@@ -125,6 +128,7 @@ impl SampledGauges {
         self.size.set(number(sample.db_size_bytes));
         self.debugging_size.set(number(sample.db_size_bytes));
         self.size_in_use.set(number(sample.db_size_in_use_bytes));
+        self.state_file.set(number(sample.state_file_bytes));
         self.disk_free.set(sample.disk_free_bytes.map_or(-1, number));
         self.quota.set(sample.quota_bytes);
         self.known_peers.reset();

@@ -2,6 +2,7 @@
 //! the final switch of files run on the apply thread.
 
 use std::io;
+use std::time::Instant;
 
 use instar_storage::StorageError;
 
@@ -20,15 +21,31 @@ pub enum DefragmentError {
     Apply(#[from] io::Error),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// A caller is waiting.
+    Full,
+    /// After each chunk, the copy leaves the CPU and the disk to clients for as long as it took.
+    Half,
+}
+
 /// Defragments the state. `apply` is called for each step, so that no handle keeps the apply
 /// thread from exiting during the copy.
 pub(super) async fn run(
     apply: impl Fn() -> io::Result<ApplyThread>,
+    pace: Pace,
 ) -> Result<(), DefragmentError> {
     let _timer = metrics().maintenance.defragment_seconds.start_timer();
     let _inflight = Inflight::begin();
-    let work = apply()?.begin_defragment().await?;
-    let work = tokio::task::spawn_blocking(move || work.copy().map(|_| work)).await??;
+    let mut work = apply()?.begin_defragment().await?;
+    let mut resumed = Instant::now();
+    let pause = move || {
+        if pace == Pace::Half {
+            std::thread::sleep(resumed.elapsed());
+            resumed = Instant::now();
+        }
+    };
+    let work = tokio::task::spawn_blocking(move || work.copy_paced(pause).map(|()| work)).await??;
     Ok(apply()?.finish_defragment(work).await?)
 }
 

@@ -1,6 +1,7 @@
 //! One member of the cluster: starts Raft and the apply thread, and runs the background tasks.
 
 pub(crate) mod auto_compaction;
+pub(crate) mod auto_defragment;
 pub(crate) mod defragment;
 pub(crate) mod integrity;
 pub(crate) mod kv_requests;
@@ -30,7 +31,7 @@ use instar_config::{limits, logging};
 use instar_storage::{Log, LogState};
 use tokio::sync::mpsc;
 
-use self::defragment::DefragmentError;
+use self::defragment::{DefragmentError, Pace};
 use self::leader_tasks::LeaderTasks;
 use self::peer_handler::NodePeerHandler;
 use self::prepare::Preparer;
@@ -228,11 +229,15 @@ impl Node {
 
     /// Returns unused space in the state file to the file system, while the member keeps serving.
     pub async fn defragment(self: &Arc<Self>) -> Result<(), DefragmentError> {
+        self.defragment_at(Pace::Full).await
+    }
+
+    async fn defragment_at(self: &Arc<Self>, pace: Pace) -> Result<(), DefragmentError> {
         let node = self.clone();
         // Spawned, so that it completes even if the caller is cancelled.
         let task = tokio::spawn(async move {
             let _exclusive = node.defragmenting.lock().await;
-            defragment::run(|| node.apply()).await
+            defragment::run(|| node.apply(), pace).await
         });
         task.await.unwrap_or(Err(DefragmentError::Stopping))
     }

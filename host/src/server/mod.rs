@@ -24,7 +24,7 @@ use instar_config::{Config, limits};
 use instar_storage::{Log, LogState, Scrub, Views};
 
 use self::backend::{NodeBackend, Shared};
-use self::bootstrap::{check_name, open_files};
+use self::bootstrap::{check_first_start, check_name, open_files};
 pub use self::error::ServerError;
 pub use self::machine_test::{MachineTestError, test_machine};
 pub use self::module_test::{ModuleTestError, test_module};
@@ -47,11 +47,12 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
     let clients = listen(&config)?;
+    let clients = clients.secured(&config.security.clients, "client")?;
+    let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
+    check_first_start(&config, &connector)?;
     let peers = Listeners::none(config.reuse_port);
     let peers = peers.and(&config.listen_peer_urls, "listen-peer-urls", Protocols::Everything)?;
-    let clients = clients.secured(&config.security.clients, "client")?;
     let peers = peers.secured(&config.security.peers, "peer")?;
-    let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
     let mut signals = StopSignals::default();
     let opened = open_files(&mut config, &connector, &mut signals)?;
     let Some((data, mut log)) = opened else { return Ok(()) };
@@ -80,6 +81,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         scrub: Scrub::new(data.files(), views.clone()),
         auto_compaction: config.auto_compaction,
         defragment_from_bytes: config.maintenance.defragment_from_bytes,
+        auto_defragment_in: config.maintenance.auto_defragment.then(|| data.files().to_owned()),
     };
     let hash_checks = config.maintenance.hash_checks;
     let raft = RaftThread::start(start)?.start_hash_checks(hash_checks, &views, &machines)?;
@@ -98,7 +100,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         max_txn_ops: config.max_txn_ops,
         request_timeout,
     };
-    let backends = NodeBackend::for_all_workers(&shared, leases)?;
+    let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
     let settings = api_settings(&config, &identity);
     raft.node().upgrade.set_uploads(uploads(&config, &settings));
     let server = api::serve(clients, backends, settings)?;
@@ -125,6 +127,8 @@ fn open_state(
         member = format!("{:x}", identity.member_id),
         cluster = format!("{:x}", identity.cluster_id),
         data_dir = %repair.config.data_dir.display(),
+        cache_bytes = repair.config.caches.total_bytes,
+        memory_limit_bytes = repair.config.caches.memory_limit_bytes,
         "starting"
     );
     repair.open_replica(log)

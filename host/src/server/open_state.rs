@@ -7,18 +7,26 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use instar_config::Caches;
 use instar_storage::{DataDir, State, files};
 
 use super::error::ServerError;
 use crate::apply::RecoveredState;
-use crate::runtime::{BUILT_IN, ComponentRegistry, Runtime};
+use crate::runtime::{BUILT_IN, BuiltInCode, ComponentRegistry, Runtime};
 
 /// Opens the state. Open the log first, so that a damaged log leaves the state untouched. Compiled
-/// components are cached in the data directory, or in `shared_cache` if given.
-pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredState, ServerError> {
+/// components are cached in the data directory, or in `shared_cache` if given, which also takes the
+/// place of the user's cache.
+pub fn open(
+    data: &DataDir,
+    shared_cache: Option<PathBuf>,
+    caches: &Caches,
+) -> Result<RecoveredState, ServerError> {
+    let built_in = BuiltInCode::of_process();
     let runtime = match shared_cache {
-        Some(directory) => Runtime::with_shared_cache(directory)?,
-        None => Runtime::new(Some(data.machines()))?,
+        Some(directory) => Runtime::with_shared_cache(directory)?
+            .with_built_in(BuiltInCode { user_cache: None, ..built_in }),
+        None => Runtime::new(Some(data.machines()))?.with_built_in(built_in),
     };
     let kept = data.first_machine()?.map(Bytes::from);
     // The first state machine supplies the tables for a state that declares none.
@@ -31,7 +39,7 @@ pub fn open(data: &DataDir, shared_cache: Option<PathBuf>) -> Result<RecoveredSt
         None => runtime.load(BUILT_IN)?,
     };
     let tables = instar_storage::host_table::with_host_tables(&machine.description().tables);
-    let state = State::open(data.files(), &files(), &tables)?;
+    let state = State::open_with_cache(data.files(), &files(), &tables, caches.state_bytes())?;
     let made_by = state.view().applied_state().machine;
     let first = match kept {
         Some(component) => Some(component),
@@ -73,7 +81,7 @@ mod tests {
     /// Opens the data directory and records the running state machine in the applied state.
     fn start(path: &Path) -> [u8; 32] {
         let data = DataDir::open(path, IDENTITY).expect("a data directory");
-        let mut replica = open(&data, None).expect("it starts");
+        let mut replica = open(&data, None, &Caches::default()).expect("it starts");
         assert!(replica.stall.is_none());
         let machine = replica.running.machine.digest();
         let applied_state = AppliedState { machine, ..AppliedState::default() };
@@ -115,7 +123,7 @@ mod tests {
         state.commit(nothing, applied_state).expect("a commit");
         state.persist().expect("a disk");
         drop(state);
-        let replica = open(&data, None).expect("it starts, out of service");
+        let replica = open(&data, None, &Caches::default()).expect("it starts, out of service");
         let (_, reason) = replica.stall.expect("the state machine is missing");
         assert!(reason.contains("start the Instar version that wrote the state"), "{reason}");
         assert_eq!(data.first_machine().expect("a read"), None);

@@ -1,5 +1,6 @@
 //! The thread that runs the node: Raft and its background tasks.
 
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -28,6 +29,8 @@ pub(super) struct RaftStart {
     pub scrub: Scrub,
     pub auto_compaction: Option<AutoCompaction>,
     pub defragment_from_bytes: Option<u64>,
+    /// The directory of the state, if the member defragments by itself.
+    pub auto_defragment_in: Option<PathBuf>,
 }
 
 /// The thread that runs Raft's Tokio runtime.
@@ -70,6 +73,10 @@ impl RaftThread {
                     ));
                     if let Some(bytes) = start.defragment_from_bytes {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
+                    }
+                    if let Some(directory) = start.auto_defragment_in {
+                        let (node, views) = (node.clone(), views.clone());
+                        tokio::spawn(crate::node::auto_defragment::run(node, views, directory));
                     }
                     if let Some(compaction) = start.auto_compaction {
                         tokio::spawn(crate::node::auto_compaction::run(
@@ -128,7 +135,7 @@ impl RaftThread {
 async fn defragment_at_start(threshold_bytes: u64, node: Arc<Node>, views: Views) {
     let (size_bytes, in_use_bytes) = {
         let view = views.latest();
-        (view.size_bytes(), view.size_in_use_bytes())
+        (view.size().peak_bytes(), view.size().in_use_bytes())
     };
     if size_bytes.saturating_sub(in_use_bytes) < threshold_bytes {
         tracing::info!(size_bytes, in_use_bytes, threshold_bytes, "Skipping defragmentation");

@@ -99,7 +99,8 @@ impl Repair<'_> {
     }
 
     fn load(&self, log: &LogState) -> Result<RecoveredState, ServerError> {
-        let replica = open_state::open(self.data, self.config.machine_cache_dir.clone())?;
+        let Config { machine_cache_dir, caches, .. } = self.config;
+        let replica = open_state::open(self.data, machine_cache_dir.clone(), caches)?;
         let applied = replica.state.view().applied_state().applied.map(|applied| applied.index);
         // One bit in redb's header selects which of two commits is current, and no checksum covers
         // it.

@@ -1,6 +1,7 @@
 //! The applied state (etcd: consistent index), which is committed atomically with the tables.
 
 use bytes::Bytes;
+use instar_config::Environment;
 
 /// The ID of an applied log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,6 +10,23 @@ pub struct AppliedId {
     /// The member that was leader when the entry was proposed.
     pub leader_id: u64,
     pub index: u64,
+}
+
+/// The format of the state file. It is the version of the applied state, so a binary that lacks it
+/// rejects both the file and snapshots of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum StateFormat {
+    #[default]
+    V1 = 1,
+    /// Adds blocks for large values, and saved derived tables. Rows of format 1 stay valid.
+    V2 = 2,
+}
+
+impl StateFormat {
+    /// The format that members write in an environment.
+    pub fn of(environment: Environment) -> Self {
+        if environment.has_state_format_2() { Self::V2 } else { Self::V1 }
+    }
 }
 
 /// The position of the state in the log. It is written in the same transaction as the rows that it
@@ -27,9 +45,9 @@ pub struct AppliedState {
     pub digest: u128,
     /// SHA-256 of the state machine that applied that entry.
     pub machine: [u8; 32],
+    pub format: StateFormat,
 }
 
-const VERSION: u8 = 1;
 const FIXED_BYTES: usize = 1 + 1 + 24 + 8 + 8 + 16 + 32;
 
 impl AppliedState {
@@ -42,7 +60,7 @@ impl AppliedState {
     pub fn encode(&self) -> Vec<u8> {
         let applied = self.applied.unwrap_or(AppliedId { term: 0, leader_id: 0, index: 0 });
         let mut out = Vec::with_capacity(FIXED_BYTES + self.membership.len());
-        out.push(VERSION);
+        out.push(self.format as u8);
         out.push(u8::from(self.applied.is_some()));
         for number in [applied.term, applied.leader_id, applied.index, self.time_ms, self.revision]
         {
@@ -58,7 +76,9 @@ impl AppliedState {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (fixed, membership) = bytes.split_at_checked(FIXED_BYTES)?;
         let number = |at: usize| fixed.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        if fixed[0] != VERSION || fixed[1] > 1 {
+        let format =
+            [StateFormat::V1, StateFormat::V2].into_iter().find(|it| *it as u8 == fixed[0])?;
+        if fixed[1] > 1 {
             return None;
         }
         let applied = AppliedId { term: number(2)?, leader_id: number(10)?, index: number(18)? };
@@ -69,6 +89,7 @@ impl AppliedState {
             digest: u128::from_le_bytes(fixed.get(42..58)?.try_into().ok()?),
             machine: fixed.get(58..90)?.try_into().ok()?,
             membership: Bytes::copy_from_slice(membership),
+            format,
         })
     }
 }
@@ -86,6 +107,7 @@ mod tests {
             revision: 9,
             digest: u128::MAX - 1,
             machine: [7; 32],
+            format: StateFormat::V2,
         };
         assert_eq!(AppliedState::decode(&applied_state.encode()), Some(applied_state));
         assert_eq!(

@@ -425,7 +425,11 @@ fn restore_error(member: &Path, error: StorageError) -> DataDirError {
 /// Creates an empty log and an empty state.
 fn create_empty(member: &Path) -> Result<(), DataDirError> {
     Log::open(member, &files())?;
-    Ok(create_database(&member.join(STATE), &files())?)
+    // One sync is enough, because the directory does not have its final name yet.
+    let path = member.join(STATE);
+    create_database(&path, &crate::unsynced_files())?;
+    let synced = File::open(&path).and_then(|file| file.sync_all());
+    synced.map_err(|error| DataDirError::Io { path, error })
 }
 
 /// Atomically creates a member in a directory that has none.

@@ -33,7 +33,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use applied_state::{AppliedId, AppliedState};
+pub use applied_state::{AppliedId, AppliedState, StateFormat};
 pub use component_digest::component_digest;
 pub use data_dir::{DataDir, DataDirError, Identity, REPLACE_MEMBER, free_bytes};
 pub use error::StorageError;
@@ -45,7 +45,7 @@ pub use restore::builder::RestoreBuilder;
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, restore};
 pub use state::{
-    Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, State, View, Views, Writes,
-    snapshot,
+    Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size, State, View, Views,
+    Writes, snapshot,
 };
-pub use tables::{TableId, TableKind, TableSpec, Tables};
+pub use tables::{PastCount, TableId, TableKind, TableSpec, Tables};

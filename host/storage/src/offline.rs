@@ -54,7 +54,7 @@ impl OfflineState {
     /// # Errors
     /// On failure the old file is unchanged.
     pub fn defragment(mut self) -> Result<(), OfflineError> {
-        let work = self.state.begin_defragment()?;
+        let mut work = self.state.begin_defragment()?;
         work.copy()?;
         self.state.finish_defragment(work)?;
         Ok(())

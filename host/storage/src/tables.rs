@@ -1,6 +1,6 @@
 //! Tables of rows, as a state machine sees them.
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use crate::StorageError;
 
@@ -21,6 +21,21 @@ pub struct TableSpec {
     pub id: TableId,
     pub name: String,
     pub kind: TableKind,
+}
+
+/// The number of rows that a range had at a revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PastCount {
+    pub revision: u64,
+    pub rows: u64,
+}
+
+/// The bounds of a range as the WIT interface defines it; `None` if the range is empty or inverted.
+pub fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<(Bound<&'a [u8]>, Bound<&'a [u8]>)> {
+    if end.is_empty() {
+        return Some((Bound::Included(start), Bound::Unbounded));
+    }
+    (start < end).then_some((Bound::Included(start), Bound::Excluded(end)))
 }
 
 /// A row visitor. It returns whether to continue.
@@ -55,6 +70,21 @@ pub trait Tables {
             ControlFlow::Continue(())
         })?;
         Ok(count)
+    }
+
+    /// Counts a range of a derived table as it was at `revision`. If that revision is inside a
+    /// batch or too old, the count is for the nearest later one that is known.
+    ///
+    /// Members differ in what they know, so only a view answers, and no replicated result may
+    /// depend on the answer.
+    fn count_at(
+        &self,
+        _table: TableId,
+        _start: &[u8],
+        _end: &[u8],
+        _revision: u64,
+    ) -> Result<Option<PastCount>, StorageError> {
+        Ok(None)
     }
 
     /// Visits the values of concatenated fixed-length keys. Returns false at the first missing row.

@@ -48,6 +48,7 @@ mod shadow_runs;
 mod slow;
 mod slow_clients;
 mod startup;
+mod state_file;
 mod terminal;
 mod tls;
 mod track_record;
@@ -216,6 +217,8 @@ const CASES: &[Case] = &tests::cases![
     modules_ts::guide_and_example_work: compiling,
     modules_ts::bindings_match_rust: compiling,
     modules::logs_and_statistics_are_available,
+    state_file::space_is_returned_without_a_defragment_request: early,
+    state_file::restart_loads_the_saved_index,
     maintenance::alarms_match_etcd,
     maintenance::quota_matches_etcd,
     maintenance::new_database_is_small,

@@ -55,7 +55,7 @@ async fn delete(client: &Client, key: &str) -> Result<i64, Status> {
     Ok(client.kv.clone().delete_range(request).await?.into_inner().deleted)
 }
 
-async fn compact(client: &Client, revision: i64) -> Result<(), Status> {
+pub(super) async fn compact(client: &Client, revision: i64) -> Result<(), Status> {
     let request = pb::CompactionRequest { revision, physical: true };
     client.kv.clone().compact(request).await.map(|_| ())
 }
@@ -175,8 +175,8 @@ pub async fn alarms_match_etcd(ctx: TestContext) -> Result<Verdict> {
 }
 
 const QUOTA_BYTES: i64 = 4 << 20;
-/// A value and its key fit in a 32 KiB page; redb rounds page sizes up to powers of two.
-const VALUE_BYTES: usize = 30 << 10;
+/// Just above a power of two, to which redb would round it up.
+const VALUE_BYTES: usize = 16_500;
 
 /// The result of filling a store to its quota.
 struct Filled {
@@ -265,7 +265,7 @@ pub async fn quota_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     // etcd checks the size of its file, which it commits ten times per second, so more may fit in
     // etcd.
     let room = QUOTA_BYTES as usize / VALUE_BYTES;
-    ensure!(fitted * 4 > room * 3, "only {fitted} values fitted where there is room for {room}");
+    ensure!(fitted * 100 > room * 98, "only {fitted} values fitted where there is room for {room}");
     Ok(Verdict::Passed)
 }
 

@@ -158,10 +158,10 @@ fn check_status(
     for error in status.errors.iter().filter(|error| !error.ends_with(NO_LEADER)) {
         report.add(finding::member_error(address, error))?;
     }
-    let (used, quota) = (status.db_size, status.db_size_quota);
+    let (used, quota) = (status.db_size_in_use, status.db_size_quota);
     if quota > 0 && used.saturating_mul(100) > quota.saturating_mul(QUOTA_PERCENT) {
         let share = used.saturating_mul(100) / quota;
-        let advice = "compact and run `defrag`, or restart with a larger --quota-backend-bytes";
+        let advice = "delete keys and compact, or restart with a larger --quota-backend-bytes";
         report.problem(format!("{address}: {share} % of the quota is used"), advice)?;
     }
     Ok(())

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-/// redb's page cache for the state. At most half of it holds dirty pages.
-pub const STATE_CACHE_BYTES: usize = 128 << 20;
-/// The state's write-behind queue. Above this size, commits block.
-pub const STATE_WRITE_BEHIND_BYTES: usize = 64 << 20;
+/// redb's page cache for a state that is opened without a size. At most half of it holds dirty
+/// pages.
+pub const STATE_CACHE_BYTES: usize = 48 << 20;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 4;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.
@@ -24,8 +23,18 @@ pub const LOG_FREE_SEGMENTS: usize = 16;
 pub const LOG_BUFFER_BYTES: usize = 1 << 20;
 /// The size of a chunk of rows when a snapshot is read or a new state file is written.
 pub const ROW_CHUNK_BYTES: usize = 4 << 20;
-/// Rows that are buffered for sorting while a derived table is rebuilt.
-pub const REBUILD_BUFFER_ROWS: usize = 1 << 18;
+/// The recently inserted and removed keys that each derived table remembers, for counts at earlier
+/// revisions.
+pub const RECENT_KEY_BYTES: usize = 4 << 20;
+/// The size of a record of the saved derived tables, before compression.
+pub const DERIVED_RECORD_BYTES: usize = 256 << 10;
+/// A new copy of the derived tables is saved when the changes since the last exceed both this size
+/// and the tables' size divided by the divisor. A change takes several times longer to load than a
+/// row of the copy.
+pub const DERIVED_CHANGES_BYTES: u64 = 4 << 20;
+pub const DERIVED_CHANGES_DIVISOR: u64 = 4;
+/// Obsolete records that one transaction deletes.
+pub const DERIVED_DELETED_RECORDS: usize = 8;
 /// The read size for copying a file.
 pub const COPY_BYTES: usize = 256 << 10;
 /// The write size for large files. The kernel allocates page cache in units as large as a write,
@@ -34,16 +43,13 @@ pub const COPY_BYTES: usize = 256 << 10;
 pub const FILE_WRITE_BYTES: usize = 64 << 10;
 /// The applied state in a snapshot, including the membership.
 pub const SNAPSHOT_APPLIED_STATE_BYTES: usize = 1 << 20;
-/// redb's fixed overhead: its header, and copies of a few pages. Reported sizes exclude it.
-pub const STATE_OVERHEAD_BYTES: u64 = 128 << 10;
 /// redb's page cache for a new state file while it is built.
-pub const DEFRAGMENT_CACHE_BYTES: usize = 32 << 20;
+pub const FRESH_STATE_CACHE_BYTES: usize = 16 << 20;
+/// The least space for which a member defragments by itself.
+pub const RECLAIM_MIN_BYTES: u64 = 16 << 20;
 /// The size of the dirty keys that may accumulate while a defragmentation copies one chunk. Above
 /// it, the defragmentation fails.
 pub const DEFRAGMENT_DIRTY_BYTES: usize = 128 << 20;
-/// Dirty rows that a defragmentation leaves for the apply thread, which blocks while it copies
-/// them.
-pub const DEFRAGMENT_LAST_ROWS: usize = 2_000;
 /// The size of a key or value in a snapshot.
 pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
 /// The data that one step of the scrub verifies.

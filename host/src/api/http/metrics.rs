@@ -49,6 +49,7 @@ fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
         proposals_pending: backend.pending_proposals(),
         db_size_bytes: status.db_size_bytes,
         db_size_in_use_bytes: status.db_size_in_use_bytes,
+        state_file_bytes: status.state_file_bytes,
         disk_free_bytes: backend.disk_free_bytes(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),

@@ -2,6 +2,9 @@
 //! raises the NOSPACE alarm. Until the alarm is disarmed, every member rejects requests that grow
 //! the database.
 //!
+//! etcd compares the quota with its file's size. Instar compares it with the keys and values of the
+//! rows, which etcd's file holds too, so whatever fits in etcd fits here.
+//!
 //! Only here does the host decode a whole put or transaction, and only near the quota: nothing is
 //! decoded while the worst-case cost for the message's size fits.
 
@@ -66,7 +69,7 @@ pub(crate) fn check_component<C: Backend>(
         return Ok(());
     }
     let message = format!(
-        "instar: the database has no room for a component of {} bytes: compact and defragment it, or start the members \
+        "instar: the database has no room for a component of {} bytes: compact it, or start the members \
          with a larger --quota-backend-bytes",
         component.len()
     );
@@ -75,7 +78,7 @@ pub(crate) fn check_component<C: Backend>(
 
 fn has_room<C: Backend>(service: &Service<C>, cost: u64) -> bool {
     let Ok(quota_bytes) = u64::try_from(quota_bytes(&service.settings)) else { return true };
-    cost == 0 || service.backend.db_size_bytes().saturating_add(cost) < quota_bytes
+    cost == 0 || service.backend.db_size_in_use_bytes().saturating_add(cost) < quota_bytes
 }
 
 async fn raise_alarm<C: Backend>(service: &Service<C>) {

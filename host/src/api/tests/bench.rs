@@ -53,7 +53,7 @@ impl Backend for NoopBackend {
         Err(RequestError::Stopped)
     }
 
-    fn db_size_bytes(&self) -> u64 {
+    fn db_size_in_use_bytes(&self) -> u64 {
         0
     }
 
@@ -77,6 +77,7 @@ impl Backend for NoopBackend {
             raft_applied_index: 1,
             db_size_bytes: 0,
             db_size_in_use_bytes: 0,
+            state_file_bytes: 0,
             alarms: Vec::new(),
             errors: Vec::new(),
         }

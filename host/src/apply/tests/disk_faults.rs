@@ -59,7 +59,7 @@ async fn member_stops_when_its_state_file_cannot_be_replaced() {
     let applier = replica.running.take().expect("the replica is running");
     let status = applier.status().clone();
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");
-    let work = apply.begin_defragment().await.expect("it begins");
+    let mut work = apply.begin_defragment().await.expect("it begins");
     work.copy().expect("it is copied");
     fs::remove_file(replica.state().join("state.defragmented")).expect("it is there");
     apply.finish_defragment(work).await.expect_err("there is nothing to put in place");

@@ -1,9 +1,11 @@
 //! Wasmtime engine configuration. Settings that can affect a result are pinned by the
 //! [`instar_config::Environment`].
 
+pub(crate) mod built_in;
 pub(crate) mod cache;
 pub(crate) mod compiler;
 pub(crate) mod fuel;
+mod ownership;
 pub(crate) mod validate;
 
 use instar_config::limits::{
@@ -176,7 +178,7 @@ mod tests {
         let digest =
             |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         pinned! {
-            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5"],
+            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5", "wasmtime-48/6"],
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
                 | WasmFeatures::SIMD | WasmFeatures::COMPONENT_MODEL,

@@ -81,7 +81,7 @@ pub fn write_backup(
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     // Unlinked, the file disappears when it is closed, even after a crash.
     fs::remove_file(&path)?;
-    check_free_space(&file, view.size_in_use_bytes())?;
+    check_free_space(&file, view.size().in_use_bytes())?;
     let added = added_rows(view)?;
     let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, SpaceCheckedFile(file));
     let mut writer = bolt::Writer::seeking(sink)?;

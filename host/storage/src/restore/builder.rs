@@ -8,14 +8,17 @@
 
 use std::path::{Path, PathBuf};
 
-use instar_config::limits;
+use instar_config::{Environment, limits};
+use prost::Message;
+use proto::instar::log::Slots;
 
 use super::file::{RestoredFile, RowWriter};
 use crate::data_dir::{self, DataDirError, Identity, RESTORED};
+use crate::host_table::{HOST_TABLE, SLOTS_ROW};
 use crate::state::chunk::Chunk;
 use crate::state::snapshot;
 use crate::tables::{TableId, TableSpec};
-use crate::{AppliedState, Log, LogBatch, StorageError, files};
+use crate::{AppliedState, Log, LogBatch, StateFormat, StorageError, files};
 
 /// Writes the rows and the log of a new data directory.
 pub struct RestoreBuilder {
@@ -58,6 +61,12 @@ impl RestoreBuilder {
             let most = limits::SNAPSHOT_FIELD_BYTES;
             let reason = format!("a key or value has {longest} bytes, but the limit is {most}");
             return Err(StorageError::io(RESTORED, reason));
+        }
+        if (table, key) == (HOST_TABLE, SLOTS_ROW) {
+            // An environment that is malformed or unknown is reported when the server starts.
+            let slots = Slots::decode(value).unwrap_or_default();
+            let environment = Environment::parse(&slots.environment);
+            self.applied_state.format = environment.map(StateFormat::of).unwrap_or_default();
         }
         if table < std::mem::replace(&mut self.last_table, table) {
             return Err(StorageError::io(

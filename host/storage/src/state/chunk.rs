@@ -4,11 +4,7 @@
 //! `[table: u32][key length: u32][value length: u32][key][value]`. A chunk can therefore be hashed
 //! in one call, and its buffer can be reused.
 
-use std::ops::Bound;
-
-use redb::{TableDefinition, WriteTransaction};
-
-use super::database::{failed, table_name};
+use super::row_writer::RowWriter;
 use crate::StorageError;
 use crate::tables::TableId;
 
@@ -65,23 +61,14 @@ impl Chunk {
         })
     }
 
-    /// Appends the rows to the end of their tables. Returns the total size of keys and values.
-    pub(super) fn append_to(&self, transaction: &WriteTransaction) -> Result<u64, StorageError> {
+    /// Appends the rows to the end of their tables.
+    pub(super) fn append_to(&self, writer: &mut RowWriter<'_>) -> Result<(), StorageError> {
         let mut rows = self.rows().peekable();
-        let mut bytes = 0;
         while let Some((table, ..)) = rows.peek().copied() {
-            let name = table_name(table);
-            let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
-            let mut stored = transaction.open_table(definition).map_err(failed)?;
-            // A cursor fills pages sequentially, without a search per row.
-            let mut end = stored.upper_bound_mut(Bound::<&[u8]>::Unbounded).map_err(failed)?;
-            while let Some((_, key, value)) = rows.next_if(|(of, ..)| *of == table) {
-                end.insert_before(key, value).map_err(failed)?;
-                bytes += (key.len() + value.len()) as u64;
-            }
-            end.close().map_err(failed)?;
+            let of_table = std::iter::from_fn(|| rows.next_if(|(of, ..)| *of == table));
+            writer.append(table, of_table.map(|(_, key, value)| (key, value)))?;
         }
-        Ok(bytes)
+        Ok(())
     }
 }
 

@@ -5,19 +5,20 @@
 
 use std::convert::Infallible;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 
 use instar_config::limits;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
+use super::blocks::Packing;
 use super::catalog;
 use super::catch_panic::{GuardedDatabase, guarded, without_report};
 use super::chunk::Chunk;
 use super::pages::VerifiedFile;
+use super::row_writer::{Contents, PACKING, ROWS_BYTES, RowWriter};
+use super::size::Totals;
 use super::snapshot::SnapshotReader;
 use super::view::Stored;
 use super::write_behind::WriteBehindFile;
@@ -28,7 +29,7 @@ use crate::{AppliedState, FileOpener, StorageError};
 pub(crate) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
 const APPLIED_STATE: &str = "mark";
-const ROWS_BYTES: &str = "rows_bytes";
+pub(super) const PEAK_BYTES: &str = "peak_bytes";
 
 pub(super) fn failed(error: impl std::fmt::Display) -> StorageError {
     StorageError::io(FILE, error)
@@ -59,14 +60,29 @@ pub(crate) fn open_database(
     Ok(database)
 }
 
-/// Opens the live state file, with write-behind enabled.
+/// Opens a state file, with write-behind enabled.
 pub(super) fn open_state(
     path: &Path,
     opener: &FileOpener,
+    cache_bytes: usize,
 ) -> Result<GuardedDatabase, StorageError> {
-    let database = open_database(path, opener, limits::STATE_CACHE_BYTES)?;
-    database.file().write_behind().map_err(|error| StorageError::path(path, error))?;
+    let database = open_database(path, opener, cache_bytes)?;
+    // A checkpoint queues all dirty pages, which take at most half of the cache.
+    database
+        .file()
+        .write_behind(cache_bytes / 2)
+        .map_err(|error| StorageError::path(path, error))?;
     Ok(database)
+}
+
+/// Opens a file that is to be filled, in place of any earlier one. Its writes are queued, so that
+/// they overlap with the work that produces them.
+pub(super) fn open_fresh(
+    path: &Path,
+    opener: &FileOpener,
+) -> Result<GuardedDatabase, StorageError> {
+    remove_if_exists(path)?;
+    open_state(path, opener, limits::FRESH_STATE_CACHE_BYTES)
 }
 
 /// Opens a file whose backend is still holding back writes.
@@ -104,18 +120,11 @@ pub(crate) fn create_database(path: &Path, opener: &FileOpener) -> Result<(), St
     transaction.commit().map_err(failed)
 }
 
-/// The size of the durable tables.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
-    pub(super) rows: u64,
-    /// The total size of keys and values.
-    pub(crate) bytes: u64,
-}
-
 /// The initial values of an opened state.
 pub(super) struct Prepared {
     pub(super) applied_state: AppliedState,
-    pub(super) totals: Totals,
+    pub(super) contents: Contents,
+    pub(super) peak_bytes: u64,
     /// The requested tables, plus those recorded in the file.
     pub(super) specs: Arc<[TableSpec]>,
     /// Whether the file records a table list.
@@ -130,114 +139,65 @@ pub(super) fn prepare(database: &Database, specs: &[TableSpec]) -> Result<Prepar
 fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, StorageError> {
     let mut transaction = database.begin_write().map_err(failed)?;
     transaction.set_durability(Durability::None).map_err(failed)?;
-    let (applied_state, rows_bytes, recorded) = {
-        let meta = transaction.open_table(META).map_err(failed)?;
-        let applied_state =
-            meta.get(APPLIED_STATE).map_err(failed)?.map(|row| row.value().to_vec());
-        let bytes = meta.get(ROWS_BYTES).map_err(failed)?.map(|row| row.value().to_vec());
-        (applied_state, bytes, catalog::recorded(&meta)?)
-    };
+    let meta = transaction.open_table(META).map_err(failed)?;
+    let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
+    let unsupported = "its applied state has an unsupported version";
+    let applied_state = meta_row(&meta, APPLIED_STATE, AppliedState::decode, unsupported)?;
+    let bytes = meta_row(&meta, ROWS_BYTES, number, "its total row size is malformed")?;
+    let peak_bytes = meta_row(&meta, PEAK_BYTES, number, "its peak row size is malformed")?;
+    let packing = meta_row(&meta, PACKING, Packing::decode, "its block position is malformed")?;
+    let recorded = catalog::recorded(&meta)?;
+    drop(meta);
     let are_recorded = !recorded.is_empty();
     let specs: Arc<[TableSpec]> = catalog::joined(specs, recorded)?.into();
-    let rows = catalog::create(&transaction, &specs)?;
+    let totals = Totals { rows: catalog::create(&transaction, &specs)?, bytes: bytes.unwrap_or(0) };
     transaction.commit().map_err(failed)?;
-    let (Some(applied_state), Some(rows_bytes)) = (applied_state, rows_bytes) else {
-        let totals = Totals { rows, bytes: 0 };
-        return Ok(Prepared {
-            applied_state: AppliedState::default(),
-            totals,
-            specs,
-            are_recorded,
-        });
-    };
-    let applied_state = AppliedState::decode(&applied_state).ok_or_else(|| {
-        StorageError::corrupt(FILE, "its applied state has an unsupported version")
-    })?;
-    let rows_bytes = rows_bytes
-        .try_into()
-        .map_err(|_| StorageError::corrupt(FILE, "its total row size is malformed"))?;
-    let totals = Totals { rows, bytes: u64::from_le_bytes(rows_bytes) };
-    Ok(Prepared { applied_state, totals, specs, are_recorded })
+    Ok(Prepared {
+        applied_state: applied_state.unwrap_or_default(),
+        contents: Contents { totals, packing },
+        peak_bytes: peak_bytes.max(bytes).unwrap_or(0),
+        specs,
+        are_recorded,
+    })
+}
+
+/// Decodes a row of `META`, if it exists.
+fn meta_row<T>(
+    meta: &redb::Table<'_, &str, &[u8]>,
+    key: &str,
+    decode: impl FnOnce(&[u8]) -> Option<T>,
+    problem: &str,
+) -> Result<Option<T>, StorageError> {
+    let row = meta.get(key).map_err(failed)?;
+    row.map(|row| decode(row.value()).ok_or_else(|| StorageError::corrupt(FILE, problem)))
+        .transpose()
 }
 
 pub(super) fn write_applied_state(
     transaction: &redb::WriteTransaction,
     applied_state: &AppliedState,
-    rows_bytes: u64,
 ) -> Result<(), StorageError> {
     let mut meta = transaction.open_table(META).map_err(failed)?;
-    meta.insert(APPLIED_STATE, applied_state.encode().as_slice()).map_err(failed)?;
-    meta.insert(ROWS_BYTES, rows_bytes.to_le_bytes().as_slice()).map_err(failed)?;
-    Ok(())
+    meta.insert(APPLIED_STATE, applied_state.encode().as_slice()).map(drop).map_err(failed)
 }
 
 /// Starts a read transaction on the file's current content.
 pub(super) fn read(
     database: &GuardedDatabase,
-    specs: &[TableSpec],
+    (specs, contents): (&[TableSpec], &Contents),
     in_use: &Sender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
-    Ok(Arc::new(Stored::new(transaction, specs, database.pages().clone(), in_use.clone())))
-}
-
-/// The size of the state, like etcd's `dbSize` (with reclaimable space) and `dbSizeInUse`
-/// (without). Neither includes redb's fixed overhead.
-#[derive(Debug)]
-pub(super) struct Size {
-    on_disk_bytes: Arc<AtomicU64>,
-    totals: Totals,
-}
-
-impl Size {
-    /// The reported size of an empty state: four of etcd's pages. Sizes are rounded up to a page.
-    const EMPTY_BYTES: u64 = 16 << 10;
-    const PAGE_BYTES: u64 = 4 << 10;
-    /// The overhead of a row in its page, measured with rows of 30 to 300 bytes.
-    const ROW_BYTES: u64 = 13;
-
-    pub(super) fn bytes(&self) -> u64 {
-        let on_disk_bytes = self.on_disk_bytes.load(Ordering::Relaxed);
-        on_disk_bytes.saturating_sub(limits::STATE_OVERHEAD_BYTES).max(self.in_use_bytes())
-    }
-
-    pub(super) fn in_use_bytes(&self) -> u64 {
-        let used = self.totals.bytes + self.totals.rows * Self::ROW_BYTES;
-        Self::EMPTY_BYTES + used.next_multiple_of(Self::PAGE_BYTES)
-    }
-}
-
-/// The file's disk usage as of the last `read`. Clones share the value.
-#[derive(Clone)]
-pub(super) struct DiskUsage {
-    path: Arc<Path>,
-    on_disk_bytes: Arc<AtomicU64>,
-}
-
-impl DiskUsage {
-    pub(super) fn new(path: &Path) -> Self {
-        let disk_usage = Self { path: path.into(), on_disk_bytes: Arc::default() };
-        disk_usage.read();
-        disk_usage
-    }
-
-    /// Updates the value; call it after a write. It counts allocated blocks, because redb doubles
-    /// the file's length in advance. An in-memory file counts as 0.
-    pub(super) fn read(&self) {
-        let bytes = fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks() * 512);
-        self.on_disk_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    pub(super) fn size(&self, totals: Totals) -> Size {
-        Size { on_disk_bytes: self.on_disk_bytes.clone(), totals }
-    }
+    let marker = contents.marker();
+    Stored::new(transaction, specs, marker, database.pages().clone(), in_use.clone()).map(Arc::new)
 }
 
 /// Fills a new file from a snapshot, and syncs it. The table list is recorded if the old file
 /// recorded it, or if the snapshot adds tables. The snapshot's checksum is verified before the last
-/// transaction, which is the only durable one.
+/// transaction, which alone writes the applied state. Every chunk is synced, because one large
+/// fsync would delay those of the log.
 pub(super) fn fill(
-    database: &Database,
+    database: &GuardedDatabase,
     reader: &mut SnapshotReader,
     known: (&[TableSpec], bool),
 ) -> Result<(), StorageError> {
@@ -245,7 +205,7 @@ pub(super) fn fill(
 }
 
 fn fill_tables(
-    database: &Database,
+    database: &GuardedDatabase,
     reader: &mut SnapshotReader,
     (specs, are_recorded): (&[TableSpec], bool),
 ) -> Result<(), StorageError> {
@@ -255,23 +215,25 @@ fn fill_tables(
         StorageError::Corrupt { reason, .. } => reader.bad(&reason),
         error => error,
     })?;
-    let (mut rows_bytes, mut chunk) = (0, Chunk::default());
+    let (mut contents, mut chunk) = (Contents::default(), Chunk::default());
     loop {
         let last = !reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)?;
+        database.file().wait_for_room().map_err(failed)?;
         let mut transaction = database.begin_write().map_err(failed)?;
-        let durability = if last { Durability::Immediate } else { Durability::None };
-        transaction.set_durability(durability).map_err(failed)?;
-        rows_bytes += chunk.append_to(&transaction)?;
+        transaction.set_durability(Durability::Immediate).map_err(failed)?;
+        let mut writer = RowWriter::new(&transaction, contents, reader.applied_state().format)?;
+        chunk.append_to(&mut writer)?;
+        contents = writer.finish()?;
         if last {
             transaction.set_quick_repair(true);
             if are_recorded || joined.len() > specs.len() {
                 catalog::record(&transaction, &joined)?;
             }
-            write_applied_state(&transaction, reader.applied_state(), rows_bytes)?;
+            write_applied_state(&transaction, reader.applied_state())?;
         }
         transaction.commit().map_err(failed)?;
         if last {
-            return Ok(());
+            return database.file().wait_until_done().map_err(failed);
         }
     }
 }
@@ -288,8 +250,7 @@ fn fill_from(snapshot: &Path, fresh: &Path) -> Result<(), StorageError> {
     let mut reader = SnapshotReader::open(snapshot)?;
     let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
     let tables: Vec<TableSpec> = tables.collect();
-    remove_if_exists(fresh)?;
-    let database = open_database(fresh, &unsynced_files(), limits::DEFRAGMENT_CACHE_BYTES)?;
+    let database = open_fresh(fresh, &unsynced_files())?;
     let file = fs::File::open(fresh).map_err(|error| StorageError::path(fresh, error))?;
     // A backup may hold tables that the initial state machine lacks. Record them, or a snapshot or
     // a defragmentation could omit them.

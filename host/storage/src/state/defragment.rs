@@ -3,6 +3,7 @@
 //! 1. `State::begin_defragment`: commits start to record the keys that they write (`DirtyKeys`).
 //! 2. `Defragmentation::copy`, on any thread: copies the tables in chunks, each from the latest
 //!    view so that no view is held for long. It then recopies dirty keys until few remain.
+//!    Every chunk is synced, because one large fsync would delay those of the log.
 //! 3. `State::finish_defragment`: recopies the remaining keys, syncs the new file, and renames it
 //!    over the old one. A crash leaves either the complete old file or the complete new one.
 
@@ -12,12 +13,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use instar_config::limits;
-use redb::{Durability, TableDefinition};
+use redb::{Durability, WriteTransaction};
 
 use super::catalog;
 use super::catch_panic::{GuardedDatabase, guarded};
-use super::database::{failed, open_database, table_name, write_applied_state};
+use super::chunk::Chunk;
+use super::database::{failed, open_fresh, write_applied_state};
 use super::overlay::Writes;
+use super::row_writer::{Contents, RowWriter};
 use super::view::{View, Views};
 use crate::file::remove_if_exists;
 use crate::tables::{TableId, TableKind, TableSpec, Tables};
@@ -77,6 +80,7 @@ pub struct Defragmentation {
     path: PathBuf,
     /// `None` once the file is complete and closed.
     database: Option<GuardedDatabase>,
+    contents: Contents,
     views: Views,
     tables: Vec<TableId>,
     written: Arc<DirtyKeys>,
@@ -100,11 +104,10 @@ impl Defragmentation {
         views: Views,
     ) -> Result<Self, StorageError> {
         let path = state.with_extension("defragmented");
-        remove_if_exists(&path)?;
-        let database = open_database(&path, opener, limits::DEFRAGMENT_CACHE_BYTES)?;
+        let (database, contents) = (Some(open_fresh(&path, opener)?), Contents::default());
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| spec.id).collect();
-        Ok(Self { path, database: Some(database), views, tables, written: Arc::default() })
+        Ok(Self { path, database, contents, views, tables, written: Arc::default() })
     }
 
     /// Where commits must record their keys.
@@ -114,68 +117,63 @@ impl Defragmentation {
 
     /// Copies all rows except the last few concurrent writes. Blocks for a time proportional to the
     /// size of the state, and may run on any thread.
-    pub fn copy(&self) -> Result<(), StorageError> {
-        for table in &self.tables {
+    pub fn copy(&mut self) -> Result<(), StorageError> {
+        self.copy_paced(|| ())
+    }
+
+    /// Like `copy`, and calls `pause` after each chunk.
+    pub fn copy_paced(&mut self, mut pause: impl FnMut()) -> Result<(), StorageError> {
+        for (done, table) in self.tables.clone().into_iter().enumerate() {
             let mut start = Some(Vec::new());
             while let Some(from) = start {
-                start = self.copy_chunk(*table, &from)?;
-                self.recopy(&self.written.take()?)?;
+                // Rows that the copy has not reached yet need no second copy.
+                let mut keys = self.written.take()?;
+                let later = &self.tables[done + 1..];
+                keys.retain(
+                    |(of, key)| if *of == table { *key < from } else { !later.contains(of) },
+                );
+                start = self.copy_chunk(table, &from, &keys)?;
+                pause();
             }
         }
-        // Sync now, so that the apply thread does not have to wait for the bulk of the data.
-        self.commit(Durability::Immediate, |_| Ok(()))?;
+        // Each round copies what was written during the one before. The apply thread has to
+        // wait for the last, so continue while they get shorter.
+        let mut before = usize::MAX;
         loop {
             let keys = self.written.take()?;
-            self.recopy(&keys)?;
-            if keys.len() <= limits::DEFRAGMENT_LAST_ROWS {
+            let view = self.views.latest();
+            self.commit(&view, |_, writer| recopy(&view, &keys, writer))?;
+            self.wait_for_disk()?;
+            if keys.is_empty() || keys.len() >= before {
                 return Ok(());
             }
+            before = keys.len();
         }
     }
 
-    /// Copies one chunk that starts at `from`. Returns the start of the next chunk.
-    fn copy_chunk(&self, table: TableId, from: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+    /// Recopies `dirty`, and copies one chunk that starts at `from`. Returns the start of the next
+    /// chunk.
+    fn copy_chunk(
+        &mut self,
+        table: TableId,
+        from: &[u8],
+        dirty: &[(TableId, Bytes)],
+    ) -> Result<Option<Vec<u8>>, StorageError> {
         let view = self.views.latest();
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let (mut chunk, mut next) = (Chunk::default(), None);
         view.scan(table, from, &[], false, &mut |key, value| {
-            bytes += key.len() + value.len() + KEY_OVERHEAD_BYTES;
-            rows.push((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))));
-            match bytes < limits::ROW_CHUNK_BYTES {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if chunk.bytes().len() >= limits::ROW_CHUNK_BYTES {
+                next = Some(key.to_vec());
+                return ControlFlow::Break(());
             }
+            chunk.push(table, key, value);
+            ControlFlow::Continue(())
         })?;
-        drop(view);
-        let full = bytes >= limits::ROW_CHUNK_BYTES;
-        let next = rows.last().filter(|_| full).map(|(last, _)| [last, &[0][..]].concat());
-        self.commit(Durability::None, |transaction| write_rows(transaction, table, &rows))?;
+        self.commit(&view, |_, writer| {
+            recopy(&view, dirty, writer)?;
+            chunk.append_to(writer)
+        })?;
         Ok(next)
-    }
-
-    /// Recopies these keys from the latest view.
-    fn recopy(&self, keys: &[(TableId, Bytes)]) -> Result<(), StorageError> {
-        if keys.is_empty() {
-            return Ok(());
-        }
-        self.recopy_from(&self.views.latest(), keys)
-    }
-
-    fn recopy_from(&self, view: &View, keys: &[(TableId, Bytes)]) -> Result<(), StorageError> {
-        self.commit(Durability::None, |transaction| {
-            for of_table in keys.chunk_by(|a, b| a.0 == b.0) {
-                let table = of_table[0].0;
-                let mut rows = Vec::with_capacity(of_table.len());
-                for (_, key) in of_table {
-                    let mut found = None;
-                    view.get(table, key, &mut |value| {
-                        found = Some(Bytes::copy_from_slice(value));
-                    })?;
-                    rows.push((key.clone(), found));
-                }
-                write_rows(transaction, table, &rows)?;
-            }
-            Ok(())
-        })
     }
 
     /// Completes and closes the file. `view` must be the final view of the old file. The table list
@@ -184,49 +182,59 @@ impl Defragmentation {
         &mut self,
         view: &View,
         (specs, are_recorded): (&[TableSpec], bool),
-        rows_bytes: u64,
     ) -> Result<&Path, StorageError> {
-        self.recopy_from(view, &self.written.take()?)?;
-        self.commit(Durability::Immediate, |transaction| {
-            transaction.set_quick_repair(true);
+        let keys = self.written.take()?;
+        self.commit(view, |transaction, writer| {
+            recopy(view, &keys, writer)?;
             match are_recorded {
                 true => catalog::record(transaction, specs)?,
                 false => drop(catalog::create(transaction, specs)?),
             }
-            write_applied_state(transaction, view.applied_state(), rows_bytes)
+            write_applied_state(transaction, view.applied_state())
         })?;
+        self.wait_for_disk()?;
+        // Closing records the free pages, so that the file opens without a repair.
         self.database = None;
         Ok(&self.path)
     }
 
+    fn wait_for_disk(&self) -> Result<(), StorageError> {
+        let done = self.database.as_ref().map_or(Ok(()), |it| it.file().wait_until_done());
+        done.map_err(|error| StorageError::io(FILE, error))
+    }
+
+    /// Writes rows of `view` in one transaction, and queues its sync.
     fn commit(
-        &self,
-        durability: Durability,
-        write: impl FnOnce(&mut redb::WriteTransaction) -> Result<(), StorageError>,
+        &mut self,
+        view: &View,
+        write: impl FnOnce(&WriteTransaction, &mut RowWriter<'_>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let Some(database) = &self.database else { return Ok(()) };
-        guarded(FILE, || {
+        self.contents = guarded(FILE, || {
+            database.file().wait_for_room().map_err(|error| StorageError::io(FILE, error))?;
             let mut transaction = database.begin_write().map_err(failed)?;
-            transaction.set_durability(durability).map_err(failed)?;
-            write(&mut transaction)?;
-            transaction.commit().map_err(failed)
-        })
+            transaction.set_durability(Durability::Immediate).map_err(failed)?;
+            let format = view.applied_state().format;
+            let mut writer = RowWriter::new(&transaction, self.contents, format)?;
+            write(&transaction, &mut writer)?;
+            let contents = writer.finish()?;
+            transaction.commit().map_err(failed)?;
+            Ok(contents)
+        })?;
+        Ok(())
     }
 }
 
-fn write_rows(
-    transaction: &redb::WriteTransaction,
-    table: TableId,
-    rows: &[(Bytes, Option<Bytes>)],
+/// Writes the rows that a view has for these keys, and deletes the others.
+fn recopy(
+    view: &View,
+    keys: &[(TableId, Bytes)],
+    writer: &mut RowWriter<'_>,
 ) -> Result<(), StorageError> {
-    let name = table_name(table);
-    let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
-    let mut stored = transaction.open_table(definition).map_err(failed)?;
-    for (key, value) in rows {
-        match value {
-            Some(value) => stored.insert(key.as_ref(), value.as_ref()).map_err(failed)?,
-            None => stored.remove(key.as_ref()).map_err(failed)?,
-        };
+    for (table, key) in keys {
+        let mut found = None;
+        view.get(*table, key, &mut |value| found = Some(value.to_vec()))?;
+        writer.write(*table, [(&key[..], found.as_deref())].into_iter())?;
     }
     Ok(())
 }

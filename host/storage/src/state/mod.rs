@@ -10,7 +10,7 @@
 //! them (`write_behind`), and only log purging waits for it.
 //!
 //! Invariants:
-//! - A commit never decreases the applied index or the revision.
+//! - A commit never decreases the applied index, the revision or the format.
 //! - Readers (`Views`) never see derived tables that are being rebuilt.
 //! - After a write fails, all later writes fail with the same error. Reads may fail too.
 //! - Once a writer or reader finds damage in the file, all writes fail until a snapshot is
@@ -18,71 +18,83 @@
 //! - Views of the current file are valid only while the `State` exists. Views of a replaced file
 //!   stay valid until they are dropped.
 
+mod blocks;
 mod catalog;
 mod catch_panic;
 pub(crate) mod chunk;
 pub(crate) mod database;
 mod defragment;
+mod derived;
 mod layers;
 mod overlay;
 mod pages;
 mod rebuild;
-mod row_set;
+mod replace;
+mod row_writer;
+mod saved_derived;
 mod scrub;
+mod size;
 pub mod snapshot;
 mod view;
 mod write_behind;
 mod write_buffer;
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::{fs, thread};
 
 use bytes::Bytes;
 use instar_config::limits;
-use redb::{Durability, TableDefinition, WriteTransaction};
+use redb::Durability;
 
 use self::catch_panic::{GuardedDatabase, guarded};
 use self::database::{
-    DiskUsage, FILE, Prepared, Totals, check_database, failed, fill, open_database, open_state,
-    prepare, read, replace_from, table_name, write_applied_state,
+    FILE, META, PEAK_BYTES, Prepared, check_database, failed, open_state, prepare, read,
+    write_applied_state,
 };
 pub use self::defragment::Defragmentation;
 use self::defragment::DirtyKeys;
+use self::derived::{DerivedTable, RowSet};
 pub use self::overlay::{Overlay, Savepoint, Writes};
 use self::pages::DamageListener;
 pub use self::rebuild::Rebuild;
-use self::row_set::RowSet;
+use self::row_writer::{Contents, RowWriter};
+use self::saved_derived::Saver;
 pub use self::scrub::{Scrub, Scrubbed};
-use self::snapshot::SnapshotReader;
+pub use self::size::Size;
+use self::size::{DiskUsage, Totals};
 use self::view::Stored;
 pub use self::view::{View, Views};
 use self::write_buffer::WriteBuffer;
-use crate::file::{remove_if_exists, sync_directory};
-use crate::tables::{TableId, TableKind, TableSpec};
-use crate::{AppliedId, AppliedState, FileOpener, StorageError};
+use crate::tables::{TableId, TableKind, TableSpec, Tables};
+use crate::{AppliedId, AppliedState, FileOpener, StateFormat, StorageError};
 
 /// The single writer of the state.
 pub struct State {
-    path: PathBuf,
+    path: Arc<Path>,
     opener: FileOpener,
     database: GuardedDatabase,
+    cache_bytes: usize,
     usage: Usage,
     /// The keys written during a defragmentation.
     written: Option<Arc<DirtyKeys>>,
     specs: Arc<[TableSpec]>,
     /// Whether the file records its table list (see `catalog`).
     are_recorded: bool,
-    derived: Vec<(TableId, RowSet)>,
-    /// The rows in the file, and their totals.
+    derived: Vec<(TableId, DerivedTable)>,
+    saver: Saver,
+    /// The rows in the file.
     stored: Arc<Stored>,
-    pub(crate) totals: Totals,
+    pub(crate) contents: Contents,
+    /// The highest total size of rows that the file has held.
+    peak_bytes: u64,
     /// Committed rows that are not in the file yet.
     buffer: WriteBuffer,
     /// The number of durable rows deleted since the last persist.
     removed_rows: u64,
+    /// The size of the durable rows written since then.
+    written_bytes: usize,
     disk_usage: DiskUsage,
     /// The writer's view.
     latest: Arc<View>,
@@ -114,50 +126,62 @@ impl State {
         check_database(&directory.join(FILE), opener)
     }
 
-    /// Opens or creates the state in a directory. Derived tables are empty until `rebuild`.
+    /// Opens or creates the state in a directory. Derived tables are empty until `load_derived` or
+    /// `rebuild`.
     pub fn open(
         directory: &Path,
         opener: &FileOpener,
         specs: &[TableSpec],
     ) -> Result<Self, StorageError> {
-        let path = directory.join(FILE);
-        let database = open_state(&path, opener)?;
+        Self::open_with_cache(directory, opener, specs, limits::STATE_CACHE_BYTES)
+    }
+
+    /// Like `open`, with the size of the page cache. Queued writes take up to half as much again.
+    pub fn open_with_cache(
+        directory: &Path,
+        opener: &FileOpener,
+        specs: &[TableSpec],
+        cache_bytes: usize,
+    ) -> Result<Self, StorageError> {
+        let path: Arc<Path> = directory.join(FILE).into();
+        let database = open_state(&path, opener, cache_bytes)?;
         let file = database.pages().clone();
-        guarded(FILE, || Self::with_database(path, opener.clone(), database, specs.into()))
+        guarded(FILE, || Self::with_database(path, opener.clone(), database, specs, cache_bytes))
             .map_err(|error| file.explain(error))
     }
 
     fn with_database(
-        path: PathBuf,
+        path: Arc<Path>,
         opener: FileOpener,
         database: GuardedDatabase,
-        specs: Arc<[TableSpec]>,
+        specs: &[TableSpec],
+        cache_bytes: usize,
     ) -> Result<Self, StorageError> {
-        let Prepared { applied_state, totals, specs, are_recorded } = prepare(&database, &specs)?;
-        let derived: Vec<(TableId, RowSet)> = specs
-            .iter()
-            .filter(|spec| spec.kind == TableKind::Derived)
-            .map(|spec| (spec.id, RowSet::default()))
-            .collect();
-        let usage = Usage::new();
-        let disk_usage = DiskUsage::new(&path);
-        let (stored, buffer) = (read(&database, &specs, &usage.in_use)?, WriteBuffer::default());
-        let latest =
-            View::new(applied_state, &specs, &stored, &buffer, &derived, disk_usage.size(totals));
-        let latest = Arc::new(latest);
+        let Prepared { applied_state, contents, peak_bytes, specs, are_recorded } =
+            prepare(&database, specs)?;
+        let derived = empty_derived(specs.iter(), applied_state.revision);
+        let (usage, disk_usage) = (Usage::new(), DiskUsage::new(&path));
+        let stored = read(&database, (&specs, &contents), &usage.in_use)?;
+        let buffer = WriteBuffer::default();
+        let size = size((&contents, peak_bytes), &buffer, &derived, &disk_usage);
+        let latest = Arc::new(View::new(applied_state, &specs, &stored, &buffer, &derived, size));
         Ok(Self {
             path,
             opener,
             database,
+            cache_bytes,
             usage,
             written: None,
             specs,
             are_recorded,
             derived,
+            saver: Saver::open(stored.transaction())?,
             stored,
-            totals,
+            contents,
+            peak_bytes,
             buffer,
             removed_rows: 0,
+            written_bytes: 0,
             disk_usage,
             views: Views::new(latest.clone()),
             latest,
@@ -219,11 +243,14 @@ impl State {
         assert_advances(self.latest.applied_state(), &applied_state);
         self.unless_failed(|state| {
             state.write_durable(&writes, &applied_state)?;
-            state.write_derived(&writes);
+            state.write_derived(&writes, applied_state.revision);
             state.refresh(applied_state);
             state.views.publish(state.latest.clone());
             if let Some(written) = &state.written {
                 written.note(&writes, |table| !state.is_derived(table));
+            }
+            if state.saver.is_full() {
+                state.flush_buffer(Durability::None)?;
             }
             Ok(state.view())
         })
@@ -235,15 +262,58 @@ impl State {
         &mut self,
         fill: impl FnOnce(Rebuild) -> Result<Rebuild, E>,
     ) -> Result<(), E> {
-        let empty = self.unless_failed(|state| {
-            let derived = state.derived.iter().map(|(id, _)| (*id, RowSet::default()));
-            Ok(state.view_with(&derived.collect::<Vec<_>>(), state.latest.applied_state().clone()))
-        })?;
-        let view = fill(Rebuild::new(empty))?.into_view();
-        self.derived = view.derived();
-        self.latest = Arc::new(view);
-        self.views.publish(self.latest.clone());
+        self.check_writable()?;
+        let applied_state = self.latest.applied_state().clone();
+        let empty = empty_derived(self.specs.iter(), applied_state.revision);
+        let Rebuild(view) = fill(Rebuild(self.view_with(&empty, applied_state)))?;
+        self.saver.start();
+        self.publish_derived(view.derived());
         Ok(())
+    }
+
+    /// Loads the derived tables from the file, and publishes them. Returns false if the file does
+    /// not hold them for its applied state; `rebuild` is then needed.
+    pub fn load_derived(&mut self) -> Result<bool, StorageError> {
+        self.unless_failed(|state| {
+            let ids: Vec<TableId> = state.derived.iter().map(|(id, _)| *id).collect();
+            let file = (state.stored.transaction(), state.stored.values());
+            let applied_state = state.latest.applied_state();
+            let Some(sets) = state.saver.load(file, applied_state, &ids)? else { return Ok(false) };
+            let tables =
+                sets.into_iter().map(|rows| DerivedTable::new(rows, applied_state.revision));
+            state.publish_derived(ids.into_iter().zip(tables).collect());
+            Ok(true)
+        })
+    }
+
+    /// Shows readers an installed snapshot whose derived tables cannot be rebuilt yet.
+    pub fn publish_without_derived(&self) {
+        self.views.publish(self.view());
+    }
+
+    /// Whether `save_derived_step` has work to do. Commits save their own changes.
+    pub fn has_derived_to_save(&self) -> bool {
+        self.can_save_derived() && self.saver.has_work(&self.derived)
+    }
+
+    /// Whether a restart would rebuild the derived tables, although `save_derived_step` could
+    /// prevent that.
+    pub fn lacks_saved_derived(&self) -> bool {
+        self.can_save_derived() && self.saver.lacks_copy()
+    }
+
+    /// Writes one slice of the derived tables, which takes about a millisecond. It is durable after
+    /// the next `persist`.
+    pub fn save_derived_step(&mut self) -> Result<(), StorageError> {
+        if !self.has_derived_to_save() {
+            return self.check_writable();
+        }
+        self.saver.prepare_slice(&self.derived);
+        self.flush_buffer(Durability::None)
+    }
+
+    fn can_save_derived(&self) -> bool {
+        self.latest.applied_state().format == StateFormat::V2 && self.failure().is_none()
     }
 
     /// Adds empty tables for a state machine that is being activated. Readers see them after the
@@ -260,11 +330,12 @@ impl State {
             catalog::record(&transaction, &specs)?;
             transaction.commit().map_err(failed)?;
             let is_new = |spec: &&TableSpec| !state.specs.contains(spec);
-            let derived = specs.iter().filter(is_new).filter(|it| it.kind == TableKind::Derived);
-            state.derived.extend(derived.map(|spec| (spec.id, RowSet::default())));
+            let revision = state.latest.applied_state().revision;
+            state.derived.extend(empty_derived(specs.iter().filter(is_new), revision));
             state.specs = specs.into();
             state.are_recorded = true;
-            state.stored = read(&state.database, &state.specs, &state.usage.in_use)?;
+            state.stored =
+                read(&state.database, (&state.specs, &state.contents), &state.usage.in_use)?;
             state.refresh(state.latest.applied_state().clone());
             Ok(())
         })
@@ -274,6 +345,12 @@ impl State {
     /// may add a page that `persist` has to write.
     pub fn removed_rows(&self) -> u64 {
         self.removed_rows
+    }
+
+    /// Whether the rows written since the last persist approach the cache's room for dirty pages.
+    /// Beyond that, redb writes pages out one by one, in an order that cannot be combined.
+    pub fn is_cache_filling(&self) -> bool {
+        self.written_bytes >= self.cache_bytes / 4
     }
 
     /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
@@ -299,11 +376,7 @@ impl State {
 
     /// Blocks until all earlier `persist_in_background` calls have completed.
     pub fn wait_for_disk(&mut self) -> Result<(), StorageError> {
-        self.unless_failed(|state| {
-            let (sender, receiver) = mpsc::channel();
-            state.when_on_disk(move |done| sender.send(done).unwrap_or_default());
-            receiver.recv().map_err(failed)?
-        })
+        self.unless_failed(|state| state.database.file().wait_until_done().map_err(failed))
     }
 
     /// Whether background writes are pending.
@@ -318,114 +391,15 @@ impl State {
     ) -> Result<(), StorageError> {
         self.flush_buffer(Durability::Immediate)?;
         self.unless_failed(|state| {
-            state.removed_rows = 0;
-            let (applied, disk_usage) =
-                (state.latest.applied_state().applied, state.disk_usage.clone());
+            (state.removed_rows, state.written_bytes) = (0, 0);
+            let applied = state.latest.applied_state().applied;
+            let (disk_usage, path) = (state.disk_usage.clone(), state.path.clone());
             state.when_on_disk(move |done| {
-                disk_usage.read();
+                disk_usage.read(&path);
                 on_disk(done.map(|()| applied));
             });
             Ok(())
         })
-    }
-
-    /// Replaces the state with a snapshot file. Derived tables are empty afterwards, and readers
-    /// see the old state until `rebuild` or the next commit.
-    ///
-    /// The new state is built in a separate file, so a crash leaves either the old state or the new
-    /// one. A damaged snapshot changes nothing, and the state remains usable. Views of the old
-    /// state remain valid. The old file is not read, so it may be damaged.
-    pub fn install_snapshot(&mut self, snapshot: &Path) -> Result<Arc<View>, StorageError> {
-        if self.damage().is_none() {
-            self.check_writable()?;
-        }
-        let fresh = self.path.with_extension("new");
-        if let Err(error) = self.build_from_snapshot(&fresh, snapshot) {
-            // If this fails, the file is removed when the directory is next opened.
-            drop(remove_if_exists(&fresh));
-            return Err(error);
-        }
-        if let Err(error) = guarded(FILE, || self.put_in_place(&fresh)) {
-            // Never report `Damaged` here: the old file is unlinked, and the new one is not open.
-            return Err(self.failure.insert(failed(error)).clone());
-        }
-        Ok(self.view())
-    }
-
-    /// Atomically replaces a missing or unreadable state with a snapshot.
-    pub fn replace(directory: &Path, snapshot: &Path) -> Result<(), StorageError> {
-        let path = directory.join(FILE);
-        replace_from(snapshot, &path)?;
-        sync_directory(&path).map_err(|error| StorageError::path(&path, error))
-    }
-
-    /// Starts a defragmentation. This invalidates any earlier one, and installing a snapshot
-    /// invalidates this one.
-    pub fn begin_defragment(&mut self) -> Result<Defragmentation, StorageError> {
-        self.check_writable()?;
-        // The earlier one used the same file name.
-        if self.written.take().is_some() {
-            tracing::warn!("the previous defragmentation did not finish");
-        }
-        let work = Defragmentation::new(&self.path, &self.opener, &self.specs, self.views())?;
-        self.written = Some(work.dirty_keys().clone());
-        Ok(work)
-    }
-
-    /// Replaces the state file with the defragmented copy. All commits are durable afterwards, and
-    /// views of the old file remain valid. After a failure before the rename, the state remains
-    /// usable.
-    pub fn finish_defragment(
-        &mut self,
-        mut work: Defragmentation,
-    ) -> Result<Arc<View>, StorageError> {
-        self.check_writable()?;
-        if !self.written.take().is_some_and(|written| Arc::ptr_eq(&written, work.dirty_keys())) {
-            let reason = "the state was replaced during the defragmentation; defragment again";
-            return Err(StorageError::io(FILE, reason));
-        }
-        self.flush_buffer(Durability::None)?;
-        let tables = (&*self.specs, self.are_recorded);
-        let fresh = work.seal(&self.latest, tables, self.totals.bytes)?.to_owned();
-        self.unless_failed(|state| {
-            let database = state.rename(&fresh)?;
-            let old = std::mem::replace(&mut state.database, database);
-            let usage = std::mem::replace(&mut state.usage, Usage::new());
-            state.disk_usage = DiskUsage::new(&state.path);
-            state.stored = read(&state.database, &state.specs, &state.usage.in_use)?;
-            state.refresh(state.latest.applied_state().clone());
-            state.views.publish(state.latest.clone());
-            retire(old, usage)?;
-            Ok(state.view())
-        })
-    }
-
-    fn build_from_snapshot(&self, fresh: &Path, snapshot: &Path) -> Result<(), StorageError> {
-        let mut reader = SnapshotReader::open(snapshot)?;
-        remove_if_exists(fresh)?;
-        let database = open_database(fresh, &self.opener, limits::STATE_CACHE_BYTES)?;
-        fill(&database, &mut reader, (&self.specs, self.are_recorded))
-    }
-
-    fn put_in_place(&mut self, fresh: &Path) -> Result<(), StorageError> {
-        let database = self.rename(fresh)?;
-        let (path, opener) = (self.path.clone(), self.opener.clone());
-        let renewed = Self::with_database(path, opener, database, self.specs.clone())?;
-        let old = std::mem::replace(self, renewed);
-        (self.views, self.listener) = (old.views, old.listener);
-        retire(old.database, old.usage)
-    }
-
-    /// Renames a complete file to the state file's name, and opens it.
-    fn rename(&self, fresh: &Path) -> Result<GuardedDatabase, StorageError> {
-        fs::rename(fresh, &self.path)
-            .and_then(|()| sync_directory(&self.path))
-            .map_err(|error| StorageError::path(&self.path, error))?;
-        let database = open_state(&self.path, &self.opener).map_err(failed)?;
-        // Damage that old views find in the old file no longer affects this state.
-        self.database.pages().set_listener(None);
-        database.pages().set_listener(self.listener.clone());
-        Ok(database)
     }
 
     fn unless_failed<T>(
@@ -464,66 +438,94 @@ impl State {
             removed += u64::from(value.is_none());
         }
         self.removed_rows += removed;
+        self.written_bytes += bytes;
         if self.buffer.has_room(rows, bytes) {
+            // The quota must see at once what a compaction has freed.
+            let mut deleted_bytes = 0;
+            for (table, key, value) in writes.rows() {
+                if value.is_none() && !self.is_derived(table) {
+                    self.latest.get(table, key, &mut |it| deleted_bytes += key.len() + it.len())?;
+                }
+            }
             let derived = &self.derived;
-            self.buffer.add(writes, |table| derived.iter().all(|(id, _)| *id != table));
+            self.buffer
+                .add(writes, deleted_bytes, |table| derived.iter().all(|(id, _)| *id != table));
             return Ok(());
         }
-        self.write_file(writes, applied_state, Durability::None)
+        self.write_file(Some(writes), applied_state, Durability::None)
     }
 
     fn flush_buffer(&mut self, durability: Durability) -> Result<(), StorageError> {
         self.unless_failed(|state| {
+            let is_published = Arc::ptr_eq(&state.views.latest(), &state.latest);
             let applied_state = state.latest.applied_state().clone();
-            state.write_file(&Writes::default(), &applied_state, durability)?;
+            state.write_file(None, &applied_state, durability)?;
             state.refresh(applied_state);
+            // An idle member's readers would otherwise keep old pages in use, and an old size.
+            if is_published {
+                state.views.publish(state.view());
+            }
             Ok(())
         })
     }
 
-    /// Writes the buffered rows, then `writes`, to the file in one transaction.
+    /// Writes the buffered rows to the file in one transaction, and then either the batch that is
+    /// being committed or, between batches, what has changed in the derived tables.
     fn write_file(
         &mut self,
-        writes: &Writes,
+        batch: Option<&Writes>,
         applied_state: &AppliedState,
         durability: Durability,
     ) -> Result<(), StorageError> {
         let mut transaction = self.database.begin_write().map_err(failed)?;
         transaction.set_durability(durability).map_err(failed)?;
-        if let Durability::Immediate = durability {
-            // Reopening then takes milliseconds, regardless of size.
-            transaction.set_quick_repair(true);
-        }
-        let mut totals = self.totals;
+        let is_durable = matches!(durability, Durability::Immediate);
+        // Reopening then takes milliseconds, regardless of size.
+        transaction.set_quick_repair(is_durable);
+        let mut writer = RowWriter::new(&transaction, self.contents, applied_state.format)?;
         for (table, rows) in self.buffer.tables() {
-            totals = write_rows(&transaction, *table, rows.rows(), totals)?;
+            writer.write(*table, rows.rows())?;
         }
-        for (table, rows) in &writes.0 {
+        for (table, rows) in batch.iter().flat_map(|writes| &writes.0) {
             if !rows.is_empty() && !self.is_derived(*table) {
-                let rows = rows.iter().map(|(key, value)| (key.as_ref(), value.as_deref()));
-                totals = write_rows(&transaction, *table, rows, totals)?;
+                writer
+                    .write(*table, rows.iter().map(|(key, value)| (&key[..], value.as_deref())))?;
             }
         }
-        write_applied_state(&transaction, applied_state, totals.bytes)?;
+        if !self.saver.is_started() {
+            self.saver.invalidate(&transaction)?;
+        } else if batch.is_none() {
+            self.saver.write((&transaction, &mut writer), applied_state)?;
+        }
+        let contents = writer.finish()?;
+        self.peak_bytes = self.peak_bytes.max(contents.totals.bytes);
+        if is_durable {
+            let mut meta = transaction.open_table(META).map_err(failed)?;
+            meta.insert(PEAK_BYTES, self.peak_bytes.to_le_bytes().as_slice()).map_err(failed)?;
+        }
+        write_applied_state(&transaction, applied_state)?;
         transaction.commit().map_err(failed)?;
-        self.totals = totals;
-        self.buffer = WriteBuffer::default();
-        self.stored = read(&self.database, &self.specs, &self.usage.in_use)?;
+        (self.contents, self.buffer) = (contents, WriteBuffer::default());
+        self.stored = read(&self.database, (&self.specs, &contents), &self.usage.in_use)?;
         Ok(())
     }
 
-    fn write_derived(&mut self, writes: &Writes) {
+    fn write_derived(&mut self, writes: &Writes, revision: u64) {
+        let revisions = (self.latest.applied_state().revision, revision);
         for (table, rows) in &writes.0 {
-            let Some((_, set)) = self.derived.iter_mut().find(|(id, _)| id == table) else {
+            let Some((_, derived)) = self.derived.iter_mut().find(|(id, _)| id == table) else {
                 continue;
             };
-            for (key, value) in rows {
-                match value {
-                    Some(value) => set.put(key, value),
-                    None => set.delete(key),
-                }
-            }
+            let rows = rows.iter().map(|(key, value)| (&key[..], value.as_deref()));
+            rows.clone().for_each(|(key, value)| self.saver.record((*table, key, value)));
+            derived.write(rows, revisions);
         }
+    }
+
+    fn publish_derived(&mut self, derived: Vec<(TableId, DerivedTable)>) {
+        self.derived = derived;
+        self.refresh(self.latest.applied_state().clone());
+        self.views.publish(self.view());
     }
 
     fn refresh(&mut self, applied_state: AppliedState) {
@@ -531,14 +533,37 @@ impl State {
     }
 
     /// A view of the committed state with these derived tables.
-    fn view_with(&self, derived: &[(TableId, RowSet)], applied_state: AppliedState) -> View {
-        // An overwritten row counts twice until the buffer is flushed.
-        let totals = Totals {
-            rows: self.totals.rows + self.buffer.rows() as u64,
-            bytes: self.totals.bytes + self.buffer.bytes() as u64,
-        };
-        let size = self.disk_usage.size(totals);
+    fn view_with(&self, derived: &[(TableId, DerivedTable)], applied_state: AppliedState) -> View {
+        let size = size((&self.contents, self.peak_bytes), &self.buffer, derived, &self.disk_usage);
         View::new(applied_state, &self.specs, &self.stored, &self.buffer, derived, size)
+    }
+}
+
+fn empty_derived<'a>(
+    specs: impl Iterator<Item = &'a TableSpec>,
+    revision: u64,
+) -> Vec<(TableId, DerivedTable)> {
+    let derived = specs.filter(|spec| spec.kind == TableKind::Derived);
+    derived.map(|spec| (spec.id, DerivedTable::new(RowSet::default(), revision))).collect()
+}
+
+fn size(
+    (contents, peak_bytes): (&Contents, u64),
+    buffer: &WriteBuffer,
+    derived: &[(TableId, DerivedTable)],
+    disk_usage: &DiskUsage,
+) -> Size {
+    // An overwritten row counts twice until the buffer is flushed.
+    let totals = Totals {
+        rows: contents.totals.rows + buffer.rows() as u64,
+        bytes: contents.totals.bytes.saturating_add_signed(buffer.growth_bytes()),
+    };
+    Size {
+        totals,
+        peak_bytes,
+        derived_bytes: derived.iter().map(|(_, table)| table.rows.bytes()).sum(),
+        has_unpacked_rows: contents.packing.is_some_and(|packing| packing.has_unpacked_rows),
+        disk_usage: disk_usage.clone(),
     }
 }
 
@@ -548,40 +573,6 @@ fn assert_advances(before: &AppliedState, after: &AppliedState) {
     assert!(from <= to, "commit would move the applied index back from {from} to {to}");
     let (from, to) = (before.revision, after.revision);
     assert!(from <= to, "commit would move the revision back from {from} to {to}");
-}
-
-/// Writes rows of one table, deleting those without a value. Returns the updated totals.
-fn write_rows<'a>(
-    transaction: &WriteTransaction,
-    table: TableId,
-    rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-    mut totals: Totals,
-) -> Result<Totals, StorageError> {
-    let name = table_name(table);
-    let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
-    let mut stored = transaction.open_table(definition).map_err(failed)?;
-    for (key, value) in rows {
-        let before = match value {
-            Some(value) => stored.insert(key, value),
-            None => stored.remove(key),
-        };
-        let before = before.map_err(failed)?.map(|old| key.len() + old.value().len());
-        let after = value.map(|value| key.len() + value.len());
-        totals.rows =
-            (totals.rows + u64::from(after.is_some())).saturating_sub(u64::from(before.is_some()));
-        totals.bytes =
-            (totals.bytes + after.unwrap_or(0) as u64).saturating_sub(before.unwrap_or(0) as u64);
-    }
-    Ok(totals)
-}
-
-/// Closes a replaced file once its last view is dropped. This runs on its own thread, because
-/// closing waits for the disk.
-fn retire(database: GuardedDatabase, Usage { in_use, unused }: Usage) -> Result<(), StorageError> {
-    drop(in_use);
-    let close = move || {
-        let Err(mpsc::RecvError) = unused.recv();
-        drop(database);
-    };
-    thread::Builder::new().name("state-retired".into()).spawn(close).map(drop).map_err(failed)
+    let (from, to) = (before.format as u8, after.format as u8);
+    assert!(from <= to, "commit would move the state format back from {from} to {to}");
 }

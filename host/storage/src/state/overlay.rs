@@ -13,8 +13,7 @@ use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::layers;
-use super::row_set::bounds;
-use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
+use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit, bounds};
 use crate::{StorageError, View};
 
 /// A written row: its value (`None` for a deletion), and the entry that wrote it last.
@@ -305,14 +304,13 @@ impl Tables for Overlay {
     }
 
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
-        if self.writes(table)?.is_empty() && !self.is_fresh(table) {
-            return self.base.count(table, start, end);
+        let (writes, is_fresh) = (self.writes(table)?, self.is_fresh(table));
+        let Some(range) = bounds(start, end) else { return Ok(0) };
+        let mut count = if is_fresh { 0 } else { self.base.count(table, start, end)? };
+        for (key, written) in writes.range::<[u8], _>(range) {
+            let existed = !is_fresh && self.base.get(table, key, &mut |_| ())?;
+            count = count + u64::from(written.value.is_some()) - u64::from(existed);
         }
-        let mut count = 0;
-        self.scan(table, start, end, false, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        })?;
         Ok(count)
     }
 

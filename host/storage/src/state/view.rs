@@ -1,5 +1,7 @@
 //! Immutable point-in-time views of the state.
 
+mod totals;
+
 use std::convert::Infallible;
 use std::ops::{Bound, ControlFlow};
 use std::sync::mpsc::Sender;
@@ -8,13 +10,15 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition};
 
+use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
 use super::catch_panic::guarded;
-use super::database::{FILE, Size, table_name};
+use super::database::{FILE, failed, table_name};
+use super::derived::{DerivedTable, RowSet};
 use super::layers;
 use super::pages::VerifiedFile;
-use super::row_set::{RowSet, bounds};
+use super::size::Size;
 use super::write_buffer::{BufferedRows, WriteBuffer};
-use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit};
+use crate::tables::{PastCount, TableId, TableKind, TableSpec, Tables, Visit, bounds};
 use crate::{AppliedState, StorageError};
 
 /// A durable table in redb: byte keys and byte values.
@@ -26,6 +30,8 @@ pub(super) struct Stored {
     transaction: ReadTransaction,
     /// The durable tables, opened lazily because most batches touch few.
     tables: Vec<(TableId, OnceLock<Rows>)>,
+    /// `None` in a file of format 1.
+    blocks: Option<(Marker, Blocks)>,
     file: VerifiedFile,
     /// Keeps the file open after it is replaced.
     _in_use: Sender<Infallible>,
@@ -35,12 +41,22 @@ impl Stored {
     pub(super) fn new(
         transaction: ReadTransaction,
         specs: &[TableSpec],
+        marker: Option<Marker>,
         file: VerifiedFile,
         in_use: Sender<Infallible>,
-    ) -> Self {
+    ) -> Result<Self, StorageError> {
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
-        Self { transaction, tables, file, _in_use: in_use }
+        let blocks = marker.map(|marker| Ok((marker, open_blocks(&transaction)?))).transpose()?;
+        Ok(Self { transaction, tables, blocks, file, _in_use: in_use })
+    }
+
+    pub(super) fn transaction(&self) -> &ReadTransaction {
+        &self.transaction
+    }
+
+    pub(super) fn values(&self) -> BlockReader<'_> {
+        BlockReader::new(self.blocks.as_ref())
     }
 
     fn read<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
@@ -66,13 +82,13 @@ impl Stored {
 enum TableView {
     /// The buffered writes, which hide rows in the file.
     Durable(BufferedRows),
-    Derived(RowSet),
+    Derived(DerivedTable),
 }
 
 /// An open table.
 enum Open<'a> {
     Durable(&'a Rows, &'a BufferedRows),
-    Derived(&'a RowSet),
+    Derived(&'a DerivedTable),
 }
 
 /// All tables and the applied state, as of one committed batch. Cheap to share. Do not hold it
@@ -97,7 +113,7 @@ impl View {
         specs: &Arc<[TableSpec]>,
         stored: &Arc<Stored>,
         buffer: &WriteBuffer,
-        derived: &[(TableId, RowSet)],
+        derived: &[(TableId, DerivedTable)],
         size: Size,
     ) -> Self {
         let table = |spec: &TableSpec| match derived.iter().find(|(id, _)| *id == spec.id) {
@@ -117,14 +133,8 @@ impl View {
         self.stored.file.damage()
     }
 
-    /// The state's size on disk, including space that a defragmentation would release.
-    pub fn size_bytes(&self) -> u64 {
-        self.size.bytes()
-    }
-
-    /// The part of `size_bytes` that is in use.
-    pub fn size_in_use_bytes(&self) -> u64 {
-        self.size.in_use_bytes()
+    pub fn size(&self) -> &Size {
+        &self.size
     }
 
     /// Looks up a durable table by name.
@@ -154,13 +164,13 @@ impl View {
     /// A derived table of a view that is not shared yet.
     pub(super) fn derived_mut(&mut self, table: TableId) -> Option<&mut RowSet> {
         self.tables.iter_mut().find_map(|(id, found)| match found {
-            TableView::Derived(rows) if *id == table => Some(rows),
+            TableView::Derived(derived) if *id == table => Some(&mut derived.rows),
             _ => None,
         })
     }
 
     /// O(1) snapshots of the derived tables.
-    pub(super) fn derived(&self) -> Vec<(TableId, RowSet)> {
+    pub(super) fn derived(&self) -> Vec<(TableId, DerivedTable)> {
         let derived = self.tables.iter().filter_map(|(id, table)| match table {
             TableView::Derived(rows) => Some((*id, rows.clone())),
             TableView::Durable(_) => None,
@@ -175,10 +185,6 @@ impl View {
             (_, TableView::Durable(buffer)) => Ok(Open::Durable(self.stored.table(table)?, buffer)),
         }
     }
-}
-
-fn failed(error: impl std::fmt::Display) -> StorageError {
-    StorageError::io(FILE, error)
 }
 
 impl Tables for View {
@@ -196,13 +202,13 @@ impl Tables for View {
                 }
                 return self.stored.read(|| match rows.get(key).map_err(failed)? {
                     Some(value) => {
-                        visit(value.value());
+                        visit(self.stored.values().value(value.value())?);
                         Ok(true)
                     }
                     None => Ok(false),
                 });
             }
-            Open::Derived(rows) => match rows.get(key) {
+            Open::Derived(derived) => match derived.rows.get(key) {
                 Some(value) => visit(value),
                 None => return Ok(false),
             },
@@ -220,36 +226,47 @@ impl Tables for View {
     ) -> Result<(), StorageError> {
         let Some(bounds) = bounds(start, end) else { return Ok(()) };
         match self.table(table)? {
-            Open::Derived(rows) => {
-                rows.scan(start, end, reverse, visit);
+            Open::Derived(derived) => {
+                derived.rows.scan(start, end, reverse, visit);
                 Ok(())
-            }
-            Open::Durable(rows, buffer) if buffer.is_empty() => {
-                self.stored.read(|| scan_stored(rows, bounds, reverse, visit))
             }
             Open::Durable(rows, buffer) => {
                 let below = |visit: Visit<'_>| {
-                    self.stored.read(|| scan_stored(rows, bounds, reverse, visit))
+                    let values = self.stored.values();
+                    self.stored.read(|| scan_stored((rows, values), bounds, reverse, visit))
                 };
-                layers::scan(buffer.range(bounds), reverse, below, visit)
+                match buffer.is_empty() {
+                    true => below(visit),
+                    false => layers::scan(buffer.range(bounds), reverse, below, visit),
+                }
             }
         }
     }
 
-    /// Counts a whole table without scanning the file.
+    /// Scans only for a part of a durable table, and never reads blocks.
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
-        if start.is_empty() && end.is_empty() {
-            return match self.table(table)? {
-                Open::Durable(rows, buffer) => self.stored.read(|| count_stored(rows, buffer)),
-                Open::Derived(rows) => Ok(rows.len() as u64),
-            };
+        let Some(bounds) = bounds(start, end) else { return Ok(0) };
+        match self.table(table)? {
+            Open::Durable(rows, buffer) => {
+                self.stored.read(|| count_stored(rows, buffer, bounds).map_err(failed))
+            }
+            Open::Derived(derived) => Ok(derived.rows.count(start, end)),
         }
-        let mut count = 0;
-        self.scan(table, start, end, false, &mut |_, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        })?;
-        Ok(count)
+    }
+
+    fn count_at(
+        &self,
+        table: TableId,
+        start: &[u8],
+        end: &[u8],
+        revision: u64,
+    ) -> Result<Option<PastCount>, StorageError> {
+        Ok(match self.table(table)? {
+            Open::Derived(derived) => {
+                Some(derived.count_at(start, end, revision.min(self.applied_state.revision)))
+            }
+            Open::Durable(..) => None,
+        })
     }
 
     /// Finds adjacent rows, such as those of keys that were written together, by advancing a
@@ -264,11 +281,11 @@ impl Tables for View {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
             Open::Durable(rows, buffer) => {
-                self.stored.read(|| get_stepping(rows, buffer, keys, visit).map_err(failed))
+                self.stored.read(|| get_stepping((rows, self.stored.values()), buffer, keys, visit))
             }
-            Open::Derived(rows) => {
+            Open::Derived(derived) => {
                 for key in keys {
-                    let Some(value) = rows.get(key) else { return Ok(false) };
+                    let Some(value) = derived.rows.get(key) else { return Ok(false) };
                     visit(value);
                 }
                 Ok(true)
@@ -285,7 +302,7 @@ impl Tables for View {
 }
 
 fn scan_stored(
-    rows: &Rows,
+    (rows, mut values): (&Rows, BlockReader<'_>),
     bounds: (Bound<&[u8]>, Bound<&[u8]>),
     reverse: bool,
     visit: Visit<'_>,
@@ -296,17 +313,24 @@ fn scan_stored(
             return Ok(());
         };
         let (key, value) = row.map_err(failed)?;
-        if let ControlFlow::Break(()) = visit(key.value(), value.value()) {
+        if let ControlFlow::Break(()) = visit(key.value(), values.value(value.value())?) {
             return Ok(());
         }
     }
 }
 
-fn count_stored(rows: &Rows, buffer: &BufferedRows) -> Result<u64, StorageError> {
-    let mut count = rows.len().map_err(failed)?;
-    for (key, written) in buffer.rows() {
-        let is_in_file = rows.get(key).map_err(failed)?.is_some();
-        count = count + u64::from(written.is_some()) - u64::from(is_in_file);
+fn count_stored(
+    rows: &Rows,
+    buffer: &BufferedRows,
+    bounds: (Bound<&[u8]>, Bound<&[u8]>),
+) -> Result<u64, redb::StorageError> {
+    let mut count = match bounds {
+        (Bound::Included([]), Bound::Unbounded) => rows.len()?,
+        _ => ReadableTable::range::<&[u8]>(rows, bounds)?
+            .try_fold(0, |count, row| row.map(|_| count + 1))?,
+    };
+    for (key, written) in buffer.range(bounds) {
+        count = count + u64::from(written.is_some()) - u64::from(rows.get(key)?.is_some());
     }
     Ok(count)
 }
@@ -317,11 +341,11 @@ const MAX_SEARCHES: u32 = 64;
 /// Looks up keys by advancing a cursor if the next row matches, and by searching otherwise. Opening
 /// a cursor costs two searches, so misses back off exponentially.
 fn get_stepping<'a>(
-    rows: &Rows,
+    (rows, mut values): (&Rows, BlockReader<'_>),
     buffer: &BufferedRows,
     keys: impl Iterator<Item = &'a [u8]>,
     visit: &mut dyn FnMut(&[u8]),
-) -> Result<bool, redb::StorageError> {
+) -> Result<bool, StorageError> {
     let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
     let (mut backoff, mut searches) = (0, 0);
     let first_buffered = buffer.first();
@@ -335,10 +359,10 @@ fn get_stepping<'a>(
         }
         if let Some(mut range) = cursor.take() {
             if let Some(next) = range.next()
-                && let (found, value) = next?
+                && let (found, value) = next.map_err(failed)?
                 && found.value() == key
             {
-                visit(value.value());
+                visit(values.value(value.value())?);
                 cursor = Some(range);
                 backoff = 0;
                 continue;
@@ -348,19 +372,19 @@ fn get_stepping<'a>(
         }
         if searches > 0 {
             searches -= 1;
-            match rows.get(key)? {
-                Some(value) => visit(value.value()),
+            match rows.get(key).map_err(failed)? {
+                Some(value) => visit(values.value(value.value())?),
                 None => return Ok(false),
             }
             continue;
         }
-        let mut range = ReadableTable::range::<&[u8]>(rows, key..)?;
+        let mut range = ReadableTable::range::<&[u8]>(rows, key..).map_err(failed)?;
         let Some(first) = range.next() else { return Ok(false) };
-        let (found, value) = first?;
+        let (found, value) = first.map_err(failed)?;
         if found.value() != key {
             return Ok(false);
         }
-        visit(value.value());
+        visit(values.value(value.value())?);
         cursor = Some(range);
     }
     Ok(true)

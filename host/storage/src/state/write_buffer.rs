@@ -4,14 +4,74 @@
 //! memory, and flushed together when the buffer is full, when a large batch arrives, or on persist.
 //! Views layer them over the file's rows.
 
+use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use instar_config::limits;
 
 use super::overlay::Writes;
-use super::row_set::Row;
 use crate::tables::TableId;
+
+/// `[key length: u32][key][value]` in one allocation, ordered by key.
+#[derive(Debug, Clone)]
+struct Row(Arc<[u8]>);
+
+const PREFIX: usize = 4;
+
+impl Row {
+    fn new(key: &[u8], value: &[u8]) -> Self {
+        // Collecting an exact-size iterator allocates once.
+        let length = PREFIX + key.len() + value.len();
+        let mut row: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+        if let Some(bytes) = Arc::get_mut(&mut row) {
+            let (prefix, rest) = bytes.split_at_mut(PREFIX);
+            let (key_part, value_part) = rest.split_at_mut(key.len());
+            prefix.copy_from_slice(&(key.len() as u32).to_le_bytes());
+            key_part.copy_from_slice(key);
+            value_part.copy_from_slice(value);
+        }
+        Self(row)
+    }
+
+    /// Returns the key and the value.
+    fn split(&self) -> (&[u8], &[u8]) {
+        let (length, rest) = self.0.split_first_chunk::<PREFIX>().unwrap_or((&[0; PREFIX], &[]));
+        rest.split_at(u32::from_le_bytes(*length) as usize)
+    }
+
+    fn key(&self) -> &[u8] {
+        self.split().0
+    }
+}
+
+impl Borrow<[u8]> for Row {
+    fn borrow(&self) -> &[u8] {
+        self.key()
+    }
+}
+
+impl PartialEq for Row {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Row {}
+
+impl PartialOrd for Row {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Row {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key().cmp(other.key())
+    }
+}
 
 /// One table's buffered rows; false marks a deletion. A clone is a snapshot, so each batch copies a
 /// few dozen rows on write, at one reference count increment each.
@@ -58,6 +118,8 @@ pub(super) struct WriteBuffer {
     rows: usize,
     /// The size of their keys and values.
     bytes: usize,
+    /// The size of the rows that they put, minus that of the rows that they delete.
+    growth_bytes: i64,
 }
 
 impl WriteBuffer {
@@ -74,8 +136,8 @@ impl WriteBuffer {
         self.rows
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn growth_bytes(&self) -> i64 {
+        self.growth_bytes
     }
 
     /// Whether a batch fits in the buffer. A batch that is large enough to justify its own
@@ -86,8 +148,15 @@ impl WriteBuffer {
             && self.bytes + bytes <= limits::WRITE_BUFFER_BYTES
     }
 
-    /// Adds a batch's writes to durable tables.
-    pub(super) fn add(&mut self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
+    /// Adds a batch's writes to durable tables. `deleted_bytes` is the size of the rows that it
+    /// deletes.
+    pub(super) fn add(
+        &mut self,
+        writes: &Writes,
+        deleted_bytes: usize,
+        is_durable: impl Fn(TableId) -> bool,
+    ) {
+        self.growth_bytes -= deleted_bytes as i64;
         for (table, rows) in &writes.0 {
             if rows.is_empty() || !is_durable(*table) {
                 continue;
@@ -100,6 +169,7 @@ impl WriteBuffer {
                 let content = value.as_deref().unwrap_or(&[]);
                 self.rows += 1;
                 self.bytes += key.len() + content.len();
+                self.growth_bytes += value.as_ref().map_or(0, |it| key.len() + it.len()) as i64;
                 self.tables[at].1.0.insert(Row::new(key, content), value.is_some());
             }
         }

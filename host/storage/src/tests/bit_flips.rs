@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 
 use super::pages::{flip, scrub_pass};
 use super::power_loss_log::{LogModel, random_batch};
-use super::{OTHER, ROWS, applied_state, scratch, seed, specs};
+use super::{INDEX, OTHER, ROWS, applied_state, scratch, seed, specs};
 use crate::restore::builder::create_data_dir;
 use crate::{
     DataDir, Identity, Log, LogBatch, State, TableId, TableKind, Tables, View, files, snapshot,
@@ -87,7 +87,22 @@ impl Member {
         Ok(Self { state, log, data })
     }
 
+    /// Loads the derived table, which has the keys of `ROWS`, unless that was done before.
+    fn load_index(&mut self, model: &Model) -> Outcome {
+        let keys = model.states.last().unwrap().keys().filter(|(table, _)| *table == ROWS);
+        let keys = keys.map(|(_, key)| key.clone());
+        if self.state.view().count(INDEX, b"", b"")? == 0 && !self.state.load_derived()? {
+            self.state.rebuild(|mut tables| {
+                keys.clone().try_for_each(|key| tables.put(INDEX, &key, b"")).map(|()| tables)
+            })?;
+        }
+        let found = super::rows_of(&*self.state.view(), INDEX).into_iter().map(|(_, key, _)| key);
+        assert!(found.eq(keys), "the derived table is wrong");
+        Ok(())
+    }
+
     fn write(&mut self, model: &mut Model, random: &mut StdRng) -> Outcome {
+        self.load_index(model)?;
         let batch = random_batch(&model.log, random);
         self.log.write(&batch)?;
         model.log.apply(&batch);
@@ -96,7 +111,13 @@ impl Member {
         for _ in 0..random.random_range(1..200) {
             let table = [ROWS, OTHER][random.random_range(0..2)];
             let key = random.random_range(0..2_000u32).to_be_bytes().to_vec();
-            if random.random_bool(0.2) {
+            let is_deleted = random.random_bool(0.2);
+            match (table, is_deleted) {
+                (ROWS, true) => overlay.delete(INDEX, &key)?,
+                (ROWS, false) => overlay.put(INDEX, &key, b"")?,
+                _ => {}
+            }
+            if is_deleted {
                 overlay.delete(table, &key)?;
                 rows.remove(&(table, key));
             } else {
@@ -107,6 +128,7 @@ impl Member {
         }
         self.state.commit(overlay.into_writes(), applied_state(model.states.len() as u64))?;
         model.states.push(rows);
+        self.state.save_derived_step()?;
         Ok(self.state.persist().map(drop)?)
     }
 
@@ -131,7 +153,7 @@ impl Member {
             0 => self.write(model, random)?,
             1 => self.read(model)?,
             2 => {
-                let work = self.state.begin_defragment()?;
+                let mut work = self.state.begin_defragment()?;
                 work.copy()?;
                 self.state.finish_defragment(work)?;
             }

@@ -69,7 +69,7 @@ fn table_can_be_added_during_defragmentation() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     put(&mut state, ROWS, 1);
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     work.copy().unwrap();
     state
         .declare(&[new_table(), TableSpec { id: 20, name: "empty".to_owned(), ..new_table() }])

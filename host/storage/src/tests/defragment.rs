@@ -21,7 +21,9 @@ fn key(number: u32) -> [u8; 4] {
 fn commit(state: &mut State, index: u64, numbers: impl IntoIterator<Item = u32>) {
     let mut overlay = state.overlay();
     for number in numbers {
-        let value = [&index.to_le_bytes()[..], &[number as u8; 200]].concat();
+        // Every 50th is large enough for a block.
+        let length = if number % 50 == 1 { 3_000 } else { 200 };
+        let value = [index.to_le_bytes().to_vec(), vec![number as u8; length]].concat();
         match number % 7 {
             0 => overlay.delete(ROWS, &key(number)).unwrap(),
             _ => overlay.put(ROWS, &key(number), &value).unwrap(),
@@ -49,20 +51,24 @@ fn fragmented(directory: &Path) -> State {
 #[test]
 fn releases_space_and_keeps_all_rows() {
     let directory = tempfile::tempdir().unwrap();
-    let mut state = fragmented(directory.path());
+    drop(fragmented(directory.path()));
+    let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+    commit(&mut state, 20, 1..2);
+    state.persist().unwrap();
     let before = state.view();
     let rows = durable_rows(&*before);
-    assert!(before.size_bytes() > 3_000_000, "{}", before.size_bytes());
-    assert!(before.size_in_use_bytes() < 1_000_000, "{}", before.size_in_use_bytes());
+    assert!(before.size().peak_bytes() > 3_000_000, "{}", before.size().peak_bytes());
+    assert!(before.size().in_use_bytes() < 1_000_000, "{}", before.size().in_use_bytes());
 
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     work.copy().unwrap();
     let after = state.finish_defragment(work).unwrap();
     assert_eq!(durable_rows(&*after), rows);
     assert_eq!(after.applied_state(), before.applied_state());
     assert_eq!(after.count(INDEX, b"", b""), before.count(INDEX, b"", b""));
-    assert_eq!(after.size_in_use_bytes(), before.size_in_use_bytes());
-    assert!(after.size_bytes() < 1_200_000, "{}", after.size_bytes());
+    assert_eq!(after.size().in_use_bytes(), before.size().in_use_bytes());
+    assert_eq!(after.size().peak_bytes(), after.size().in_use_bytes());
+    assert!(2 * after.size().file_bytes() < before.size().file_bytes(), "{:?}", after.size());
     // Views of the old file remain readable.
     assert_eq!(durable_rows(&*before), rows);
     drop(before);
@@ -86,8 +92,8 @@ fn new_state_is_as_small_as_in_etcd() {
         commit(&mut state, index, index as u32..index as u32 + 2);
         state.persist().unwrap();
         let view = state.view();
-        assert!(view.size_bytes() < 53_248, "{} at {index}", view.size_bytes());
-        assert!(view.size_in_use_bytes() <= view.size_bytes());
+        assert!(view.size().peak_bytes() < 53_248, "{} at {index}", view.size().peak_bytes());
+        assert!(view.size().in_use_bytes() <= view.size().peak_bytes());
     }
 }
 
@@ -95,7 +101,7 @@ fn new_state_is_as_small_as_in_etcd() {
 fn concurrent_writes_are_copied() {
     let directory = tempfile::tempdir().unwrap();
     let state = Mutex::new(fragmented(directory.path()));
-    let work = state.lock().unwrap().begin_defragment().unwrap();
+    let mut work = state.lock().unwrap().begin_defragment().unwrap();
     let done = AtomicBool::new(false);
     let mut random = StdRng::seed_from_u64(seed());
     let (work, last) = std::thread::scope(|threads| {
@@ -130,7 +136,7 @@ fn abandoned_defragmentation_removes_its_file() {
     let mut state = fragmented(directory.path());
     let rows = durable_rows(&*state.view());
     let path = directory.path().join("state.defragmented");
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     work.copy().unwrap();
     assert!(path.exists());
     drop(work);
@@ -139,13 +145,13 @@ fn abandoned_defragmentation_removes_its_file() {
     // Installing a snapshot invalidates the defragmentation.
     let file = directory.path().join("a.snapshot");
     snapshot::write(&state.view(), &file).unwrap();
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     state.install_snapshot(&file).unwrap();
     work.copy().unwrap();
     assert!(state.finish_defragment(work).is_err());
     assert!(!path.exists());
     assert_eq!(durable_rows(&*state.view()), rows);
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     work.copy().unwrap();
     state.finish_defragment(work).unwrap();
     assert_eq!(durable_rows(&*state.view()), rows);
@@ -155,7 +161,7 @@ fn abandoned_defragmentation_removes_its_file() {
 fn too_many_dirty_keys_abort_the_defragmentation() {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     let mut overlay = state.overlay();
     let long = vec![7; limits::ROW_KEY_BYTES];
     for number in 0..limits::DEFRAGMENT_DIRTY_BYTES / limits::ROW_KEY_BYTES + 1 {
@@ -206,7 +212,7 @@ fn survives_power_loss_at_every_sync() {
                 images.lock().unwrap().push(image);
             })));
         }
-        let work = state.begin_defragment().unwrap();
+        let mut work = state.begin_defragment().unwrap();
         work.copy().unwrap();
         for index in 30..33 {
             commit(&mut state, index, 100..140);

@@ -1,6 +1,7 @@
 //! Tests that span several modules. Unit tests are next to the code that they test.
 
 mod bit_flips;
+mod blocks;
 mod catalog;
 mod data_dir;
 mod defragment;
@@ -12,6 +13,7 @@ mod pages;
 mod power_loss;
 mod power_loss_log;
 mod power_loss_state;
+mod saved_derived;
 mod snapshot;
 mod timing;
 
@@ -20,7 +22,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::testing::scratch;
-use crate::{AppliedId, AppliedState, TableId, TableKind, TableSpec, Tables};
+use crate::{AppliedId, AppliedState, StateFormat, TableId, TableKind, TableSpec, Tables};
 
 const ROWS: TableId = 1;
 const INDEX: TableId = 2;
@@ -36,6 +38,7 @@ fn specs() -> Vec<TableSpec> {
     ]
 }
 
+/// The format changes at index 3, so that most files hold rows of both.
 fn applied_state(index: u64) -> AppliedState {
     AppliedState {
         applied: Some(AppliedId { term: index / 10, leader_id: u64::MAX - index, index }),
@@ -44,6 +47,7 @@ fn applied_state(index: u64) -> AppliedState {
         revision: index * 2,
         digest: u128::from(index) << 70 | 5,
         machine: [index as u8; 32],
+        format: if index < 3 { StateFormat::V1 } else { StateFormat::V2 },
     }
 }
 
@@ -63,7 +67,7 @@ fn rows_of(tables: &impl Tables, table: TableId) -> Vec<(TableId, Vec<u8>, Vec<u
 }
 
 /// Returns `INSTAR_SEED` or a random seed, and prints it so that a failure can be reproduced.
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");

@@ -104,7 +104,7 @@ fn damaged_page_is_detected_on_read_and_replaced_by_a_snapshot() {
 fn defragmentation_does_not_copy_damage() {
     let directory = scratch();
     let mut state = reopened(directory.path());
-    let work = state.begin_defragment().unwrap();
+    let mut work = state.begin_defragment().unwrap();
     flip_in(&directory.path().join("state.redb"), &value(1_234));
     assert!(work.copy().unwrap_err().is_damage());
     assert!(state.finish_defragment(work).unwrap_err().is_damage());
@@ -139,7 +139,7 @@ fn scrub_reads_every_row_once_and_tolerates_concurrent_commits() {
     let directory = scratch();
     let mut state = reopened(directory.path());
     let bytes = scrub_pass(directory.path(), &state).unwrap();
-    let rows_bytes = state.view().size_in_use_bytes();
+    let rows_bytes = state.view().size().in_use_bytes();
     assert!((rows_bytes..3 * rows_bytes).contains(&bytes), "{bytes} for {rows_bytes}");
 
     let mut scrub = Scrub::new(directory.path(), state.views());

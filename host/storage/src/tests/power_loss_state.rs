@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::power_loss::{Expectation, Work};
-use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, specs};
+use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, rows_of, specs};
 use crate::testing::disk::Disk;
 use crate::{AppliedId, State, StorageError, TableId, View};
 
@@ -67,8 +67,15 @@ impl Expectation for StateExpected {
             return Err(format!("rows of commit {found} are lost or wrong"));
         }
         let bytes = durable_rows(&*view).into_iter().map(|(_, key, value)| key.len() + value.len());
-        if bytes.sum::<usize>() as u64 != state.totals.bytes {
+        if bytes.sum::<usize>() as u64 != state.contents.totals.bytes {
             return Err("it reports the wrong total row size".to_owned());
+        }
+        // The derived table has the keys of `ROWS`.
+        if state.load_derived().map_err(|error| error.to_string())? {
+            let keys = |table| rows_of(&*state.view(), table).into_iter().map(|(_, key, _)| key);
+            if !keys(INDEX).eq(keys(ROWS)) {
+                return Err(format!("the saved derived table is not that of commit {found}"));
+            }
         }
         if !write_on {
             return Ok(());
@@ -99,7 +106,8 @@ impl Work for StateWork {
     type Expected = StateExpected;
 
     fn start(disk: &Disk, expected: Arc<Mutex<Option<StateExpected>>>) -> Self {
-        let state = open(disk).expect("a new state");
+        let mut state = open(disk).expect("a new state");
+        state.rebuild(Ok::<_, StorageError>).expect("empty derived tables");
         let model = Model::new();
         let commits = Arc::new(Mutex::new(vec![sum_of_model(&model)]));
         *expected.lock().unwrap() = Some(StateExpected { commits: commits.clone(), persisted: 0 });
@@ -109,6 +117,9 @@ impl Work for StateWork {
     fn step(&mut self, random: &mut StdRng) {
         for _ in 0..random.random_range(0..6) {
             self.commit(random);
+        }
+        if random.random_bool(0.3) {
+            self.state.save_derived_step().expect("the disk works");
         }
         if random.random_bool(0.2) {
             let (commits, expected) = (self.commits.clone(), self.expected.clone());
@@ -132,28 +143,34 @@ impl StateWork {
     fn commit(&mut self, random: &mut StdRng) {
         let mut overlay = self.state.overlay();
         for _ in 0..random.random_range(0..30) {
-            let table = if random.random_bool(0.8) { ROWS } else { OTHER };
+            let tables: &[_] = if random.random_bool(0.8) { &[ROWS, INDEX] } else { &[OTHER] };
+            let table = tables[0];
             let key = vec![b'k'; random.random_range(0..3)];
             let key = [key, random.random_range(0..300u16).to_be_bytes().to_vec()].concat();
             match random.random_range(0..20) {
                 0 => {
                     let end = [key.clone(), vec![random.random()]].concat();
-                    overlay.delete_range(table, &key, &end).expect("the table exists");
+                    for table in tables {
+                        overlay.delete_range(*table, &key, &end).expect("the table exists");
+                    }
                     self.model.retain(|(of, row), _| {
                         *of != table || row.as_slice() < &key[..] || row.as_slice() >= &end[..]
                     });
                 }
                 1..=4 => {
-                    overlay.delete(table, &key).expect("the table exists");
+                    for table in tables {
+                        overlay.delete(*table, &key).expect("the table exists");
+                    }
                     self.model.remove(&(table, key));
                 }
                 _ => {
                     let long = random.random_bool(0.02);
-                    let length = random.random_range(0..if long { 40_000 } else { 500 });
+                    let length = random.random_range(0..if long { 40_000 } else { 700 });
                     let mut value = vec![0; length];
                     random.fill(value.as_mut_slice());
-                    overlay.put(table, &key, &value).expect("the table exists");
-                    overlay.put(INDEX, &key, b"derived").expect("the table exists");
+                    for table in tables {
+                        overlay.put(*table, &key, &value).expect("the table exists");
+                    }
                     self.model.insert((table, key), value);
                 }
             }

@@ -43,7 +43,7 @@ fn installed_snapshot_equals_its_source() {
     let view = target.install_snapshot(&path).unwrap();
     assert_eq!(*view.applied_state(), applied_state(30));
     assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
-    assert_eq!(target.totals, source.totals);
+    assert_eq!(target.contents.totals, source.contents.totals);
     assert_eq!(view.count(INDEX, b"", b"").unwrap(), 0);
 
     assert_eq!(*views.latest().applied_state(), applied_state(5), "it has no derived tables yet");

@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb::RangeRequest;
 use tests::case::{Case, TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
@@ -27,14 +28,16 @@ use crate::backups::fixture::{self, Contents};
 use crate::backups::operator::Ctl;
 use crate::membership::{got_snapshot, wait_until_purged};
 use crate::restore::Content;
-use crate::upgrades;
+use crate::{state_file, upgrades};
 
 pub const CASES: &[Case] = &tests::cases![
     upgrades::rolling_upgrade_under_load,
     upgrades::released_data_opens_without_loss,
+    upgrades::released_values_are_packed_after_finalising,
     upgrades::snapshots_and_joins_work_across_versions,
     upgrades::backups_restore_across_versions,
     upgrades::released_clients_and_components_work,
+    upgrades::built_in_machine_runs_on_the_released_binary,
 ];
 
 /// Upgrades, rolls back, upgrades again and finalises under load. No request fails, no alarm is
@@ -104,7 +107,7 @@ async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     Released.install(member)?;
     member.spawn()?;
     let started = Instant::now();
-    while !member.log().contains("execution environment") && member.ended()?.is_none() {
+    while !member.log().contains("applied state has an unsupported version") && member.ended()?.is_none() {
         ensure!(started.elapsed() < READY_TIMEOUT, "the released binary runs on finalised data");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -155,6 +158,24 @@ async fn released_data_opens_without_loss(ctx: TestContext) -> Result<Verdict> {
     expected.must_be_in(&cluster).await.context("rolled back")?;
     cluster.client(1).put("rolled back", "").await?;
     must_end_equal(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The released binary gives each large value a page of twice its size. After finalising, the
+/// member converts its file while it serves.
+async fn released_values_are_packed_after_finalising(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = Released.prepare(&plan(&ctx, 1, "cluster"))?;
+    cluster.start_all().await?;
+    let member = &mut cluster.members[0];
+    let payload_bytes = state_file::put_large(&member.client(), "large/", 700).await?;
+    Current.restart(member).await?;
+    let before = state_file::file_bytes(member)?;
+    ensure!(before > payload_bytes * 3 / 2, "{before} bytes for {payload_bytes}");
+    Current.ctl(member)?.succeeds(&["upgrade", "finalise"]).await?;
+    state_file::write_until_shrunk(member, payload_bytes * 115 / 100).await?;
+    member.kill();
+    member.start().await?;
+    state_file::must_hold_large(&member.client(), "large/", 700).await?;
     Ok(Verdict::Passed)
 }
 
@@ -249,6 +270,32 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
         if server == Current {
             ensure!(!is_finalised(&restored.members[0]).await?, "a restore finalised the upgrade");
         }
+    }
+    Ok(Verdict::Passed)
+}
+
+/// The released binary must run the current built-in state machine: a member that was created with
+/// it can be rolled back, and passes it to members that join. It knows no counts at past revisions.
+async fn built_in_machine_runs_on_the_released_binary(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = Released.prepare(&plan(&ctx, 1, "cluster"))?;
+    cluster.start_all().await?;
+    let file = ctx.directory.join("built-in.wasm");
+    fs::write(&file, host::runtime::BUILT_IN)?;
+    let ctl = Released.ctl(&cluster.members[0])?;
+    ctl.activate_machine(&file).await?;
+    // After this, the previous state machine cannot answer in its place.
+    ctl.succeeds(&["machine", "finalise"]).await?;
+    let client = cluster.client(0);
+    let mut revisions = Vec::new();
+    for number in 0..20 {
+        let header = client.put(&format!("/pods/{number}"), "").await?.header;
+        revisions.push(header.context("no header")?.revision);
+    }
+    for (expected, revision) in (1..).zip(revisions) {
+        let (key, range_end) = ("/pods/".into(), "/pods0".into());
+        let range = RangeRequest { key, range_end, revision, limit: 1, ..Default::default() };
+        let count = client.range(range).await?.count;
+        ensure!(count == expected, "{count} keys at revision {revision}, not {expected}");
     }
     Ok(Verdict::Passed)
 }

@@ -1,0 +1,192 @@
+//! Returns unused space in the state file to the file system, without an operator.
+//!
+//! New writes reuse the pages that compaction frees. A defragmentation is worth its copy only for
+//! space that stays unused: after the data has shrunk, or where live values keep mostly empty
+//! blocks. It frees at least half as much as it copies, which bounds the extra writes.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use instar_config::limits;
+use instar_storage::{StateFormat, View, Views, free_bytes};
+
+use super::Node;
+use super::defragment::Pace;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The samples over which growth is measured, and in which the space must have been unused.
+const SAMPLES: usize = 15;
+/// Space is kept if the data grows into it within this many samples: two of Kubernetes' compaction
+/// intervals.
+const HORIZON_SAMPLES: u64 = 600;
+/// The pause after a defragmentation that failed or could not start.
+const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Runs on the Raft runtime until it shuts down.
+pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
+    let mut policy = Policy::default();
+    loop {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let sample = Sample::of(&views.latest());
+        let is_busy =
+            node.status.out_of_service().is_some() || node.defragmenting.try_lock().is_err();
+        if is_busy {
+            policy.needed_bytes.clear();
+        } else if policy.is_due(&sample) {
+            policy.needed_bytes.clear();
+            match defragment(&node, &sample, &directory).await {
+                Ok(()) => {
+                    let after = Sample::of(&views.latest());
+                    tracing::info!(
+                        file_bytes = after.file_bytes,
+                        "finished the automatic defragmentation"
+                    );
+                    policy.learn(&after);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the automatic defragmentation failed; retrying later");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("it needs {needed} free bytes on the disk, which has {free}")]
+    NoRoom { needed: u64, free: u64 },
+    #[error("cannot read the disk's free space: {0}")]
+    FreeSpace(#[from] std::io::Error),
+    #[error(transparent)]
+    Defragment(#[from] super::defragment::DefragmentError),
+}
+
+async fn defragment(node: &Arc<Node>, sample: &Sample, directory: &Path) -> Result<(), Failure> {
+    // A full disk would stop the member, so leave a wide margin for the writes in the meantime.
+    let needed =
+        sample.file_bytes.min(2 * sample.needed_bytes) + limits::CLIENT_SNAPSHOT_RESERVE_BYTES;
+    let free = free_bytes(directory)?;
+    if free < needed {
+        return Err(Failure::NoRoom { needed, free });
+    }
+    let Sample { file_bytes, needed_bytes, .. } = sample;
+    tracing::info!(file_bytes, needed_bytes, "starting an automatic defragmentation");
+    Ok(node.defragment_at(Pace::Half).await?)
+}
+
+#[derive(Clone, Copy)]
+struct Sample {
+    file_bytes: u64,
+    needed_bytes: u64,
+    format: StateFormat,
+    has_unpacked_rows: bool,
+}
+
+impl Sample {
+    fn of(view: &View) -> Self {
+        Self {
+            file_bytes: view.size().file_bytes(),
+            needed_bytes: view.size().needed_bytes(),
+            format: view.applied_state().format,
+            has_unpacked_rows: view.size().has_unpacked_rows(),
+        }
+    }
+}
+
+/// Decides from samples when to defragment.
+#[derive(Default)]
+struct Policy {
+    /// The latest samples, oldest first.
+    needed_bytes: VecDeque<u64>,
+    /// The size of the last copy as a multiple of its estimate. Some data, such as long keys in a
+    /// custom table, needs more than estimated, and must not be copied over and over.
+    measured_factor: f64,
+}
+
+impl Policy {
+    fn is_due(&mut self, sample: &Sample) -> bool {
+        self.needed_bytes.push_back(sample.needed_bytes);
+        if self.needed_bytes.len() <= SAMPLES {
+            return false;
+        }
+        let oldest = self.needed_bytes.pop_front().unwrap_or_default();
+        let growth = sample.needed_bytes.saturating_sub(oldest) * HORIZON_SAMPLES / SAMPLES as u64;
+        let highest = self.needed_bytes.iter().copied().fold(oldest, u64::max);
+        let factor = match sample.format {
+            // Each value is rounded up to a power of two.
+            StateFormat::V1 => 2.0,
+            StateFormat::V2 => self.measured_factor.max(1.0),
+        };
+        let copied = (highest as f64 * factor) as u64;
+        let (kept, least_freed) = match sample.has_unpacked_rows {
+            // Converting the old rows happens once, and new writes do not reuse their padding.
+            true => (copied, copied / 10),
+            false => (copied + growth, copied / 2),
+        };
+        sample.file_bytes.saturating_sub(kept) >= least_freed.max(limits::RECLAIM_MIN_BYTES)
+    }
+
+    fn learn(&mut self, after: &Sample) {
+        // The file's fixed overhead would dominate a small sample.
+        if after.format == StateFormat::V2 && after.needed_bytes >= limits::RECLAIM_MIN_BYTES / 4 {
+            self.measured_factor = (after.file_bytes as f64 / after.needed_bytes as f64).min(2.0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(file_mib: u64, needed_mib: u64) -> Sample {
+        let (file_bytes, needed_bytes) = (file_mib << 20, needed_mib << 20);
+        Sample { file_bytes, needed_bytes, format: StateFormat::V2, has_unpacked_rows: false }
+    }
+
+    /// The second at which a defragmentation is first due, within an hour.
+    fn first_due(policy: &mut Policy, at: impl Fn(u64) -> Sample) -> Option<u64> {
+        (0..3600).find(|second| policy.is_due(&at(*second)))
+    }
+
+    fn due(at: impl Fn(u64) -> Sample) -> Option<u64> {
+        first_due(&mut Policy::default(), at)
+    }
+
+    #[test]
+    fn space_is_returned_after_the_data_has_shrunk() {
+        assert_eq!(due(|second| sample(1000, if second < 100 { 1000 } else { 600 })), Some(115));
+        assert_eq!(due(|second| sample(1000, 100 + second / 10)), Some(15), "with a few writes");
+    }
+
+    #[test]
+    fn little_space_is_not_worth_a_copy() {
+        assert_eq!(due(|_| sample(1000, 700)), None);
+        assert_eq!(due(|_| sample(16, 1)), None);
+    }
+
+    #[test]
+    fn space_that_every_compaction_cycle_reuses_is_kept() {
+        for period in [5, 14, 60, 300] {
+            assert_eq!(due(|second| sample(1000, 100 + second % period * 900 / period)), None);
+        }
+    }
+
+    #[test]
+    fn rows_of_format_1_are_converted_once_format_2_is_allowed() {
+        assert_eq!(due(|_| Sample { format: StateFormat::V1, ..sample(2000, 1000) }), None);
+        let unpacked = |second| Sample { has_unpacked_rows: true, ..sample(1400, 1000 + second) };
+        assert_eq!(due(unpacked), Some(15));
+    }
+
+    #[test]
+    fn data_that_needs_more_than_estimated_is_copied_only_once() {
+        let mut policy = Policy::default();
+        assert_eq!(first_due(&mut policy, |_| sample(2000, 1000)), Some(15));
+        policy.learn(&sample(2000, 1000));
+        assert_eq!(first_due(&mut policy, |_| sample(2000, 1000)), None);
+        assert!(first_due(&mut policy, |_| sample(2000, 500)).is_some());
+    }
+}

@@ -1,0 +1,285 @@
+//! Large values, stored in blocks that exactly fill redb's pages.
+//!
+//! redb rounds a page up to a power of two, which wastes up to half of the file if each value has
+//! its own. From state format 2 on, large values are therefore appended to a sequence of numbered
+//! blocks, and the row holds a pointer. A value fills the rest of the open block, then takes blocks
+//! of its own, and leaves its remainder in a new open block.
+//!
+//! A block is deleted with the last value in it. Until then its unused bytes are counted in a table
+//! of their own, so that deleting a value rewrites no block. A defragmentation recovers them.
+//!
+//! Invariants:
+//! - A stored value is a pointer if it has a pointer's length and begins with the file's marker.
+//!   The marker is random, and is chosen after all rows of format 1 were written. A later value
+//!   that looks like a pointer is stored in a block, however short it is.
+//! - Block numbers are never reused, and only the open block is ever rewritten.
+
+use std::collections::BTreeMap;
+
+use redb::{
+    AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition,
+    WriteTransaction,
+};
+
+use super::database::{FILE, failed};
+use crate::StorageError;
+
+/// A block number, big-endian because the scrub expects keys in byte order.
+type Number = &'static [u8; 8];
+pub(super) type Blocks = ReadOnlyTable<Number, &'static [u8]>;
+
+const BLOCKS: TableDefinition<'static, Number, &[u8]> = TableDefinition::new("blocks");
+const UNUSED: TableDefinition<'static, Number, u32> = TableDefinition::new("blocks-unused");
+
+/// A shorter value stays in its row, where it wastes at most an eighth of a page.
+const PACKED_FROM_BYTES: usize = 512;
+/// What redb adds to a page with one block: a header, the key and the value's length.
+const PAGE_OVERHEAD_BYTES: usize = 16;
+/// The size of a block that values share. A smaller one takes more reads for each value, and a
+/// larger one longer reads.
+const SHARED_BYTES: usize = (8 << 10) - PAGE_OVERHEAD_BYTES;
+/// The largest page for a part of one value.
+const LARGEST_PAGE_BYTES: usize = 64 << 10;
+
+pub(super) type Marker = [u8; 8];
+const POINTER_BYTES: usize = 22;
+
+/// The location of a value.
+#[derive(Clone, Copy)]
+struct Pointer {
+    block: u64,
+    offset: u16,
+    length: u32,
+}
+
+/// The part of a value that is in one block.
+struct Piece {
+    block: u64,
+    block_bytes: usize,
+    offset: usize,
+    length: usize,
+}
+
+impl Pointer {
+    fn encode(self, marker: &Marker) -> [u8; POINTER_BYTES] {
+        let mut bytes = [0; POINTER_BYTES];
+        bytes[..8].copy_from_slice(marker);
+        bytes[8..16].copy_from_slice(&self.block.to_le_bytes());
+        bytes[16..18].copy_from_slice(&self.offset.to_le_bytes());
+        bytes[18..].copy_from_slice(&self.length.to_le_bytes());
+        bytes
+    }
+
+    /// Returns `None` if the stored bytes are the value itself.
+    fn decode(stored: &[u8], marker: &Marker) -> Option<Self> {
+        let (block, rest) = stored.strip_prefix(marker)?.split_first_chunk()?;
+        let (offset, length) = rest.split_first_chunk()?;
+        Some(Self {
+            block: u64::from_le_bytes(*block),
+            offset: u16::from_le_bytes(*offset),
+            length: u32::from_le_bytes(length.try_into().ok()?),
+        })
+    }
+
+    fn pieces(self) -> impl Iterator<Item = Piece> {
+        let (mut block, mut offset, mut left) =
+            (self.block, usize::from(self.offset), self.length as usize);
+        std::iter::from_fn(move || {
+            let block_bytes = match offset {
+                0 if left >= SHARED_BYTES => {
+                    let page_bytes = 1 << (left + PAGE_OVERHEAD_BYTES).ilog2();
+                    LARGEST_PAGE_BYTES.min(page_bytes) - PAGE_OVERHEAD_BYTES
+                }
+                _ => SHARED_BYTES,
+            };
+            let length = left.min(block_bytes.saturating_sub(offset));
+            let piece = (left > 0).then_some(Piece { block, block_bytes, offset, length });
+            (block, offset, left) = (block + 1, 0, left - length);
+            piece
+        })
+    }
+}
+
+/// The marker of a file, and the position at which its next large value starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Packing {
+    pub(super) marker: Marker,
+    block: u64,
+    offset: u16,
+    /// Whether the file held much data before it had blocks.
+    pub(super) has_unpacked_rows: bool,
+}
+
+impl Packing {
+    /// Adds the tables for blocks to a file.
+    pub(super) fn begin(
+        transaction: &WriteTransaction,
+        has_unpacked_rows: bool,
+    ) -> Result<Self, StorageError> {
+        transaction.open_table(BLOCKS).map_err(failed)?;
+        Ok(Self { marker: rand::random(), block: 0, offset: 0, has_unpacked_rows })
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let (block, offset) = (self.block.to_le_bytes(), self.offset.to_le_bytes());
+        [&self.marker[..], &block, &offset, &[u8::from(self.has_unpacked_rows)]].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (marker, rest) = bytes.split_first_chunk()?;
+        let (block, rest) = rest.split_first_chunk()?;
+        let &[low, high, unpacked] = rest else { return None };
+        let (block, offset) = (u64::from_le_bytes(*block), u16::from_le_bytes([low, high]));
+        let packing = Self { marker: *marker, block, offset, has_unpacked_rows: unpacked == 1 };
+        (usize::from(offset) < SHARED_BYTES).then_some(packing)
+    }
+}
+
+/// Adds and removes values within one transaction, which must not commit before `finish`.
+pub(super) struct BlockWriter<'t> {
+    transaction: &'t WriteTransaction,
+    packing: Packing,
+    /// Opened on first use, because small values never need it.
+    blocks: Option<Table<'t, Number, &'static [u8]>>,
+    /// The used part of the open block, if this transaction has added to it.
+    open: Vec<u8>,
+    /// For each block: the bytes that this transaction has freed, and its size.
+    freed: BTreeMap<u64, (usize, usize)>,
+}
+
+impl<'t> BlockWriter<'t> {
+    pub(super) fn new(transaction: &'t WriteTransaction, packing: Packing) -> Self {
+        Self { transaction, packing, blocks: None, open: Vec::new(), freed: BTreeMap::new() }
+    }
+
+    /// Stores a value in blocks and returns its pointer, or `None` if it belongs in its row.
+    pub(super) fn add(
+        &mut self,
+        value: &[u8],
+    ) -> Result<Option<[u8; POINTER_BYTES]>, StorageError> {
+        let Packing { marker, block, offset, .. } = self.packing;
+        if value.len() < PACKED_FROM_BYTES && Pointer::decode(value, &marker).is_none() {
+            return Ok(None);
+        }
+        let pointer = Pointer { block, offset, length: value.len() as u32 };
+        let mut open = std::mem::take(&mut self.open);
+        let blocks = self.blocks()?;
+        if open.len() < usize::from(offset) {
+            let stored = blocks.get(&block.to_be_bytes()).map_err(failed)?;
+            let used = stored.as_ref().and_then(|stored| stored.value().get(..offset.into()));
+            open.reserve(SHARED_BYTES);
+            open.extend_from_slice(used.ok_or_else(|| missing(block))?);
+        }
+        let (mut rest, mut next) = (value, block);
+        for piece in pointer.pieces() {
+            let mut content;
+            (content, rest) = rest.split_at(piece.length);
+            if piece.length < piece.block_bytes {
+                open.extend_from_slice(content);
+                content = &open;
+            }
+            if content.len() == piece.block_bytes {
+                blocks.insert(&piece.block.to_be_bytes(), content).map_err(failed)?;
+                open.clear();
+                next += 1;
+            }
+        }
+        (self.packing.block, self.packing.offset) = (next, open.len() as u16);
+        self.open = open;
+        Ok(Some(pointer.encode(&marker)))
+    }
+
+    /// Frees the blocks of a row that was overwritten or deleted. Returns the length of its value.
+    pub(super) fn remove(&mut self, stored: &[u8]) -> usize {
+        let Some(pointer) = Pointer::decode(stored, &self.packing.marker) else {
+            return stored.len();
+        };
+        for piece in pointer.pieces() {
+            self.freed.entry(piece.block).or_insert((0, piece.block_bytes)).0 += piece.length;
+        }
+        pointer.length as usize
+    }
+
+    pub(super) fn finish(mut self) -> Result<Packing, StorageError> {
+        let (mut open, number) = (std::mem::take(&mut self.open), self.packing.block);
+        if !open.is_empty() {
+            // At its full size, it keeps a page of its own.
+            open.resize(SHARED_BYTES, 0);
+            self.blocks()?.insert(&number.to_be_bytes(), open.as_slice()).map_err(failed)?;
+        }
+        if self.freed.is_empty() {
+            return Ok(self.packing);
+        }
+        let mut unused = self.transaction.open_table(UNUSED).map_err(failed)?;
+        for (block, (mut freed, block_bytes)) in std::mem::take(&mut self.freed) {
+            let key = block.to_be_bytes();
+            if freed < block_bytes {
+                freed += unused.get(&key).map_err(failed)?.map_or(0, |it| it.value() as usize);
+                if freed < block_bytes {
+                    unused.insert(&key, freed as u32).map_err(failed)?;
+                    continue;
+                }
+                unused.remove(&key).map_err(failed)?;
+            }
+            self.blocks()?.remove(&key).map_err(failed)?.ok_or_else(|| missing(block))?;
+        }
+        Ok(self.packing)
+    }
+
+    fn blocks(&mut self) -> Result<&mut Table<'t, Number, &'static [u8]>, StorageError> {
+        Ok(match &mut self.blocks {
+            Some(blocks) => blocks,
+            closed => closed.insert(self.transaction.open_table(BLOCKS).map_err(failed)?),
+        })
+    }
+}
+
+pub(super) fn open_blocks(transaction: &ReadTransaction) -> Result<Blocks, StorageError> {
+    transaction.open_table(BLOCKS).map_err(failed)
+}
+
+/// Resolves the stored values of one read.
+pub(super) struct BlockReader<'a> {
+    /// `None` in a file of format 1.
+    blocks: Option<&'a (Marker, Blocks)>,
+    /// The last block that was read. Rows that were written together share it.
+    last: Option<(u64, AccessGuard<'a, &'static [u8]>)>,
+    joined: Vec<u8>,
+}
+
+impl<'a> BlockReader<'a> {
+    pub(super) fn new(blocks: Option<&'a (Marker, Blocks)>) -> Self {
+        Self { blocks, last: None, joined: Vec::new() }
+    }
+
+    /// The length of `value`, without reading its blocks.
+    pub(super) fn length(&self, stored: &[u8]) -> usize {
+        let pointer = self.blocks.and_then(|(marker, _)| Pointer::decode(stored, marker));
+        pointer.map_or(stored.len(), |pointer| pointer.length as usize)
+    }
+
+    /// The value of a row, given the bytes that the row stores.
+    pub(super) fn value<'v>(&'v mut self, stored: &'v [u8]) -> Result<&'v [u8], StorageError> {
+        let Some((marker, blocks)) = self.blocks else { return Ok(stored) };
+        let Some(pointer) = Pointer::decode(stored, marker) else { return Ok(stored) };
+        self.joined.clear();
+        self.joined.reserve(pointer.length as usize);
+        for Piece { block, offset, length, .. } in pointer.pieces() {
+            let content = match self.last.take() {
+                Some((number, content)) if number == block => content,
+                _ => blocks
+                    .get(&block.to_be_bytes())
+                    .map_err(failed)?
+                    .ok_or_else(|| missing(block))?,
+            };
+            let piece = content.value().get(offset..offset + length);
+            self.joined.extend_from_slice(piece.ok_or_else(|| missing(block))?);
+            self.last = Some((block, content));
+        }
+        Ok(&self.joined)
+    }
+}
+
+fn missing(block: u64) -> StorageError {
+    StorageError::corrupt(FILE, format_args!("block {block} is missing or too short"))
+}

@@ -1,0 +1,51 @@
+//! Derived tables in memory: their rows (`row_set`, a B-tree of `node` and `leaf`), and the keys
+//! that changed recently (`key_changes`).
+
+mod key_changes;
+mod leaf;
+mod node;
+mod row_set;
+#[cfg(test)]
+mod tests;
+
+use self::key_changes::{Batch, KeyChanges};
+pub use self::row_set::{RowSet, RowSetBuilder};
+use crate::tables::PastCount;
+
+/// A clone is a snapshot.
+#[derive(Clone)]
+pub struct DerivedTable {
+    pub rows: RowSet,
+    changes: KeyChanges,
+}
+
+impl DerivedTable {
+    /// A table that has these rows at `revision`.
+    pub fn new(rows: RowSet, revision: u64) -> Self {
+        Self { rows, changes: KeyChanges::starting_at(revision) }
+    }
+
+    /// Applies the writes of a batch that takes the state from one revision to another.
+    pub fn write<'a>(
+        &mut self,
+        writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+        (revision_before, revision_after): (u64, u64),
+    ) {
+        let mut batch = Batch::new(revision_before, revision_after);
+        for (key, value) in writes {
+            let is_changed = match value {
+                Some(value) => self.rows.put(key, value),
+                None => self.rows.delete(key),
+            };
+            if is_changed {
+                batch.push(key, value.is_some());
+            }
+        }
+        self.changes.push(batch);
+    }
+
+    /// See `Tables::count_at`.
+    pub fn count_at(&self, start: &[u8], end: &[u8], revision: u64) -> PastCount {
+        self.changes.rewind(self.rows.count(start, end), start, end, revision)
+    }
+}

@@ -1,0 +1,140 @@
+//! Derived tables against an ordered map.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use instar_config::limits;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::{DerivedTable, RowSet, RowSetBuilder};
+use crate::tables::PastCount;
+use crate::tests::seed;
+
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Short keys of few letters, so that many are prefixes of others.
+fn key(random: &mut StdRng) -> Vec<u8> {
+    (0..random.random_range(0..8)).map(|_| [0, 1, 2, 255][random.random_range(0..4)]).collect()
+}
+
+fn range<'a>(model: &'a Model, start: &[u8], end: &[u8]) -> Vec<(&'a [u8], &'a [u8])> {
+    let rows = model.iter().map(|(key, value)| (key.as_slice(), value.as_slice()));
+    rows.filter(|(key, _)| start <= *key && (end.is_empty() || *key < end)).collect()
+}
+
+fn compare(set: &RowSet, model: &Model, random: &mut StdRng) {
+    let bytes: usize = model.iter().map(|(key, value)| key.len() + value.len()).sum();
+    assert_eq!(set.bytes(), bytes as u64);
+    for round in 0..10 {
+        let (start, end) = if round == 0 { Default::default() } else { (key(random), key(random)) };
+        assert_eq!(set.get(&start), model.get(&start).map(Vec::as_slice));
+        let mut expected = range(model, &start, &end);
+        assert_eq!(set.count(&start, &end), expected.len() as u64);
+        let reverse = random.random();
+        if reverse {
+            expected.reverse();
+        }
+        let limit = if random.random() { usize::MAX } else { random.random_range(1..100) };
+        let mut seen = 0;
+        set.scan(&start, &end, reverse, &mut |key, value| {
+            assert_eq!((key, value), expected[seen]);
+            seen += 1;
+            if seen == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        assert_eq!(seen, expected.len().min(limit));
+    }
+}
+
+fn built(model: &Model, random: &mut StdRng) -> RowSet {
+    let mut builder = RowSetBuilder::default();
+    for rows in range(model, b"", b"").chunks(random.random_range(1..500)) {
+        builder.extend(rows).expect("the keys ascend");
+    }
+    builder.finish()
+}
+
+#[test]
+fn rows_match_a_map_while_it_grows_and_shrinks() {
+    let mut random = StdRng::seed_from_u64(seed());
+    let (mut set, mut model) = (RowSet::default(), Model::new());
+    for round in 0..60 {
+        let (old_set, old_model) = (set.clone(), model.clone());
+        let share_of_puts = if round % 30 < 20 { 0.9 } else { 0.1 };
+        for _ in 0..1_000 {
+            let key = key(&mut random);
+            if random.random_bool(share_of_puts) {
+                let longest = if random.random_bool(0.005) { 10_000 } else { 40 };
+                let value = vec![random.random(); random.random_range(0..longest)];
+                assert_eq!(set.put(&key, &value), model.insert(key, value).is_none());
+            } else {
+                let next = model.range(key.clone()..).next().map(|(key, _)| key.clone());
+                let key = next.filter(|_| random.random_bool(0.9)).unwrap_or(key);
+                assert_eq!(set.delete(&key), model.remove(&key).is_some());
+            }
+        }
+        compare(&set, &model, &mut random);
+        compare(&old_set, &old_model, &mut random);
+        if random.random_bool(0.1) {
+            set = built(&model, &mut random);
+        }
+    }
+    while let Some((key, _)) = model.pop_last() {
+        assert!(set.delete(&key));
+    }
+    compare(&set, &model, &mut random);
+}
+
+#[test]
+fn builder_rejects_keys_that_do_not_ascend() {
+    let mut builder = RowSetBuilder::default();
+    assert_eq!(builder.extend(&[(b"b", b""), (b"a", b"")]), None);
+    assert_eq!(builder.extend(&[(b"b", b"")]), Some(()));
+    assert_eq!(builder.extend(&[(b"b", b"")]), None);
+}
+
+#[test]
+fn past_counts_are_exact_at_the_end_of_every_batch() {
+    let mut random = StdRng::seed_from_u64(seed());
+    let mut table = DerivedTable::new(RowSet::default(), 0);
+    // The rows at each revision, and whether a batch ended there.
+    let mut past = vec![(Model::new(), true)];
+    for _ in 0..100 {
+        let before = past.len() as u64 - 1;
+        let mut writes = BTreeMap::new();
+        for left in (0..random.random_range(1..4)).rev() {
+            let (mut model, mut key) = (past[past.len() - 1].0.clone(), key(&mut random));
+            key.truncate(2);
+            let value = random.random_bool(0.6).then_some(&b"value"[..]);
+            match value {
+                Some(value) => model.insert(key.clone(), value.to_vec()),
+                None => model.remove(&key),
+            };
+            writes.insert(key, value);
+            past.push((model, left == 0));
+        }
+        let writes = writes.iter().map(|(key, value)| (key.as_slice(), *value));
+        table.write(writes, (before, past.len() as u64 - 1));
+    }
+    for (revision, (model, _)) in past.iter().enumerate().filter(|(_, (_, is_end))| *is_end) {
+        let (start, end) = (key(&mut random), key(&mut random));
+        let rows = range(model, &start, &end).len() as u64;
+        let revision = revision as u64;
+        assert_eq!(table.count_at(&start, &end, revision), PastCount { revision, rows });
+    }
+    for revision in 0..past.len() as u64 {
+        let count = table.count_at(b"", b"", revision);
+        assert!((revision..revision + 3).contains(&count.revision));
+        assert_eq!(count.rows, past[count.revision as usize].0.len() as u64, "at {revision}");
+    }
+}
+
+#[test]
+fn past_counts_reach_back_as_far_as_the_limit_allows() {
+    let mut table = DerivedTable::new(RowSet::default(), 0);
+    for revision in 1..=10 {
+        let key = vec![revision as u8; limits::RECENT_KEY_BYTES / 4];
+        table.write([(&key[..], Some(&b""[..]))].into_iter(), (revision - 1, revision));
+    }
+    assert_eq!(table.count_at(b"", b"", 1), PastCount { revision: 7, rows: 7 });
+}

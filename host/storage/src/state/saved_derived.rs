@@ -1,0 +1,291 @@
+//! Saves the derived tables in the state file, so that a member starts without rebuilding them.
+//!
+//! Writing each derived row in place would dirty a page for every put. The file holds a sequence
+//! of compressed records instead: a *copy* of all rows, in slices, and every *change* since that
+//! copy began. When the changes have grown large, a new copy is made, and the older records are
+//! deleted. Each slice is read from the tables as they are at that moment. That is safe because
+//! loading applies all changes after the slices, and a row's last change is its current value.
+//!
+//! Invariants:
+//! - The header names a complete copy, and the applied state up to which all changes are recorded.
+//!   Records are loaded only for exactly that applied state.
+//! - Nothing is saved until the derived tables are complete (`Saver::start`), or in format 1.
+//! - The records are local: they are in no snapshot, backup or quota, and a defragmentation drops
+//!   them.
+
+use std::ops::{ControlFlow, Range};
+
+use instar_config::limits;
+use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::blocks::BlockReader;
+use super::chunk::{ROW_HEAD_BYTES, fields, row_head};
+use super::database::{FILE, META, failed};
+use super::derived::{DerivedTable, RowSet, RowSetBuilder};
+use super::row_writer::RowWriter;
+use super::size::Totals;
+use crate::tables::TableId;
+use crate::{AppliedState, StorageError};
+
+const TABLE: &str = "derived";
+const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new(TABLE);
+const HEADER: &str = "derived";
+
+/// The kinds of record.
+const SLICE: u8 = 1;
+const CHANGES: u8 = 2;
+/// The value length of a deleted row.
+const DELETED: u32 = u32::MAX;
+
+type Tables = [(TableId, DerivedTable)];
+type Change<'a> = (TableId, &'a [u8], Option<&'a [u8]>);
+
+/// What the file holds, and what is still to be written.
+#[derive(Default)]
+pub(super) struct Saver {
+    /// Whether the derived tables are complete, and all their changes reach `record`.
+    is_started: bool,
+    /// The numbers of the records in the file.
+    records: Range<u64>,
+    /// The numbers among which the slices of the newest complete copy are.
+    complete: Option<Range<u64>>,
+    /// The checksum of the applied state in the file's header, if it has a header.
+    saved_at: Option<u64>,
+    copying: Option<Copying>,
+    /// The slice and the changes for the next transaction.
+    slice: Option<Vec<u8>>,
+    changes: Vec<u8>,
+    /// The size of the changes since the newest copy began.
+    changed_bytes: u64,
+}
+
+/// A copy in progress.
+struct Copying {
+    first_record: u64,
+    /// The position in the list of tables and the key at which the next slice starts, if any.
+    next: Option<(usize, Vec<u8>)>,
+}
+
+impl Saver {
+    /// Reads the header, but no records.
+    pub(super) fn open(transaction: &ReadTransaction) -> Result<Self, StorageError> {
+        let records = match transaction.open_table(RECORDS) {
+            Err(TableError::TableDoesNotExist(_)) => return Ok(Self::default()),
+            opened => opened.map_err(failed)?,
+        };
+        let (first, last) = (records.first().map_err(failed)?, records.last().map_err(failed)?);
+        let (Some((first, _)), Some((last, _))) = (first, last) else { return Ok(Self::default()) };
+        let records = number(first.value())?..number(last.value())? + 1;
+        let header = transaction.open_table(META).map_err(failed)?.get(HEADER).map_err(failed)?;
+        let Some(header) = header else { return Ok(Self { records, ..Self::default() }) };
+        let (&[start, end, saved_at], []) = header.value().as_chunks() else {
+            return Err(malformed());
+        };
+        let complete = Some(u64::from_le_bytes(start)..u64::from_le_bytes(end));
+        let saved_at = Some(u64::from_le_bytes(saved_at));
+        Ok(Self { records, complete, saved_at, ..Self::default() })
+    }
+
+    /// Starts to save tables that were not loaded from this file.
+    pub(super) fn start(&mut self) {
+        let (records, saved_at) = (self.records.clone(), self.saved_at);
+        *self = Self { is_started: true, records, saved_at, ..Self::default() };
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.is_started
+    }
+
+    /// Loads the tables `ids` and continues to save them. Returns `None` if the file does not hold
+    /// them for this applied state.
+    pub(super) fn load(
+        &mut self,
+        (transaction, mut values): (&ReadTransaction, BlockReader<'_>),
+        applied_state: &AppliedState,
+        ids: &[TableId],
+    ) -> Result<Option<Vec<RowSet>>, StorageError> {
+        let is_current = !self.is_started && self.saved_at == Some(checksum(applied_state));
+        let Some(complete) = self.complete.clone().filter(|_| is_current) else { return Ok(None) };
+        let records = transaction.open_table(RECORDS).map_err(failed)?;
+        let mut read = |numbers: Range<u64>, kind, visit: &mut dyn FnMut(&[u8]) -> Option<()>| {
+            for number in numbers {
+                let stored = records.get(&number.to_be_bytes()[..]).map_err(failed)?;
+                let stored = stored.ok_or_else(malformed)?;
+                if let Some(compressed) = values.value(stored.value())?.strip_prefix(&[kind]) {
+                    let rows = lz4_flex::decompress_size_prepended(compressed);
+                    visit(&rows.map_err(|_| malformed())?).ok_or_else(malformed)?;
+                }
+            }
+            Ok::<_, StorageError>(())
+        };
+        // A table that is not declared belonged to a state machine that was rolled back.
+        let position = |table: TableId| ids.iter().position(|id| *id == table);
+        let mut builders: Vec<RowSetBuilder> = ids.iter().map(|_| Default::default()).collect();
+        read(complete.clone(), SLICE, &mut |slice| {
+            let rows = decode(slice)?;
+            let Some(at) = rows.first().and_then(|(table, ..)| position(*table)) else {
+                return Some(());
+            };
+            let rows = rows.iter().map(|(_, key, value)| Some((*key, (*value)?)));
+            builders[at].extend(&rows.collect::<Option<Vec<_>>>()?)
+        })?;
+        let mut sets: Vec<RowSet> = builders.into_iter().map(RowSetBuilder::finish).collect();
+        let mut changed_bytes = 0;
+        read(complete.start..self.records.end, CHANGES, &mut |changes| {
+            changed_bytes += changes.len() as u64;
+            for (table, key, value) in decode(changes)? {
+                match (position(table), value) {
+                    (Some(at), Some(value)) => sets[at].put(key, value),
+                    (Some(at), None) => sets[at].delete(key),
+                    (None, _) => false,
+                };
+            }
+            Some(())
+        })?;
+        (self.is_started, self.changed_bytes) = (true, changed_bytes);
+        Ok(Some(sets))
+    }
+
+    /// Records a write to a derived table.
+    pub(super) fn record(&mut self, change: Change<'_>) {
+        if self.is_started && (self.complete.is_some() || self.copying.is_some()) {
+            self.changed_bytes += encode(change, &mut self.changes) as u64;
+        }
+    }
+
+    /// Whether enough changes have accumulated for a record.
+    pub(super) fn is_full(&self) -> bool {
+        self.changes.len() >= limits::DERIVED_RECORD_BYTES
+    }
+
+    /// Whether a restart would have to rebuild the tables for lack of a complete copy.
+    pub(super) fn lacks_copy(&self) -> bool {
+        self.is_started && self.complete.is_none()
+    }
+
+    /// Whether `prepare_slice` and `write` have more to do than to record changes.
+    pub(super) fn has_work(&self, tables: &Tables) -> bool {
+        self.is_started && (self.needs_slice(tables) || !self.obsolete().is_empty())
+    }
+
+    fn needs_slice(&self, tables: &Tables) -> bool {
+        let bytes: u64 = tables.iter().map(|(_, table)| table.rows.bytes()).sum();
+        let limit = (bytes / limits::DERIVED_CHANGES_DIVISOR).max(limits::DERIVED_CHANGES_BYTES);
+        self.complete.is_none() || self.copying.is_some() || self.changed_bytes > limit
+    }
+
+    fn obsolete(&self) -> Range<u64> {
+        self.records.start..self.complete.as_ref().map_or(0, |complete| complete.start)
+    }
+
+    /// Reads the next slice, if a copy is due or in progress. `write` must follow.
+    pub(super) fn prepare_slice(&mut self, tables: &Tables) {
+        if !self.needs_slice(tables) {
+            return;
+        }
+        let copying = self.copying.get_or_insert_with(|| {
+            self.changed_bytes = 0;
+            Copying { first_record: self.records.end, next: Some((0, Vec::new())) }
+        });
+        let slice = self.slice.insert(Vec::new());
+        // A slice holds rows of one table.
+        while slice.is_empty()
+            && let Some((at, from)) = copying.next.take()
+            && let Some((id, table)) = tables.get(at)
+        {
+            copying.next = (at + 1 < tables.len()).then(|| (at + 1, Vec::new()));
+            table.rows.scan(&from, &[], false, &mut |key, value| {
+                if slice.len() >= limits::DERIVED_RECORD_BYTES {
+                    copying.next = Some((at, key.to_vec()));
+                    return ControlFlow::Break(());
+                }
+                encode((*id, key, Some(value)), slice);
+                ControlFlow::Continue(())
+            });
+        }
+    }
+
+    /// Writes the pending records and the header, and deletes some obsolete records. All changes
+    /// up to `applied_state` must have been recorded.
+    pub(super) fn write(
+        &mut self,
+        (transaction, writer): (&WriteTransaction, &mut RowWriter<'_>),
+        applied_state: &AppliedState,
+    ) -> Result<(), StorageError> {
+        let changes = Some(std::mem::take(&mut self.changes)).filter(|it| !it.is_empty());
+        let mut rows = Vec::new();
+        for (kind, content) in [(CHANGES, changes), (SLICE, self.slice.take())] {
+            let Some(content) = content else { continue };
+            let record = [&[kind], &lz4_flex::compress_prepend_size(&content)[..]].concat();
+            rows.push((self.records.end.to_be_bytes(), Some(record)));
+            self.records.end += 1;
+        }
+        if let Some(copied) = self.copying.take_if(|copying| copying.next.is_none()) {
+            self.complete = Some(copied.first_record..self.records.end);
+        }
+        for number in self.obsolete().take(limits::DERIVED_DELETED_RECORDS) {
+            rows.push((number.to_be_bytes(), None));
+            self.records.start += 1;
+        }
+        if !rows.is_empty() {
+            let rows = rows.iter().map(|(key, record)| (&key[..], record.as_deref()));
+            writer.write_named(TABLE, rows, Totals::default())?;
+        }
+        let Some(complete) = &self.complete else { return self.invalidate(transaction) };
+        let saved_at = *self.saved_at.insert(checksum(applied_state));
+        let header = [complete.start, complete.end, saved_at].map(u64::to_le_bytes);
+        let mut meta = transaction.open_table(META).map_err(failed)?;
+        meta.insert(HEADER, header.as_flattened()).map(drop).map_err(failed)
+    }
+
+    /// Removes the header, for a writer whose changes are not recorded.
+    pub(super) fn invalidate(
+        &mut self,
+        transaction: &WriteTransaction,
+    ) -> Result<(), StorageError> {
+        if self.saved_at.take().is_some() {
+            transaction.open_table(META).map_err(failed)?.remove(HEADER).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+fn checksum(applied_state: &AppliedState) -> u64 {
+    xxh3_64(&applied_state.encode())
+}
+
+fn number(key: &[u8]) -> Result<u64, StorageError> {
+    key.try_into().map(u64::from_be_bytes).map_err(|_| malformed())
+}
+
+fn malformed() -> StorageError {
+    StorageError::corrupt(FILE, "its saved derived tables are malformed")
+}
+
+/// Appends a row in the encoding of snapshots. Returns its size.
+fn encode((table, key, value): Change<'_>, out: &mut Vec<u8>) -> usize {
+    let mut head = row_head(table, key, value.unwrap_or_default());
+    if value.is_none() {
+        head[ROW_HEAD_BYTES - size_of_val(&DELETED)..].copy_from_slice(&DELETED.to_le_bytes());
+    }
+    let before = out.len();
+    for part in [&head, key, value.unwrap_or_default()] {
+        out.extend_from_slice(part);
+    }
+    out.len() - before
+}
+
+fn decode(mut rest: &[u8]) -> Option<Vec<Change<'_>>> {
+    let mut rows = Vec::new();
+    while !rest.is_empty() {
+        let (head, content) = rest.split_first_chunk()?;
+        let [table, key_bytes, value_bytes] = fields(head);
+        let is_put = value_bytes != DELETED;
+        let (key, content) = content.split_at_checked(key_bytes as usize)?;
+        let value;
+        (value, rest) = content.split_at_checked(if is_put { value_bytes as usize } else { 0 })?;
+        rows.push((table, key, is_put.then_some(value)));
+    }
+    Some(rows)
+}
