@@ -1,5 +1,5 @@
-//! Builds the binaries that are distributed and benchmarked: the `shipped` profile, and for the
-//! server profile-guided optimisation (PGO).
+//! Builds the binaries that are distributed: the `shipped` profile, and for the server
+//! profile-guided optimisation (PGO).
 //!
 //! ```text
 //! instrumented server ──> benchmark workloads ──> profile ──> optimised server

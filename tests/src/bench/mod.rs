@@ -133,8 +133,8 @@ fn measure_all(
     Ok(comparisons)
 }
 
-/// The servers that run a workload. Module workloads share `cache`, because compiling a module takes
-/// longer than a run.
+/// The servers that run a workload. Module workloads share `cache`, because compiling a module
+/// takes longer than a run.
 fn subjects_of(workload: &Workload, all: &[Subject], cache: &Path) -> Vec<Subject> {
     let is_instar = |subject: &Subject| subject.program == Program::Instar;
     let mut subjects = all.to_vec();

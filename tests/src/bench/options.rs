@@ -27,7 +27,7 @@ struct Arguments {
     /// Run every workload except `scale`
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
-    /// Run only these: names (put-1000) or kinds (put); see --list [default: kubernetes-5000,
+    /// Run only these: names (put-1000) or kinds (put); see --list [default: kubernetes-500,
     /// pods-random, sizes, start, delay]
     #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = workload_filter)]
     workloads: Vec<String>,
@@ -60,7 +60,7 @@ struct Arguments {
     /// Keys of `load` and `machine-prepare` [default: 1000000], and of `scale` [default: 10000000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     keys: Option<u64>,
-    /// Pods of the `pods` workloads [default: 100000]
+    /// Pods of the `pods` workloads [default: 40000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
     pods: Option<u64>,
     /// Revisions that `watch-catchup` catches up on [default: 100000]
@@ -175,7 +175,7 @@ impl Arguments {
             switches: size(self.switches, 10, 100),
             values: size(None, 10_000, 100_000),
             steady: self.seconds.or(self.quick.then_some(1)).map(Duration::from_secs),
-            pods: size(self.pods, 4_000, 100_000) as usize,
+            pods: size(self.pods, 4_000, 40_000) as usize,
             scale_keys: size(self.keys, 50_000, 10_000_000),
             is_quick: self.quick,
             threads: self.threads,
@@ -264,7 +264,7 @@ mod tests {
     fn kubernetes_runs_first_and_scale_only_by_name() {
         assert_eq!(
             plan(""),
-            ["kubernetes-5000 3", "pods-random 1", "sizes 1", "start 1", "delay 1"]
+            ["kubernetes-500 3", "pods-random 1", "sizes 1", "start 1", "delay 1"]
         );
         let all = plan("--all");
         assert_eq!(all[0], "kubernetes-5000 3");

@@ -167,7 +167,7 @@ const THOUSAND: ClientGroup = group(100, 10);
 
 /// The workloads that run unless others are selected.
 pub const DEFAULT_WORKLOADS: [&str; 5] =
-    ["kubernetes-5000", "pods-random", "sizes", "start", "delay"];
+    ["kubernetes-500", "pods-random", "sizes", "start", "delay"];
 
 /// All workloads, in run order. A name is the workload's kind followed by its variant.
 pub const WORKLOADS: [Workload; 45] = [

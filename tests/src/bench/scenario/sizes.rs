@@ -18,7 +18,7 @@ const SIZES: [(usize, &str); 8] = [
     (100_000, "with values of 100,000 B"),
 ];
 /// The bytes of values that are stored at each size.
-const VOLUME_BYTES: usize = 64 << 20;
+const VOLUME_BYTES: usize = 32 << 20;
 const QUICK_VOLUME_BYTES: usize = 2 << 20;
 
 pub fn run(setup: &Setup) -> Result<Sample, BenchError> {
