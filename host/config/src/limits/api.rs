@@ -67,9 +67,6 @@ pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
 /// Small writes, such as a frame header, that a connection holds back to coalesce with the next
 /// write.
 pub const COALESCED_WRITE_BYTES: usize = 1 << 10;
-/// Consecutive DATA frames that a connection collects for one write: the most that the kernel
-/// passes through its network stack in one piece.
-pub const COALESCED_FRAMES_BYTES: usize = 64 << 10;
 /// The total size of messages larger than a call's window that are being received or processed.
 /// Further ones wait.
 pub const LARGE_MESSAGES_KIB: usize = 512 << 10;

@@ -1,4 +1,4 @@
-//! Coalesces the writes of an HTTP/2 connection.
+//! Coalesces a connection's small writes until the next large write or flush.
 //!
 //! h2 copies a small frame into its buffer, and writes a larger one to the socket at once. If the
 //! socket supports vectored writes, the threshold is 256 bytes, so an event or value of that size
@@ -6,16 +6,9 @@
 //! to 1,024 bytes. h2 then writes a frame's header and payload separately, and the wrapper joins
 //! them again.
 //!
-//! Without that, the benchmark `watch-latency` uses about 50 % more CPU per event.
+//! A flush or shutdown completes only after all buffered bytes are written.
 //!
-//! h2 also flushes after each such frame, and most clients limit frames to 16 KiB, so a list would
-//! cost one system call per 16 KiB. The wrapper therefore skips the flush that directly follows a
-//! payload, and collects consecutive frames. h2 flushes once more when it has nothing left to send.
-//!
-//! Invariants:
-//! - A skipped flush wakes the task. h2 flushes whenever it is polled, so no byte stays behind.
-//! - Any other flush, and a shutdown, completes only after all buffered bytes are written.
-//! - An idle connection holds no large buffer.
+//! Without it, the benchmark `watch-latency` uses about 50 % more CPU per event.
 
 use std::io;
 use std::pin::Pin;
@@ -29,15 +22,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(crate) struct CoalescingWriter<T> {
     inner: T,
     held: BytesMut,
-    /// The writes since the last flush. The second one is the payload of a DATA frame.
-    writes: usize,
-    /// Whether `held` has grown to hold a payload.
-    has_grown: bool,
 }
 
 impl<T> CoalescingWriter<T> {
     pub(crate) fn new(inner: T) -> CoalescingWriter<T> {
-        CoalescingWriter { inner, held: BytesMut::new(), writes: 0, has_grown: false }
+        CoalescingWriter { inner, held: BytesMut::new() }
     }
 }
 
@@ -49,9 +38,6 @@ impl<T: AsyncWrite + Unpin> CoalescingWriter<T> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.held.advance(written);
-        }
-        if std::mem::take(&mut self.has_grown) {
-            self.held = BytesMut::new();
         }
         Poll::Ready(Ok(()))
     }
@@ -74,15 +60,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        this.writes = this.writes.saturating_add(1);
-        let total = this.held.len() + bytes.len();
-        let may_hold = this.writes > 1 || bytes.len() <= limits::COALESCED_WRITE_BYTES;
-        if may_hold && total <= limits::COALESCED_FRAMES_BYTES {
-            // More frames are likely to follow one this large.
-            if bytes.len() > limits::COALESCED_FRAMES_BYTES / 8 {
-                this.held.reserve(limits::COALESCED_FRAMES_BYTES - this.held.len());
-            }
-            this.has_grown |= total > limits::COALESCED_WRITE_BYTES;
+        if this.held.len() + bytes.len() <= limits::COALESCED_WRITE_BYTES {
             this.held.extend_from_slice(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
@@ -107,10 +85,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.writes) > 1 && !self.held.is_empty() {
-            cx.waker().wake_by_ref();
-            return Poll::Ready(Ok(()));
-        }
         ready!(self.poll_held(cx))?;
         Pin::new(&mut self.inner).poll_flush(cx)
     }
@@ -129,7 +103,7 @@ mod tests {
 
     /// The number of bytes that are readable now.
     fn arrived(reader: &mut (impl AsyncRead + Unpin)) -> usize {
-        let mut bytes = vec![0; 2 * limits::COALESCED_FRAMES_BYTES];
+        let mut bytes = [0; 4096];
         let mut buffer = ReadBuf::new(&mut bytes);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let _ = Pin::new(reader).poll_read(&mut cx, &mut buffer);
@@ -137,38 +111,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_write_waits_for_a_flush_and_a_large_one_does_not() {
+    async fn small_writes_wait_for_a_flush_or_a_large_one() {
         let (near, mut far) = duplex(4096);
         let mut near = CoalescingWriter::new(near);
         near.write_all(b"head").await.expect("a write");
         assert_eq!(arrived(&mut far), 0);
         near.flush().await.expect("a flush");
         assert_eq!(arrived(&mut far), 4);
-        near.write_all(&[7; 2_000]).await.expect("a large write");
-        assert_eq!(arrived(&mut far), 2_000);
-    }
-
-    #[tokio::test]
-    async fn consecutive_frames_share_a_write() {
-        const FRAME_BYTES: usize = 9 + (16 << 10);
-        let (near, mut far) = duplex(1 << 20);
-        let mut near = CoalescingWriter::new(near);
-        let mut written = Vec::new();
-        for _ in 0..6 {
-            near.write_all(&[0; 9]).await.expect("a header");
-            near.write_all(&[7; 16 << 10]).await.expect("a payload");
-            near.flush().await.expect("a flush");
-            written.push(arrived(&mut far));
-        }
-        assert_eq!(written, [0, 0, 0, 4 * FRAME_BYTES, 0, 0]);
-        near.flush().await.expect("the last flush");
-        assert_eq!(arrived(&mut far), 2 * FRAME_BYTES);
-        assert_eq!(near.held.capacity(), 0);
+        near.write_all(b"head").await.expect("a write");
+        near.write_all(&[7; limits::COALESCED_WRITE_BYTES]).await.expect("a large write");
+        assert_eq!(arrived(&mut far), 4 + limits::COALESCED_WRITE_BYTES);
     }
 
     #[tokio::test]
     async fn partial_writes_preserve_order() {
-        let sizes = [9, 1_500, 3, 9, limits::COALESCED_WRITE_BYTES, 1, 5_000, 70_000, 12];
+        let sizes = [9, 1_500, 3, 9, limits::COALESCED_WRITE_BYTES, 1, 5_000, 12];
         let all: Vec<u8> = (0..sizes.iter().sum()).map(|at: usize| at as u8).collect();
         for room in [1, 7, 1_000] {
             let (near, mut far) = duplex(room);
