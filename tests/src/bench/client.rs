@@ -30,6 +30,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The limit on fixed-rate puts in flight. A server that falls this far behind cannot sustain the
 /// rate.
 const IN_FLIGHT_PUTS_MAX: usize = 10_000;
+/// With this many fixed-rate puts in flight, a quick run skips further ones. On a busy host, their
+/// backlog would otherwise grow until requests time out.
+const SKIPPING_FROM_PUTS: usize = 100;
 /// How often an idle client polls the phase of the run.
 const PHASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the remaining leases are listed. This is infrequent, because listing also loads the
@@ -62,8 +65,9 @@ fn now_ns() -> u64 {
 pub enum Role {
     /// Keeps one request in flight.
     Call(Action),
-    /// Puts keys round-robin at a fixed rate. Each value carries its send time.
-    PutAtRate { keys: u64, puts_per_s: u64 },
+    /// Puts keys round-robin at a fixed rate. Each value carries its send time. With `may_skip`,
+    /// the rate drops if the server cannot sustain it.
+    PutAtRate { keys: u64, puts_per_s: u64, may_skip: bool },
     /// Watches one of `keys` keys until the run ends.
     Watch { keys: u64 },
     /// Like `Watch`, but then waits until it has received every put.
@@ -225,7 +229,7 @@ pub struct Client {
 
 enum Work {
     Call { caller: Caller, kept_bytes: usize },
-    PutAtRate { keys: u64, puts_per_s: u64 },
+    PutAtRate { keys: u64, puts_per_s: u64, may_skip: bool },
     Watch(Watch),
     WatchToTheEnd { key: u64, watch: Watch },
     LetExpire { number: u64, ttl_s: u64 },
@@ -251,7 +255,9 @@ impl Client {
             Role::Call(action) => {
                 Work::Call { caller: Caller::new(action, number), kept_bytes: kept_bytes(action) }
             }
-            Role::PutAtRate { keys, puts_per_s } => Work::PutAtRate { keys, puts_per_s },
+            Role::PutAtRate { keys, puts_per_s, may_skip } => {
+                Work::PutAtRate { keys, puts_per_s, may_skip }
+            }
             Role::Watch { keys } => {
                 let create = message::watch(number % keys, 0);
                 Work::Watch(Watch::new(Stream::open(&mut sender, head, create).await?))
@@ -300,8 +306,8 @@ impl Client {
             Work::Call { caller, kept_bytes } => {
                 Calls { caller, kept_bytes, sender, head, context }.run().await
             }
-            Work::PutAtRate { keys, puts_per_s } => {
-                put_at_rate(keys, puts_per_s, &sender, &head, &context).await
+            Work::PutAtRate { keys, puts_per_s, may_skip } => {
+                put_at_rate(keys, puts_per_s, may_skip, &sender, &head, &context).await
             }
             Work::Watch(mut watch) => loop {
                 watch.events(|sent_at_ns| context.record_delivery(sent_at_ns)).await?;
@@ -372,6 +378,7 @@ impl Calls {
 async fn put_at_rate(
     keys: u64,
     puts_per_s: u64,
+    may_skip: bool,
     sender: &SendRequest<Bytes>,
     head: &Request<()>,
     context: &Context,
@@ -390,6 +397,9 @@ async fn put_at_rate(
         }
         while let Some(result) = in_flight.try_join_next() {
             flatten(result)?;
+        }
+        if may_skip && in_flight.len() >= SKIPPING_FROM_PUTS {
+            continue;
         }
         if in_flight.len() >= IN_FLIGHT_PUTS_MAX {
             let reason = format!("{IN_FLIGHT_PUTS_MAX} puts are in flight at {puts_per_s} puts/s");

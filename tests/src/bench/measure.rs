@@ -68,7 +68,8 @@ pub struct RunConfig {
     /// The number of pods in the `pods` workloads, and of keys in `scale`.
     pub pods: usize,
     pub scale_keys: u64,
-    /// Whether scenarios store only a small part of their data.
+    /// Whether scenarios store only a small part of their data, and fixed-rate puts slow down for a
+    /// server that is behind.
     pub is_quick: bool,
     /// The number of generator threads.
     pub threads: usize,
@@ -162,7 +163,7 @@ impl Run<'_> {
         match workload.shape {
             Shape::Calls { action, group, end } => self.calls(action, group, end),
             Shape::Watch { group, keys, puts_per_s } => {
-                let puts = Role::PutAtRate { keys, puts_per_s };
+                let puts = self.puts_at_rate(keys, puts_per_s);
                 let parts = vec![self.part(Role::Watch { keys }, group), self.leader_part(puts)];
                 let outcome = self.load(parts, self.timed())?;
                 sample(&outcome, &outcome.deliveries)
@@ -256,7 +257,7 @@ impl Run<'_> {
             self.part(Role::WatchToTheEnd { keys }, SWITCHED_OTHERS),
             self.part(Role::KeepAlive, SWITCHED_OTHERS),
             self.part(Role::LetExpire { ttl_s: SWITCHED_SHORT_TTL_S }, SWITCHED_LEASES),
-            self.leader_part(Role::PutAtRate { keys, puts_per_s: SWITCHED_PUTS_PER_S }),
+            self.leader_part(self.puts_at_rate(keys, SWITCHED_PUTS_PER_S)),
             self.leader_part(Role::Switch { machine, switches: self.config.switches }),
         ];
         // The last switch ends the load.
@@ -331,6 +332,10 @@ impl Run<'_> {
         let connections = parts.iter().map(|part| part.connections.len()).max().unwrap_or(1);
         let threads = self.config.threads.min(connections);
         generator::run(&Load { parts, threads, bound, pids: &self.pids })
+    }
+
+    fn puts_at_rate(&self, keys: u64, puts_per_s: u64) -> Role {
+        Role::PutAtRate { keys, puts_per_s, may_skip: self.config.is_quick }
     }
 
     fn timed(&self) -> Bound {
