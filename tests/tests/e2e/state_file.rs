@@ -90,10 +90,11 @@ pub async fn restart_loads_the_saved_index(ctx: TestContext) -> Result<Verdict> 
             anyhow::Ok((past.kvs, now.kvs, client.time_to_live(1).await?.keys))
         };
         let before = read(client).await?;
-        match round {
+        if round == 0 {
             // A clean stop completes the first copy of the index.
-            0 => drop(member.terminate().await?),
-            _ => member.kill(),
+            member.terminate().await?;
+        } else {
+            member.kill();
         }
         member.start().await?;
         ensure!(read(member.client()).await? == before, "round {round} reads other keys");

@@ -5,6 +5,11 @@ use std::time::Duration;
 /// redb's page cache for a state that is opened without a size. At most half of it holds dirty
 /// pages.
 pub const STATE_CACHE_BYTES: usize = 48 << 20;
+/// The index pages that are cached for lists of large values, at up to 5 KiB each. They cover about
+/// a gigabyte of values.
+pub const DIRECT_READ_BRANCHES: usize = 1_024;
+/// A read bypasses redb's cache once it has read this much of large values.
+pub const DIRECT_READ_FROM_BYTES: usize = 128 << 10;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 4;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.

@@ -16,19 +16,22 @@
 
 use std::collections::BTreeMap;
 
+use instar_config::limits;
 use redb::{
     AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition,
     WriteTransaction,
 };
 
 use super::database::{FILE, failed};
+use super::pages::{DirectReader, VerifiedFile};
 use crate::StorageError;
 
 /// A block number, big-endian because the scrub expects keys in byte order.
 type Number = &'static [u8; 8];
 pub(super) type Blocks = ReadOnlyTable<Number, &'static [u8]>;
 
-const BLOCKS: TableDefinition<'static, Number, &[u8]> = TableDefinition::new("blocks");
+const BLOCKS_NAME: &str = "blocks";
+const BLOCKS: TableDefinition<'static, Number, &[u8]> = TableDefinition::new(BLOCKS_NAME);
 const UNUSED: TableDefinition<'static, Number, u32> = TableDefinition::new("blocks-unused");
 
 /// A shorter value stays in its row, where it wastes at most an eighth of a page.
@@ -245,11 +248,15 @@ pub(super) struct BlockReader<'a> {
     /// The last block that was read. Rows that were written together share it.
     last: Option<(u64, AccessGuard<'a, &'static [u8]>)>,
     joined: Vec<u8>,
+    file: &'a VerifiedFile,
+    read_bytes: usize,
+    /// Opened once this read has turned out to be large.
+    direct: Option<DirectReader<'a>>,
 }
 
 impl<'a> BlockReader<'a> {
-    pub(super) fn new(blocks: Option<&'a (Marker, Blocks)>) -> Self {
-        Self { blocks, last: None, joined: Vec::new() }
+    pub(super) fn new(blocks: Option<&'a (Marker, Blocks)>, file: &'a VerifiedFile) -> Self {
+        Self { blocks, last: None, joined: Vec::new(), file, read_bytes: 0, direct: None }
     }
 
     /// The length of `value`, without reading its blocks.
@@ -262,9 +269,19 @@ impl<'a> BlockReader<'a> {
     pub(super) fn value<'v>(&'v mut self, stored: &'v [u8]) -> Result<&'v [u8], StorageError> {
         let Some((marker, blocks)) = self.blocks else { return Ok(stored) };
         let Some(pointer) = Pointer::decode(stored, marker) else { return Ok(stored) };
+        if self.read_bytes >= limits::DIRECT_READ_FROM_BYTES {
+            // Reopening follows the commits, whose pages are reused during a long scan.
+            (self.direct, self.read_bytes) = (DirectReader::open(self.file, BLOCKS_NAME), 0);
+        }
+        self.read_bytes += pointer.length as usize;
         self.joined.clear();
         self.joined.reserve(pointer.length as usize);
         for Piece { block, offset, length, .. } in pointer.pieces() {
+            let direct = self.direct.as_mut().and_then(|direct| direct.block(block));
+            if let Some(piece) = direct.and_then(|content| content.get(offset..offset + length)) {
+                self.joined.extend_from_slice(piece);
+                continue;
+            }
             let content = match self.last.take() {
                 Some((number, content)) if number == block => content,
                 _ => blocks

@@ -27,7 +27,7 @@ mod defragment;
 mod derived;
 mod layers;
 mod overlay;
-mod pages;
+pub(crate) mod pages;
 mod rebuild;
 mod replace;
 mod row_writer;

@@ -56,7 +56,7 @@ impl Stored {
     }
 
     pub(super) fn values(&self) -> BlockReader<'_> {
-        BlockReader::new(self.blocks.as_ref())
+        BlockReader::new(self.blocks.as_ref(), &self.file)
     }
 
     fn read<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
@@ -152,7 +152,7 @@ impl View {
     }
 
     /// The file that this view reads.
-    pub(super) fn file(&self) -> &VerifiedFile {
+    pub(crate) fn file(&self) -> &VerifiedFile {
         &self.stored.file
     }
 

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{ROWS, applied_state, rows_of, scratch, seed, specs};
+use crate::state::pages::DirectReader;
 use crate::{State, Tables, files, in_memory};
 
 fn commit(state: &mut State, rows: impl IntoIterator<Item = (u32, Option<Vec<u8>>)>) {
@@ -89,6 +90,50 @@ fn every_kind_of_read_returns_what_was_written() {
     state.persist().unwrap();
     let bytes: usize = model.values().flatten().map(|value| 4 + value.len()).sum();
     assert_eq!(state.contents.totals.bytes, bytes as u64);
+}
+
+/// Large reads bypass redb, and see the last durable commit, which may be older or newer than their
+/// view.
+#[test]
+fn views_keep_their_values_across_checkpoints() {
+    let (directory, mut random) = (scratch(), StdRng::seed_from_u64(seed()));
+    let mut state = open(directory.path());
+    let (mut model, mut views) = (BTreeMap::new(), Vec::new());
+    for round in 0..300u32 {
+        let rows: BTreeMap<_, _> = (0..if round == 0 { 300 } else { 6 })
+            .map(|_| {
+                (
+                    random.random_range(0..300),
+                    vec![random.random(); random.random_range(600..3_000)],
+                )
+            })
+            .collect();
+        commit(&mut state, rows.iter().map(|(key, value)| (*key, Some(value.clone()))));
+        model.extend(rows);
+        if random.random_bool(0.3) {
+            state.persist().unwrap();
+        }
+        views.push((state.view(), model.clone()));
+        views.drain(..views.len().saturating_sub(5));
+        for (view, model) in [&views[0], &views[views.len() - 1]] {
+            assert!(rows_of(&**view, ROWS).iter().map(|(.., value)| value).eq(model.values()));
+        }
+    }
+}
+
+#[test]
+fn every_block_but_the_open_one_can_be_read_directly() {
+    let mut state = State::open(Path::new(""), &in_memory(), &specs()).unwrap();
+    (0..3).for_each(|_| commit(&mut state, []));
+    commit(&mut state, (0..500).map(|key| (key, Some(vec![key as u8; 5_000]))));
+    state.persist().unwrap();
+    let file = state.view().file().clone();
+    let mut reader = DirectReader::open(&file, "blocks").unwrap();
+    let found: Vec<u8> =
+        (0..).map_while(|block| reader.block(block).map(<[u8]>::to_vec)).flatten().collect();
+    let written: Vec<u8> = (0..500).flat_map(|key| [key as u8; 5_000]).collect();
+    assert!(written.starts_with(&found));
+    assert!((1..8_192).contains(&(written.len() - found.len())), "only the open block is missing");
 }
 
 #[test]

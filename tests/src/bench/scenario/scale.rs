@@ -27,9 +27,9 @@ const LOADERS: usize = 4;
 const HOT_KEYS: usize = 1_000;
 const HOT_PAGES: usize = 10;
 const WRITES_PER_S_WHILE_JOINING: f64 = 500.0;
-/// The free space that a new member needs, as a multiple of the database: the leader's snapshot,
-/// the new member's copy, and their logs.
-const JOIN_SPACE: f64 = 2.25;
+/// The free space that a new member needs, as a multiple of the database: its copy, the margin that
+/// it asks for, and both logs.
+const JOIN_SPACE: f64 = 1.5;
 
 /// The CPU time of a put, a get and a page, in microseconds, and the memory afterwards.
 struct Costs {

@@ -107,7 +107,9 @@ async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     Released.install(member)?;
     member.spawn()?;
     let started = Instant::now();
-    while !member.log().contains("applied state has an unsupported version") && member.ended()?.is_none() {
+    while !member.log().contains("applied state has an unsupported version")
+        && member.ended()?.is_none()
+    {
         ensure!(started.elapsed() < READY_TIMEOUT, "the released binary runs on finalised data");
         tokio::time::sleep(POLL_INTERVAL).await;
     }

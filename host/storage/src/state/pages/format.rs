@@ -8,6 +8,8 @@
 //! Nothing here trusts its input: every offset is checked, and a page is parsed for children only
 //! after its checksum matched.
 
+use std::ops::Range;
+
 use xxhash_rust::xxh3::xxh3_128;
 
 pub const PAGE_BYTES: u64 = 4096;
@@ -137,10 +139,7 @@ pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> 
         }
         LEAF => {
             let last = count.checked_sub(1)?;
-            let value_ends = 4 + table(tree.key_bytes, count);
-            let first_key = value_ends + table(tree.value_bytes, count);
-            let keys = Fields::new(page, tree.key_bytes, 4, first_key);
-            let values = Fields::new(page, tree.value_bytes, value_ends, keys.end(last)?);
+            let (keys, values) = leaf_fields(page, tree, count)?;
             is_intact(values.end(last)?).then_some(())?;
             let mut tables = Vec::new();
             for n in 0..if tree.is_directory { count } else { 0 } {
@@ -151,6 +150,22 @@ pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> 
         }
         _ => None,
     }
+}
+
+/// Verifies a leaf with exactly one row. Returns its key, and the position of its value.
+pub fn only_row(page: &[u8], checksum: u64, tree: Tree) -> Option<(&[u8], Range<usize>)> {
+    let &[LEAF, _, 1, 0] = page.first_chunk()? else { return None };
+    verify(page, checksum, tree)?;
+    let (keys, values) = leaf_fields(page, tree, 1)?;
+    Some((keys.get(0)?, values.start..values.end(0)?))
+}
+
+/// The keys and the values of a leaf with `count` rows.
+fn leaf_fields(page: &[u8], tree: Tree, count: usize) -> Option<(Fields<'_>, Fields<'_>)> {
+    let value_ends = 4 + table(tree.key_bytes, count);
+    let keys = Fields::new(page, tree.key_bytes, 4, value_ends + table(tree.value_bytes, count));
+    let values = Fields::new(page, tree.value_bytes, value_ends, keys.end(count.checked_sub(1)?)?);
+    Some((keys, values))
 }
 
 /// The root in a table definition; `Some(None)` for an empty table.

@@ -11,6 +11,7 @@
 //!   file stays damaged.
 //! - The table of expected checksums takes 16 bytes for each 4 KiB of the file that is in use.
 
+mod direct;
 pub(super) mod format;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -19,6 +20,8 @@ use std::{fmt, io};
 use redb::StorageBackend;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::direct::Branches;
+pub use self::direct::DirectReader;
 use self::format::{Commit, HEADER_BYTES, PAGE_BYTES, PageRef, Tree};
 use crate::StorageError;
 use crate::state::write_behind::WriteBehindFile;
@@ -40,6 +43,7 @@ struct Inner {
     /// The commit in the header. It changes before any page of the previous commit can be
     /// overwritten.
     commit: Mutex<Commit>,
+    branches: Branches,
     damage: OnceLock<StorageError>,
     listener: Mutex<Option<DamageListener>>,
 }
@@ -74,6 +78,7 @@ impl VerifiedFile {
             length_at_open: length,
             expected: Mutex::default(),
             commit: Mutex::new(commit),
+            branches: Branches::default(),
             damage: OnceLock::new(),
             listener: Mutex::default(),
         };

@@ -1,0 +1,107 @@
+//! Reads a block from the last durable commit, without redb.
+//!
+//! A list reads each block once. In redb's cache it would evict the pages that are in use, and a
+//! miss there costs twice as much as the read itself, because it locks every part of the write
+//! buffer. This reader follows the checksums down from the header, as the scrub does.
+//!
+//! It holds no transaction, so a page may have been reused. Whatever is not found or fails its
+//! checksum is left to redb, which also reports real damage.
+//!
+//! Invariant: the last block of the commit is never returned, because it may have grown since. All
+//! others are immutable, so they are valid for every view that refers to them.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use instar_config::limits;
+use redb::StorageBackend;
+
+use super::format::{self, PageRef};
+use super::{VerifiedFile, lock};
+
+/// The children of a branch, each with the highest block number that it may hold.
+type Branch = Arc<[(u64, PageRef)]>;
+
+/// The branches of the table of blocks that were read recently, by checksum.
+#[derive(Default)]
+pub(super) struct Branches(Mutex<HashMap<u64, Branch>>);
+
+/// Reads the blocks of one table, as of the commit at which it was opened.
+pub struct DirectReader<'a> {
+    file: &'a VerifiedFile,
+    root: PageRef,
+    page: Vec<u8>,
+    /// The block in `page`, and where its content is.
+    loaded: Option<(u64, Range<usize>)>,
+}
+
+impl<'a> DirectReader<'a> {
+    /// Returns `None` if the table cannot be found in the last durable commit.
+    pub fn open(file: &'a VerifiedFile, table: &str) -> Option<Self> {
+        let mut reader = Self { file, root: file.commit().tables?, page: Vec::new(), loaded: None };
+        while reader.root.tree.is_directory {
+            let PageRef { checksum, tree, .. } = reader.root;
+            let children = format::verify(reader.read(reader.root)?, checksum, tree)?;
+            let next = children.iter().find(|child| match child.page.tree.is_directory {
+                true => child.key.is_none_or(|bound| table.as_bytes() <= bound),
+                false => child.key == Some(table.as_bytes()),
+            });
+            reader.root = next?.page;
+        }
+        Some(reader)
+    }
+
+    /// The content of a block. Returns `None` if the caller must ask redb.
+    pub fn block(&mut self, number: u64) -> Option<&[u8]> {
+        if self.loaded.as_ref().is_none_or(|(loaded, _)| *loaded != number) {
+            self.loaded = None;
+            self.loaded = Some((number, self.load(number)?));
+        }
+        self.page.get(self.loaded.clone()?.1)
+    }
+
+    fn load(&mut self, number: u64) -> Option<Range<usize>> {
+        let (mut at, mut is_last) = (self.root, true);
+        // A branch takes the smallest page, and a block a larger one.
+        while at.bytes == format::PAGE_BYTES {
+            let branch = self.branch(at)?;
+            let position = branch.partition_point(|(highest, _)| *highest < number);
+            is_last &= position + 1 == branch.len();
+            at = branch.get(position)?.1;
+        }
+        if is_last {
+            return None;
+        }
+        let (key, value) = format::only_row(self.read(at)?, at.checksum, at.tree)?;
+        (key == number.to_be_bytes()).then_some(value)
+    }
+
+    fn branch(&mut self, at: PageRef) -> Option<Branch> {
+        let cache = &self.file.0.branches.0;
+        if let Some(branch) = lock(cache).get(&at.checksum) {
+            return Some(branch.clone());
+        }
+        let children = format::verify(self.read(at)?, at.checksum, at.tree)?;
+        let bounded = children.iter().map(|child| match child.key {
+            Some(key) => Some((u64::from_be_bytes(key.try_into().ok()?), child.page)),
+            None => Some((u64::MAX, child.page)),
+        });
+        let branch: Branch = bounded.collect::<Option<_>>()?;
+        let mut cache = lock(cache);
+        if cache.len() >= limits::DIRECT_READ_BRANCHES {
+            cache.clear();
+        }
+        cache.insert(at.checksum, branch.clone());
+        Some(branch)
+    }
+
+    fn read(&mut self, at: PageRef) -> Option<&[u8]> {
+        let bytes = at.bytes as usize;
+        if self.page.len() < bytes {
+            self.page.resize(bytes, 0);
+        }
+        self.file.unverified().read(at.offset, &mut self.page[..bytes]).ok()?;
+        Some(&self.page[..bytes])
+    }
+}
