@@ -34,8 +34,8 @@ pub const RECENT_KEY_BYTES: usize = 4 << 20;
 /// The size of a record of the saved derived tables, before compression.
 pub const DERIVED_RECORD_BYTES: usize = 256 << 10;
 /// A new copy of the derived tables is saved when the changes since the last exceed both this size
-/// and the tables' size divided by the divisor. A change takes several times longer to load than a
-/// row of the copy.
+/// and the tables' size divided by the divisor. Loading must hold all changes in memory, and sort
+/// them.
 pub const DERIVED_CHANGES_BYTES: u64 = 4 << 20;
 pub const DERIVED_CHANGES_DIVISOR: u64 = 4;
 /// Obsolete records that one transaction deletes.

@@ -4,7 +4,7 @@
 //! of compressed records instead: a *copy* of all rows, in slices, and every *change* since that
 //! copy began. When the changes have grown large, a new copy is made, and the older records are
 //! deleted. Each slice is read from the tables as they are at that moment. That is safe because
-//! loading applies all changes after the slices, and a row's last change is its current value.
+//! loading lets all changes override the slices, and a row's last change is its current value.
 //!
 //! Invariants:
 //! - The header names a complete copy, and the applied state up to which all changes are recorded.
@@ -108,43 +108,42 @@ impl Saver {
         let is_current = !self.is_started && self.saved_at == Some(checksum(applied_state));
         let Some(complete) = self.complete.clone().filter(|_| is_current) else { return Ok(None) };
         let records = transaction.open_table(RECORDS).map_err(failed)?;
-        let mut read = |numbers: Range<u64>, kind, visit: &mut dyn FnMut(&[u8]) -> Option<()>| {
+        let mut read = |numbers: Range<u64>, kind, visit: &mut dyn FnMut(Vec<u8>) -> Option<()>| {
             for number in numbers {
                 let stored = records.get(&number.to_be_bytes()[..]).map_err(failed)?;
                 let stored = stored.ok_or_else(malformed)?;
                 if let Some(compressed) = values.value(stored.value())?.strip_prefix(&[kind]) {
                     let rows = lz4_flex::decompress_size_prepended(compressed);
-                    visit(&rows.map_err(|_| malformed())?).ok_or_else(malformed)?;
+                    visit(rows.map_err(|_| malformed())?).ok_or_else(malformed)?;
                 }
             }
             Ok::<_, StorageError>(())
         };
         // A table that is not declared belonged to a state machine that was rolled back.
         let position = |table: TableId| ids.iter().position(|id| *id == table);
-        let mut builders: Vec<RowSetBuilder> = ids.iter().map(|_| Default::default()).collect();
-        read(complete.clone(), SLICE, &mut |slice| {
-            let rows = decode(slice)?;
+        let mut changed = Vec::new();
+        read(complete.start..self.records.end, CHANGES, &mut |record| {
+            changed.push(record);
+            Some(())
+        })?;
+        let mut changes = vec![Vec::new(); ids.len()];
+        for record in &changed {
+            for (table, key, value) in decode(record).ok_or_else(malformed)? {
+                position(table).into_iter().for_each(|at| changes[at].push((key, value)));
+            }
+        }
+        let mut builders: Vec<_> = changes.into_iter().map(RowSetBuilder::new).collect();
+        read(complete, SLICE, &mut |slice| {
+            let rows = decode(&slice)?;
             let Some(at) = rows.first().and_then(|(table, ..)| position(*table)) else {
                 return Some(());
             };
-            let rows = rows.iter().map(|(_, key, value)| Some((*key, (*value)?)));
-            builders[at].extend(&rows.collect::<Option<Vec<_>>>()?)
+            builders[at].extend(rows.into_iter().filter_map(|(_, key, value)| Some((key, value?))))
         })?;
-        let mut sets: Vec<RowSet> = builders.into_iter().map(RowSetBuilder::finish).collect();
-        let mut changed_bytes = 0;
-        read(complete.start..self.records.end, CHANGES, &mut |changes| {
-            changed_bytes += changes.len() as u64;
-            for (table, key, value) in decode(changes)? {
-                match (position(table), value) {
-                    (Some(at), Some(value)) => sets[at].put(key, value),
-                    (Some(at), None) => sets[at].delete(key),
-                    (None, _) => false,
-                };
-            }
-            Some(())
-        })?;
-        (self.is_started, self.changed_bytes) = (true, changed_bytes);
-        Ok(Some(sets))
+        let sets: Option<Vec<_>> = builders.into_iter().map(RowSetBuilder::finish).collect();
+        self.changed_bytes = changed.iter().map(|record| record.len() as u64).sum();
+        self.is_started = true;
+        sets.map(Some).ok_or_else(malformed)
     }
 
     /// Records a write to a derived table.

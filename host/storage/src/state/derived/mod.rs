@@ -1,6 +1,7 @@
 //! Derived tables in memory: their rows (`row_set`, a B-tree of `node` and `leaf`), and the keys
 //! that changed recently (`key_changes`).
 
+mod builder;
 mod key_changes;
 mod leaf;
 mod node;
@@ -8,8 +9,9 @@ mod row_set;
 #[cfg(test)]
 mod tests;
 
+pub use self::builder::RowSetBuilder;
 use self::key_changes::{Batch, KeyChanges};
-pub use self::row_set::{RowSet, RowSetBuilder};
+pub use self::row_set::RowSet;
 use crate::tables::PastCount;
 
 /// A clone is a snapshot.

@@ -3,15 +3,15 @@
 //! There is one row for each key in the store, so rows are packed (`leaf`). No library offers a
 //! persistent map that counts ranges.
 
-use super::leaf::{Leaf, Part};
-use super::node::{BRANCH_CHILDREN, LEAF_BYTES, LEAF_ROWS, Node, Sibling, separator};
+use super::leaf::Leaf;
+use super::node::Node;
 use crate::tables::{Visit, bounds};
 
 /// Rows by key. A clone is a snapshot.
 #[derive(Debug, Clone)]
 pub struct RowSet {
-    root: Node,
-    bytes: u64,
+    pub(super) root: Node,
+    pub(super) bytes: u64,
 }
 
 impl Default for RowSet {
@@ -61,52 +61,5 @@ impl RowSet {
             let end = (!end.is_empty()).then_some(end);
             let _ = self.root.scan((Some(start), end), reverse, visit);
         }
-    }
-}
-
-/// Builds a set from rows in ascending order, without a search or a copy for each row.
-#[derive(Default)]
-pub struct RowSetBuilder {
-    leaves: Vec<Sibling>,
-    bytes: u64,
-}
-
-impl RowSetBuilder {
-    /// Appends rows. Returns `None` if their keys do not ascend.
-    pub fn extend(&mut self, mut rows: &[(&[u8], &[u8])]) -> Option<()> {
-        rows.is_sorted_by(|(before, _), (key, _)| before < key).then_some(())?;
-        let mut parts = Vec::with_capacity(LEAF_ROWS);
-        while let Some((first, _)) = rows.first() {
-            let separator = match self.leaves.last() {
-                Some((_, Node::Leaf(leaf))) => {
-                    let before = leaf.key(leaf.len() - 1);
-                    (before < *first).then(|| separator(before, first))?
-                }
-                _ => &[],
-            };
-            // Leave room, so that the first put into each leaf does not split it.
-            let mut bytes = 0;
-            parts.clear();
-            for (key, value) in rows.iter().take(LEAF_ROWS * 3 / 4) {
-                if !parts.is_empty() && bytes + key.len() + value.len() > LEAF_BYTES * 3 / 4 {
-                    break;
-                }
-                bytes += key.len() + value.len();
-                parts.push(Part::Row(key, value));
-            }
-            self.leaves.push((separator.to_vec(), Node::Leaf(Leaf::new(&parts))));
-            self.bytes += bytes as u64;
-            rows = &rows[parts.len()..];
-        }
-        Some(())
-    }
-
-    pub fn finish(self) -> RowSet {
-        let mut level = self.leaves;
-        while level.len() > 1 {
-            let groups = level.chunks(BRANCH_CHILDREN * 3 / 4);
-            level = groups.map(|group| (group[0].0.clone(), Node::branch(group))).collect();
-        }
-        level.pop().map_or_else(RowSet::default, |(_, root)| RowSet { root, bytes: self.bytes })
     }
 }

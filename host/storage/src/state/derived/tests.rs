@@ -46,12 +46,16 @@ fn compare(set: &RowSet, model: &Model, random: &mut StdRng) {
     }
 }
 
-fn built(model: &Model, random: &mut StdRng) -> RowSet {
-    let mut builder = RowSetBuilder::default();
-    for rows in range(model, b"", b"").chunks(random.random_range(1..500)) {
-        builder.extend(rows).expect("the keys ascend");
+/// Builds a set from the rows of `old`, and changes that turn it into `new`.
+fn built(old: &Model, new: &Model, random: &mut StdRng) -> RowSet {
+    let changed = || old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
+    let superseded = changed().map(|key| (&key[..], Some(&b"superseded"[..])));
+    let last = changed().map(|key| (&key[..], new.get(key).map(Vec::as_slice)));
+    let mut builder = RowSetBuilder::new(superseded.chain(last).collect());
+    for rows in range(old, b"", b"").chunks(random.random_range(1..500)) {
+        builder.extend(rows.iter().copied()).expect("the keys ascend");
     }
-    builder.finish()
+    builder.finish().expect("the keys ascend")
 }
 
 #[test]
@@ -75,8 +79,9 @@ fn rows_match_a_map_while_it_grows_and_shrinks() {
         }
         compare(&set, &model, &mut random);
         compare(&old_set, &old_model, &mut random);
-        if random.random_bool(0.1) {
-            set = built(&model, &mut random);
+        if random.random_bool(0.2) {
+            set = built(&old_model, &model, &mut random);
+            compare(&set, &model, &mut random);
         }
     }
     while let Some((key, _)) = model.pop_last() {
@@ -87,10 +92,11 @@ fn rows_match_a_map_while_it_grows_and_shrinks() {
 
 #[test]
 fn builder_rejects_keys_that_do_not_ascend() {
-    let mut builder = RowSetBuilder::default();
-    assert_eq!(builder.extend(&[(b"b", b""), (b"a", b"")]), None);
-    assert_eq!(builder.extend(&[(b"b", b"")]), Some(()));
-    assert_eq!(builder.extend(&[(b"b", b"")]), None);
+    let mut builder = RowSetBuilder::new(Vec::new());
+    let rows = |keys: &'static [u8]| keys.chunks(1).map(|key| (key, &b""[..]));
+    assert_eq!(builder.extend(rows(b"ba")), None);
+    assert_eq!(builder.extend(rows(b"b")), Some(()));
+    assert_eq!(builder.extend(rows(b"b")), None);
 }
 
 #[test]
