@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use guest_kv::model::{self, Subject};
 use guest_kv::{Admission, Answered, Entry, Outcome, Rejection, RequestLimits};
-use instar_storage::{AppliedState, TableKind};
+use instar_storage::TableKind;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -234,10 +234,7 @@ impl Schedule {
                 if let Migrated::More(more) = migrated.expect("no rejection") {
                     cursor = more.to_vec();
                 }
-                replica
-                    .state
-                    .commit(overlay.into_writes(), AppliedState::default())
-                    .expect("a commit");
+                replica.commit(overlay).expect("a commit");
             }
             let to =
                 (from + 1..log.len()).find(|at| self.follows_barrier(*at)).unwrap_or(log.len());

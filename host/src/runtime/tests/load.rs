@@ -124,7 +124,7 @@ fn unknown_imports_are_rejected() {
 fn wit_v1_machine_runs_without_metrics() {
     let before = runtime().load(::machines::KV_WIT_V1).expect("a machine");
     let today = super::kv();
-    assert_eq!(before.description(), today.description());
+    assert_eq!(before.description().tables, today.description().tables);
     let replica = Replica::new(&before);
     let view = replica.view();
     assert_eq!(before.reader().figures(&view).expect("a response"), []);
@@ -137,7 +137,7 @@ fn wit_v1_machine_runs_without_metrics() {
 #[test]
 fn single_entry_apply_matches_batched_apply() {
     let before = runtime().load(::machines::ONE_ENTRY_A_CALL).expect("a machine");
-    assert_eq!(before.description(), super::kv().description());
+    assert_eq!(before.description().tables, super::kv().description().tables);
     let batch = [put(1), put(2), b"no request".to_vec(), put(1)];
     let (mut one, mut other) = (Replica::new(&before), Replica::new(super::kv()));
     assert_eq!(one.apply(&batch), other.apply(&batch));

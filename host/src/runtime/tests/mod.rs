@@ -12,7 +12,7 @@ mod steps;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
-use instar_storage::{AppliedState, State, StorageError, Tables, View};
+use instar_storage::{AppliedState, Overlay, State, StorageError, Tables, View};
 use tempfile::TempDir;
 
 use super::loader::Runtime;
@@ -78,12 +78,16 @@ impl<'a> Replica<'a> {
         let overlay = self.state.overlay();
         let applied = machine.apply(overlay, self.revision, &entries).expect("no local failure");
         self.revision = applied.outcomes.last().map_or(self.revision, |outcome| outcome.revision);
+        self.commit(applied.overlay).expect("a commit");
+        machine.keep_warm(applied.used_instance, &self.view());
+        applied.outcomes
+    }
+
+    fn commit(&mut self, overlay: Overlay) -> Result<Arc<View>, StorageError> {
         // A random digest, so that no other state is mistaken for this one.
         let (digest, revision) = (rand::random(), self.revision);
         let applied_state = AppliedState { digest, revision, ..AppliedState::default() };
-        self.state.commit(applied.overlay.into_writes(), applied_state).expect("a commit");
-        machine.keep_warm(applied.used_instance, &self.view());
-        applied.outcomes
+        self.state.commit(overlay.into_writes(), applied_state)
     }
 
     fn entry(&self, index: u64, command: &[u8]) -> Entry {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use instar_storage::{AppliedState, Overlay};
+use instar_storage::Overlay;
 
 use super::{Replica, hostile, kv, runtime};
 use crate::runtime::{CallError, Migrated, StepError};
@@ -69,7 +69,7 @@ fn migration_from_unknown_schema_returns_the_guest_error() {
     let mut steps = 0;
     let mut commit = |overlay: Overlay| {
         steps += 1;
-        replica.state.commit(overlay.into_writes(), AppliedState::default())
+        replica.commit(overlay)
     };
     hostile().migrate(1, view.clone(), &mut commit).expect("a migration");
     let rejected = hostile().migrate(7, view, &mut commit);
@@ -107,7 +107,7 @@ fn locked_table_is_read_only() {
         applied.outcomes.iter().map(|it| it.fault.is_some()).collect::<Vec<_>>(),
         [true, false]
     );
-    replica.state.commit(applied.overlay.into_writes(), AppliedState::default()).expect("a commit");
+    replica.commit(applied.overlay).expect("a commit");
     let mut reader = locked.reader();
     assert!(reader.query(&replica.view(), b"ga").is_ok());
     assert!(reader.query(&replica.view(), b"gb").is_err());

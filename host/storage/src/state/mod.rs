@@ -512,7 +512,7 @@ impl State {
 
     fn write_derived(&mut self, writes: &Writes, revision: u64) {
         let revisions = (self.latest.applied_state().revision, revision);
-        for (table, rows) in &writes.0 {
+        for (table, rows) in writes.0.iter().filter(|(_, rows)| !rows.is_empty()) {
             let Some((_, derived)) = self.derived.iter_mut().find(|(id, _)| id == table) else {
                 continue;
             };

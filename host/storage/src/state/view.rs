@@ -1,7 +1,5 @@
 //! Immutable point-in-time views of the state.
 
-mod totals;
-
 use std::convert::Infallible;
 use std::ops::{Bound, ControlFlow};
 use std::sync::mpsc::Sender;
@@ -16,7 +14,7 @@ use super::database::{FILE, failed, table_name};
 use super::derived::{DerivedTable, RowSet};
 use super::layers;
 use super::pages::VerifiedFile;
-use super::size::Size;
+use super::size::{Size, Totals};
 use super::write_buffer::{BufferedRows, WriteBuffer};
 use crate::tables::{PastCount, TableId, TableKind, TableSpec, Tables, Visit, bounds};
 use crate::{AppliedState, StorageError};
@@ -149,6 +147,26 @@ impl View {
         let mut tables: Vec<TableSpec> = tables.cloned().collect();
         tables.sort_by_key(|spec| spec.id);
         tables
+    }
+
+    /// Counts a durable table's rows and their bytes. This scans the rows, but reads no blocks.
+    pub(super) fn totals(&self, table: TableId) -> Result<Totals, StorageError> {
+        let Open::Durable(rows, buffer) = self.table(table)? else {
+            return Err(StorageError::NoTable(table));
+        };
+        let (mut totals, values) = (Totals::default(), self.stored.values());
+        self.stored.read(|| {
+            for row in rows.iter().map_err(failed)? {
+                let (key, stored) = row.map_err(failed)?;
+                if buffer.get(key.value()).is_none() {
+                    totals.add(key.value().len() + values.length(stored.value()));
+                }
+            }
+            Ok(())
+        })?;
+        let written = buffer.rows().filter_map(|(key, value)| Some(key.len() + value?.len()));
+        written.for_each(|row_bytes| totals.add(row_bytes));
+        Ok(totals)
     }
 
     /// The file that this view reads.

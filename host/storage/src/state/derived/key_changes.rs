@@ -68,7 +68,8 @@ impl KeyChanges {
 
     /// Records a batch, and forgets the oldest ones that exceed the limit.
     pub fn push(&mut self, mut batch: Batch) {
-        if batch.keys.is_empty() {
+        // Between the revisions of a longer batch, a key may have come and gone unrecorded.
+        if batch.keys.is_empty() && batch.revision_after - batch.revision_before <= 1 {
             return;
         }
         batch.keys.shrink_to_fit();

@@ -136,6 +136,14 @@ fn past_counts_are_exact_at_the_end_of_every_batch() {
 }
 
 #[test]
+fn count_inside_a_batch_is_unknown_even_if_the_batch_changed_no_key() {
+    let mut table = DerivedTable::new(RowSet::default(), 0);
+    // The key was put at revision 1, and deleted at revision 2.
+    table.write([(&b"key"[..], None)].into_iter(), (0, 2));
+    assert_eq!(table.count_at(b"", b"", 1), PastCount { revision: 2, rows: 0 });
+}
+
+#[test]
 fn past_counts_reach_back_as_far_as_the_limit_allows() {
     let mut table = DerivedTable::new(RowSet::default(), 0);
     for revision in 1..=10 {
