@@ -184,7 +184,8 @@ pub async fn data_from_misconfigured_start_is_reported(ctx: TestContext) -> Resu
     member.flags.push("--initial-cluster-token=mistaken".to_owned());
     member.spawn()?;
     let deadline = Instant::now() + READY_TIMEOUT;
-    while !member.data_directory.join("member/identity").exists() {
+    // This is the last part of the data directory that a start creates.
+    while !member.data_directory.join("member/machine").exists() {
         ensure!(Instant::now() < deadline, "no data directory was created: {}", member.log());
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use instar_storage::{State, files};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, Member};
@@ -23,7 +24,8 @@ async fn filled(ctx: &TestContext, members: usize) -> Result<Cluster> {
     let client = cluster.client(0);
     client.put(KEY, VALUE).await?;
     for number in 0..60 {
-        let value = if number < 59 { "x".repeat(500) } else { "the last filler".to_owned() };
+        // Short enough to be stored in its row, so that the rows fill several pages.
+        let value = if number < 59 { "x".repeat(400) } else { "the last filler".to_owned() };
         client.put(&format!("filler/{number}"), &value).await?;
     }
     for member in &cluster.members {
@@ -138,6 +140,9 @@ pub async fn damage_at_startup_is_repaired_from_peer(ctx: TestContext) -> Result
         match damage {
             "a row" => {
                 member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
+                // A writer without the key index discards the saved one. The start then reads
+                // all rows.
+                State::open(&file(member, ""), &files(), &[])?.persist()?;
                 flip_value(&path)?;
             }
             "the header" => {

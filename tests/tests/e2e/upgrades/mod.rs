@@ -100,16 +100,13 @@ async fn roll(
     Ok(())
 }
 
-/// After finalisation, the released binary reports that it cannot continue, and leaves the data
-/// usable.
+/// After finalisation, the released binary rejects the state's format, and leaves the data usable.
 async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     let member = &mut cluster.members[0];
     Released.install(member)?;
     member.spawn()?;
     let started = Instant::now();
-    while !member.log().contains("applied state has an unsupported version")
-        && member.ended()?.is_none()
-    {
+    while member.ended()?.is_none() {
         ensure!(started.elapsed() < READY_TIMEOUT, "the released binary runs on finalised data");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
