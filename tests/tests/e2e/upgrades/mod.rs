@@ -170,7 +170,12 @@ async fn released_values_are_packed_after_finalising(ctx: TestContext) -> Result
     Current.restart(member).await?;
     let before = state_file::file_bytes(member)?;
     ensure!(before > payload_bytes * 3 / 2, "{before} bytes for {payload_bytes}");
-    Current.ctl(member)?.succeeds(&["upgrade", "finalise"]).await?;
+    // The member publishes its new version shortly after it starts to serve.
+    let (ctl, started) = (Current.ctl(member)?, Instant::now());
+    while let Err(error) = ctl.succeeds(&["upgrade", "finalise"]).await {
+        ensure!(started.elapsed() < READY_TIMEOUT, error);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     state_file::write_until_shrunk(member, payload_bytes * 115 / 100).await?;
     member.kill();
     member.start().await?;
