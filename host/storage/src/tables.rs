@@ -11,7 +11,7 @@ pub type TableId = u32;
 pub enum TableKind {
     /// On disk and in snapshots.
     Durable,
-    /// In memory; rebuilt from the durable tables when a member starts.
+    /// In memory; loaded from a saved copy, or else rebuilt from the durable tables.
     Derived,
 }
 
