@@ -2,16 +2,29 @@
 #
 # The image is not in a public registry. Load it onto the nodes (`kind load docker-image instar`),
 # or push it to your own registry and set its name below.
+#
+# Generated from compose/helm/instar by `INSTAR_WRITE_DOCS=1 cargo xtask manifests`.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: instar
+  labels: {app: "instar"}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: "instar"}
+---
 apiVersion: v1
 kind: Service
 metadata:
   name: instar
-  labels: {app: instar}
+  labels: {app: "instar"}
 spec:
   # Members must resolve each other before they are ready.
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: instar}
+  selector: {app: "instar"}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
@@ -20,45 +33,40 @@ apiVersion: v1
 kind: Service
 metadata:
   name: instar-client
-  labels: {app: instar}
+  labels: {app: "instar"}
 spec:
-  selector: {app: instar}
+  type: ClusterIP
+  selector: {app: "instar"}
   ports:
     - {name: client, port: 2379}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: instar
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app: instar}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: instar
-  labels: {app: instar}
+  labels: {app: "instar"}
 spec:
   serviceName: instar
   replicas: 3
   # Start all pods at once: none becomes ready without a quorum.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: instar}
+    matchLabels: {app: "instar"}
   template:
     metadata:
-      labels: {app: instar}
+      labels:
+        app: "instar"
       annotations:
-        prometheus.io/scrape: "true"
         prometheus.io/port: "2379"
+        prometheus.io/scrape: "true"
     spec:
       terminationGracePeriodSeconds: 30
+      # A Service whose name starts with "etcd" would add variables that look like settings.
+      enableServiceLinks: false
       securityContext:
+        fsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        fsGroup: 10001
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -66,11 +74,10 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {app: instar}
+                  matchLabels: {app: "instar"}
       containers:
         - name: instar
           image: instar
-          # An untagged image means `latest`, which would otherwise be pulled on every start.
           imagePullPolicy: IfNotPresent
           env:
             - name: ETCD_NAME
@@ -91,21 +98,21 @@ spec:
             - {name: peer, containerPort: 2380}
           startupProbe:
             httpGet: {path: /livez, port: client}
-            periodSeconds: 2
-            # An hour: a new member answers only once it has received the cluster's data.
             failureThreshold: 1800
+            periodSeconds: 2
           livenessProbe:
             httpGet: {path: /livez, port: client}
-            periodSeconds: 10
             failureThreshold: 6
+            periodSeconds: 10
           readinessProbe:
             httpGet: {path: /readyz, port: client}
             periodSeconds: 5
           securityContext:
             allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
             capabilities:
-              drop: [ALL]
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           volumeMounts:
             - {name: data, mountPath: /var/lib/instar}
   volumeClaimTemplates:

@@ -35,21 +35,12 @@ pub fn run() -> Result<(), String> {
 
 fn check_format() -> Result<(), String> {
     // `gofmt` need not be on the path, but it is part of every toolchain.
-    let root = output(Command::new("go").args(["env", "GOROOT"]))?;
+    let root = setup::output(Command::new("go").args(["env", "GOROOT"]))?;
     let mut gofmt = Command::new(Path::new(&root).join("bin/gofmt"));
-    let unformatted = output(gofmt.arg("-l").args(MODULES).current_dir(setup::workspace()))?;
+    gofmt.arg("-l").args(MODULES).current_dir(setup::workspace());
+    let unformatted = setup::output(&mut gofmt)?;
     match unformatted.is_empty() {
         true => Ok(()),
         false => Err(format!("run `gofmt -w` on these files:\n{unformatted}")),
-    }
-}
-
-/// Runs a command and returns its standard output.
-fn output(command: &mut Command) -> Result<String, String> {
-    let program = command.get_program().display().to_string();
-    let output = command.output().map_err(|error| format!("cannot start {program}: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        false => Err(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr))),
     }
 }

@@ -1,31 +1,35 @@
 //! Runs the Kubernetes control plane on an Instar cluster.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::setup;
+use crate::setup::{self, at};
 
-/// Installed from conda-forge below `target`, unless they are in `PATH`.
+/// The newest release that conda-forge has.
 const PACKAGES: [&str; 2] = ["kubernetes-server=1.34", "kubernetes-client=1.34"];
-const INSTALLER: &str = "micromamba";
-const PROGRAM: &str = "kube-apiserver";
+const API_SERVER: &str = "kube-apiserver";
+/// They use the store only through the API server, so `--newest` does not build them.
+const CLIENTS: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "kubectl"];
+/// The Go module that pins the version of `--newest`.
+const MODULE: &str = "tests/kubernetes";
 
-/// Installs Kubernetes if needed and runs the test. `--install` only installs it.
+/// Installs Kubernetes if needed and runs the test. `--install` only installs it, and `--newest`
+/// builds the API server from source.
 pub fn run(options: &[String]) -> Result<(), String> {
-    let programs = match in_path() {
-        Some(directory) => directory,
-        None if setup::has(INSTALLER) => install()?,
-        None => {
-            return Err(format!(
-                "{PROGRAM} not found; install it, or {INSTALLER} to have it downloaded"
-            ));
-        }
-    };
-    match options {
-        [] => test(&programs),
-        [option] if option == "--install" => Ok(()),
-        other => Err(format!("the only option is --install, not {other:?}")),
+    if let Some(other) = options.iter().find(|it| *it != "--install" && *it != "--newest") {
+        return Err(format!("the options are --install and --newest, not {other:?}"));
     }
+    let has = |name: &str| options.iter().any(|option| option == name);
+    let mut programs = setup::conda_program(API_SERVER, "kubernetes", &PACKAGES)?.ok_or(
+        format!("{API_SERVER} not found; install it, or micromamba to have it downloaded"),
+    )?;
+    programs.pop();
+    if has("--newest") {
+        programs = build_newest(&programs)?;
+    }
+    if has("--install") { Ok(()) } else { test(&programs) }
 }
 
 fn test(programs: &Path) -> Result<(), String> {
@@ -36,18 +40,28 @@ fn test(programs: &Path) -> Result<(), String> {
     setup::run(test.env("INSTAR_KUBERNETES", programs))
 }
 
-fn in_path() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).find(|directory| directory.join(PROGRAM).is_file())
-}
-
-fn install() -> Result<PathBuf, String> {
-    let directory = setup::target_directory().join("kubernetes");
-    let programs = directory.join("bin");
-    if !programs.join(PROGRAM).is_file() {
-        let mut install = Command::new(INSTALLER);
-        install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        setup::run(install.arg(&directory).args(PACKAGES))?;
+/// Returns a directory with the newest API server, and links to the other installed programs.
+fn build_newest(installed: &Path) -> Result<PathBuf, String> {
+    let directory = setup::target_directory().join("kubernetes-newest");
+    fs::create_dir_all(&directory).map_err(at(&directory))?;
+    for program in CLIENTS {
+        let link = directory.join(program);
+        if link.is_symlink() {
+            fs::remove_file(&link).map_err(at(&link))?;
+        }
+        symlink(installed.join(program), &link).map_err(at(&link))?;
     }
-    Ok(programs)
+    let go = || {
+        let mut go = Command::new("go");
+        go.current_dir(setup::workspace().join(MODULE)).env("CGO_ENABLED", "0");
+        go
+    };
+    let version = setup::output(go().args(["list", "-m", "-f={{.Version}}", "k8s.io/kubernetes"]))?;
+    eprintln!("building {API_SERVER} {version}; the first build takes several minutes");
+    let mut build = go();
+    // The test measures no speed, and the build is shorter without optimisation.
+    build.args(["build", "-gcflags=all=-N -l -dwarf=false"]);
+    build.arg(format!("-ldflags=-s -w -X k8s.io/component-base/version.gitVersion={version}"));
+    build.arg("-o").arg(&directory).arg(format!("k8s.io/kubernetes/cmd/{API_SERVER}"));
+    setup::run(&mut build).map(|()| directory)
 }

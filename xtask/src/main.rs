@@ -33,9 +33,11 @@ usage: cargo xtask COMMAND [ARGUMENTS]
   machines          write this tree's state machines to target/machines
   container         build the image and run the tutorial on compose/compose.yaml (Docker or
                     Podman); --quick uses the tests' binaries instead of static ones
-  kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed
+  kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed;
+                    --newest builds the API server of Kubernetes 1.37 and uses it instead
   fuzz [SECONDS]    fuzz the reader of etcd's database files (default: 60 seconds)
-  manifests         validate the Kubernetes, Compose and systemd files in compose/
+  manifests         validate the Helm chart and the Kubernetes, Compose and systemd files in
+                    compose/
   dist              build the release archive
 ";
 

@@ -1,14 +1,30 @@
 //! Validates the files in `compose/` against the Kubernetes and Compose schemas, and with systemd.
+//!
+//! The Helm chart is the only source of the Kubernetes objects: the plain manifest is its output.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::setup;
+use crate::setup::{self, at};
 
 /// Installed from PyPI below `target`. They include the schemas.
 const VALIDATORS: [&str; 2] = ["kubernetes-validate==1.37.0", "check-jsonschema==0.40.0"];
 const KUBERNETES: &str = "compose/kubernetes/instar.yaml";
+const KUBERNETES_HEADER: &str = "\
+# Three members in a StatefulSet: kubectl apply --filename instar.yaml
+#
+# The image is not in a public registry. Load it onto the nodes (`kind load docker-image instar`),
+# or push it to your own registry and set its name below.
+#
+# Generated from compose/helm/instar by `INSTAR_WRITE_DOCS=1 cargo xtask manifests`.
+";
+const HELM: [&str; 1] = ["kubernetes-helm=4"];
+const CHART: &str = "compose/helm/instar";
+/// The chart is checked with each of these files of values.
+const VALUES: [&str; 2] = ["values.yaml", "ci/all-values.yaml"];
+/// The chart's schema must reject each of these.
+const INVALID_VALUES: [&str; 3] = ["replicas=0", "tls.peer.secretNam=x", "persistence.size=8GB"];
 const COMPOSE: &str = "compose/compose.yaml";
 const UNIT: &str = "compose/systemd/instar.service";
 /// The unit's binary need not be installed, so the check substitutes one that is.
@@ -17,10 +33,15 @@ const PROGRAMS: (&str, &str) = ("/usr/local/bin/instar", "/bin/true");
 /// Runs the checks whose tools are available, and reports the others as skipped.
 pub fn run() -> Result<(), String> {
     let directory = setup::target_directory().join("validators");
+    let mut manifests = vec![PathBuf::from(KUBERNETES)];
+    match setup::conda_program("helm", "helm", &HELM)? {
+        Some(helm) => manifests.extend(chart(&helm)?),
+        None => println!("skipped: {CHART}, as there is neither helm nor micromamba"),
+    }
     if setup::has("python3") {
-        schemas(&directory)?;
+        schemas(&directory, &manifests)?;
     } else {
-        println!("skipped: {KUBERNETES} and {COMPOSE}, as there is no python3");
+        println!("skipped: the Kubernetes and Compose schemas, as there is no python3");
     }
     if setup::has("systemd-analyze") {
         unit(&setup::target_directory())?;
@@ -30,7 +51,52 @@ pub fn run() -> Result<(), String> {
     Ok(())
 }
 
-fn schemas(directory: &Path) -> Result<(), String> {
+/// Checks the chart and the manifest that is generated from it. Returns files with its output.
+fn chart(program: &Path) -> Result<Vec<PathBuf>, String> {
+    let helm = |arguments: &[&str]| {
+        let mut helm = Command::new(program);
+        helm.current_dir(setup::workspace().join(CHART)).args(arguments);
+        helm
+    };
+    let render =
+        |option, value| setup::output(&mut helm(&["template", "instar", ".", option, value]));
+    let mut rendered = Vec::new();
+    for (number, values) in VALUES.into_iter().enumerate() {
+        setup::run(&mut helm(&["lint", ".", "--strict", "--quiet", "--values", values]))?;
+        let file = setup::target_directory().join(format!("chart-{number}.yaml"));
+        fs::write(&file, render("--values", values)?).map_err(at(&file))?;
+        rendered.push(file);
+    }
+    for value in INVALID_VALUES {
+        if !render("--set", value).is_err_and(|error| error.contains("schema")) {
+            return Err(format!("the schema of {CHART} does not reject {value}"));
+        }
+    }
+    // Without a domain, the manifest works in any namespace.
+    plain_manifest(&render("--set", "clusterDomain=")?)?;
+    println!("ok -- {CHART}");
+    Ok(rendered)
+}
+
+/// Compares the plain manifest with the chart's output, or rewrites it.
+fn plain_manifest(rendered: &str) -> Result<(), String> {
+    // Versions of Helm differ in their blank lines.
+    let lines = rendered.lines().filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
+    let expected = lines.fold(KUBERNETES_HEADER.to_owned(), |text, line| text + line + "\n");
+    let path = setup::workspace().join(KUBERNETES);
+    if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
+        fs::write(&path, &expected).map_err(at(&path))?;
+    }
+    match fs::read_to_string(&path).map_err(at(&path))? == expected {
+        true => Ok(()),
+        false => Err(format!(
+            "{KUBERNETES} differs from the output of {CHART}: INSTAR_WRITE_DOCS=1 cargo xtask \
+             manifests"
+        )),
+    }
+}
+
+fn schemas(directory: &Path, manifests: &[PathBuf]) -> Result<(), String> {
     let programs = directory.join("bin");
     setup::run(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
     let mut install = Command::new(programs.join("pip"));
@@ -38,7 +104,7 @@ fn schemas(directory: &Path) -> Result<(), String> {
         install.args(["install", "--quiet", "--disable-pip-version-check"]).args(VALIDATORS),
     )?;
     let mut kubernetes = Command::new(programs.join("kubernetes-validate"));
-    setup::run(kubernetes.current_dir(setup::workspace()).args(["--strict", KUBERNETES]))?;
+    setup::run(kubernetes.current_dir(setup::workspace()).arg("--strict").args(manifests))?;
     let mut compose = Command::new(programs.join("check-jsonschema"));
     let schema = ["--builtin-schema", "vendor.compose-spec", COMPOSE];
     setup::run(compose.current_dir(setup::workspace()).args(schema))

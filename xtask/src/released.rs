@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::setup;
+use crate::setup::{self, at};
 
 /// The release that this tree must stay compatible with.
 const COMMIT: &str = "bc53c25de26c9e544d3511e0ae225fdcd97410f2";
@@ -151,8 +151,4 @@ fn git() -> Command {
     let mut git = Command::new("git");
     git.current_dir(setup::workspace());
     git
-}
-
-fn at(path: &Path) -> impl FnOnce(std::io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
 }

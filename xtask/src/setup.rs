@@ -1,7 +1,7 @@
 //! Installs missing toolchain parts, and runs cargo and other commands.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
@@ -49,6 +49,43 @@ pub fn run(command: &mut Command) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("{} exited with {status}", command.get_program().display()))
+}
+
+/// Runs a command and returns its standard output.
+pub fn output(command: &mut Command) -> Result<String, String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().map_err(|error| format!("cannot start {program}: {error}"))?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        false => Err(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr))),
+    }
+}
+
+/// Adds a path to an I/O error.
+pub fn at(path: &Path) -> impl FnOnce(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
+
+/// Finds a program in `PATH`, or else installs `packages` from conda-forge into `target/DIRECTORY`.
+/// Returns `None` if that would take micromamba, and it is missing too.
+pub fn conda_program(
+    program: &str,
+    directory: &str,
+    packages: &[&str],
+) -> Result<Option<PathBuf>, String> {
+    let prefix = target_directory().join(directory);
+    let installed = prefix.join("bin").join(program);
+    let path = env::var_os("PATH").unwrap_or_default();
+    let candidates = env::split_paths(&path).map(|directory| directory.join(program));
+    if let Some(found) = candidates.chain([installed.clone()]).find(|file| file.is_file()) {
+        return Ok(Some(found));
+    }
+    if !has("micromamba") {
+        return Ok(None);
+    }
+    let mut install = Command::new("micromamba");
+    install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+    run(install.arg(prefix).args(packages)).map(|()| Some(installed))
 }
 
 /// Whether a program is installed.

@@ -1,0 +1,31 @@
+# Takes the branches of the templates that the defaults do not, for `cargo xtask manifests`.
+fullnameOverride: store
+image: {repository: registry.example/instar, tag: "0.1.0"}
+imagePullSecrets: [{name: registry}]
+replicas: 5
+initialClusterState: existing
+persistence: {size: 20Gi, storageClassName: fast}
+tls:
+  client: {secretName: store-client}
+  peer: {secretName: store-peer}
+extraArgs:
+  - --auto-compaction-retention=1h
+extraEnv: [{name: ETCD_LOG_LEVEL, value: warn}]
+service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
+podDisruptionBudget: {maxUnavailable: 2}
+resources: {requests: {cpu: 500m, memory: 1Gi}}
+podLabels: {team: platform}
+podAnnotations: {example.com/owner: platform}
+priorityClassName: system-cluster-critical
+nodeSelector: {disk: ssd}
+tolerations: [{key: dedicated, operator: Exists}]
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: topology.kubernetes.io/zone
+    whenUnsatisfiable: DoNotSchedule
+    labelSelector: {matchLabels: {app: store}}
+affinity:
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector: {matchLabels: {app: store}}

@@ -1,0 +1,28 @@
+{{- $name := include "instar.name" . -}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {app: {{ quote $name }}}
+spec:
+  # Members must resolve each other before they are ready.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: {{ quote $name }}}
+  ports:
+    - {name: client, port: 2379}
+    - {name: peer, port: 2380}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-client
+  labels: {app: {{ quote $name }}}
+  {{- with .Values.service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {app: {{ quote $name }}}
+  ports:
+    - {name: client, port: 2379}

@@ -1,0 +1,81 @@
+# The name of the StatefulSet and its headless Service. Clients connect to NAME-client. The default
+# is the name of the release.
+fullnameOverride: ""
+
+# The image is not in a public registry. Push it to yours, or load it onto the nodes.
+image:
+  repository: instar
+  tag: ""
+  # An untagged image means `latest`, which would otherwise be pulled on every start.
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Changing this does not change the membership: run `instarctl member add` or `member remove` first.
+replicas: 3
+# Set this to `existing` before you add or replace a member. Members that have data ignore it.
+initialClusterState: new
+# Members are named NAME-0.NAME.NAMESPACE.svc.DOMAIN. If this is empty, they are named NAME-0.NAME,
+# which resolves only in their namespace. Do not change it after the installation.
+clusterDomain: cluster.local
+
+# Every member has a volume: one that loses its data cannot restart until it is added again.
+persistence:
+  size: 8Gi
+  # Empty selects the cluster's default class.
+  storageClassName: ""
+
+# Each Secret must exist, and have the keys tls.crt, tls.key and ca.crt. All members share it, so
+# the certificate must name all of them, and allow both server and client authentication.
+tls:
+  client:
+    # The certificate must also name the client Service. Probes and metrics move to port 2381.
+    secretName: ""
+    # Clients must present a certificate that ca.crt has signed.
+    requireCertificate: true
+  peer:
+    # Peers always verify each other. Do not turn this on or off after the installation: the peer
+    # URLs are part of the membership.
+    secretName: ""
+
+# More flags, such as --auto-compaction-retention=1h, and more environment variables.
+extraArgs: []
+extraEnv: []
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+podDisruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+# The chart sets the path and the port of each probe.
+startupProbe:
+  periodSeconds: 2
+  # An hour: a new member answers only once it has received the cluster's data.
+  failureThreshold: 1800
+livenessProbe:
+  periodSeconds: 10
+  failureThreshold: 6
+readinessProbe:
+  periodSeconds: 5
+
+resources: {}
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+# By default, the scheduler prefers a different node for each member.
+affinity: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  fsGroup: 10001
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
