@@ -8,6 +8,7 @@ mod finding;
 mod free_space;
 mod instar_checks;
 mod ports;
+mod take_over;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -22,6 +23,7 @@ use tokio::net::TcpStream;
 
 use self::finding::Finding;
 use self::ports::Port;
+use self::take_over::Observed;
 use super::cluster::endpoint;
 use super::rpc;
 use crate::command_line::Invocation;
@@ -72,20 +74,22 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     report.add(finding::open_files(&limits))?;
     check_disk(Path::new(&invocation.text("data-dir")), &mut report)?;
     let settings = Settings::read(&mut invocation)?;
-    let (mut statuses, mut serving) = (Vec::new(), None);
+    let (mut statuses, mut endpoints, mut serving) = (Vec::new(), Vec::new(), None);
     for address in &settings.endpoints {
         let request = async {
             let client = endpoint::connect(&invocation, &settings, address).await?;
-            let status = rpc!(client, Read, maintenance.status(pb::StatusRequest {}))?;
             let members = rpc!(
                 client,
                 Read,
                 cluster.member_list(pb::MemberListRequest { linearizable: false })
             )?;
-            Ok::<_, Failure>((client, status, members.members))
+            let observed = Observed::at(&client).await?;
+            Ok::<_, Failure>((client, observed, members.members))
         };
         match request.await {
-            Ok((client, status, members)) => {
+            Ok((client, observed, members)) => {
+                let status = observed.status.clone();
+                endpoints.push(observed);
                 check_status(address, &status, &mut report)?;
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
@@ -98,10 +102,16 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
     check_cluster(&statuses, &mut report).await?;
-    if let Some(client) = serving {
-        for finding in instar_checks::check(&client).await {
-            report.add(finding)?;
-        }
+    let mut found = Vec::new();
+    if let Some(client) = &serving {
+        found = instar_checks::check(client).await;
+    }
+    if let Some((_, members)) = statuses.first() {
+        let command = (&invocation, &settings);
+        found.extend(take_over::check(command, serving.as_ref(), &endpoints, members).await);
+    }
+    for finding in found {
+        report.add(finding)?;
     }
     match report.problems {
         0 => line("nothing to mend"),
