@@ -1,5 +1,6 @@
 //! A thin etcd API client for tests: one connection to one member, no retries.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
@@ -18,13 +19,29 @@ use tonic::{Code, Request, Status};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An interceptor that adds the auth token, if there is one, to every request.
+/// An interceptor that adds the auth token, if there is one, to every request. Clones share the
+/// token.
 #[derive(Clone, Debug, Default)]
-pub struct Token(Option<MetadataValue<Ascii>>);
+pub struct Token(Arc<Mutex<Option<MetadataValue<Ascii>>>>);
+
+impl Token {
+    /// Panics if `token` is not a valid header value.
+    pub fn new(token: &str) -> Self {
+        let new = Self::default();
+        new.replace(token);
+        new
+    }
+
+    /// Changes the token of all clients that share it. Panics like `new`.
+    pub fn replace(&self, token: &str) {
+        let token = token.parse().expect("token is not a valid header value");
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+    }
+}
 
 impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
+        if let Some(token) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             request.metadata_mut().insert("token", token.clone());
         }
         Ok(request)
@@ -32,6 +49,34 @@ impl Interceptor for Token {
 }
 
 pub type Service = InterceptedService<Channel, Token>;
+
+/// How to reach a member: its URL, TLS configuration and auth token.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub endpoint: Endpoint,
+    pub token: Token,
+}
+
+impl Target {
+    /// Creates a client with a connection of its own.
+    pub fn connect(&self) -> Client {
+        let channel = self.endpoint.clone().connect_timeout(CONNECT_TIMEOUT).connect_lazy();
+        Client::from_channel(channel, self.token.clone())
+    }
+}
+
+/// An unauthenticated plaintext connection to `host:port`. Panics if the address is invalid.
+impl From<String> for Target {
+    fn from(address: String) -> Self {
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
+        Self { endpoint, token: Token::default() }
+    }
+}
+
+/// Creates one client for each member.
+pub fn connect_all(members: &[impl Into<Target> + Clone]) -> Vec<Client> {
+    members.iter().map(|member| member.clone().into().connect()).collect()
+}
 
 /// A connection to one member. Connects on the first request, and reconnects on the first request
 /// after a failure. Cheap to clone.
@@ -51,14 +96,10 @@ impl Client {
     /// Creates a client for the member at `address` (`host:port`). Panics if the address is
     /// invalid.
     pub fn new(address: &str) -> Self {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
-        Self::from_channel(
-            endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy(),
-            Token::default(),
-        )
+        Target::from(address.to_owned()).connect()
     }
 
-    fn from_channel(channel: Channel, token: Token) -> Self {
+    pub(crate) fn from_channel(channel: Channel, token: Token) -> Self {
         let service = InterceptedService::new(channel.clone(), token);
         Self {
             kv: KvClient::new(service.clone())
@@ -77,8 +118,7 @@ impl Client {
     /// The same connection, authenticated with `token`. Panics if the token is not a valid header
     /// value.
     pub fn with_token(&self, token: &str) -> Self {
-        let token = token.parse().expect("token is not a valid header value");
-        Self::from_channel(self.channel.clone(), Token(Some(token)))
+        Self::from_channel(self.channel.clone(), Token::new(token))
     }
 
     /// The same connection, unauthenticated.

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::mvccpb::Event;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::client::{Client, Token};
 
 /// How long to wait for a response on a busy host.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -119,10 +120,21 @@ impl WatchStream {
         keep_responses: bool,
         require_leader: bool,
     ) -> Result<Self, Status> {
+        let client = Client::from_channel(channel, Token::default());
+        Self::open_as(&client, first, keep_responses, require_leader).await
+    }
+
+    /// Like `open_with`, with a client's connection and auth token.
+    pub async fn open_as(
+        client: &Client,
+        first: pb::WatchCreateRequest,
+        keep_responses: bool,
+        require_leader: bool,
+    ) -> Result<Self, Status> {
         let (requests, stream) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let first = RequestUnion::CreateRequest(first);
         drop(requests.send(pb::WatchRequest { request_union: Some(first) }).await);
-        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut client = client.watch.clone().max_decoding_message_size(usize::MAX);
         let mut request = tonic::Request::new(ReceiverStream::new(stream));
         if require_leader {
             let value = tonic::metadata::MetadataValue::from_static("true");

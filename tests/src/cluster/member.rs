@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use super::links::PeerPort;
 use super::{POLL_INTERVAL, READY_TIMEOUT, dialers, free_port};
-use crate::client::{Client, within};
+use crate::client::{Client, Target, within};
 
 /// The line that a member logs when it is ready. The text is etcd's.
 pub const READY: &str = "ready to serve client requests";
@@ -31,6 +31,8 @@ pub struct Member {
     pub flags: Vec<String>,
     /// The token that this member's clients present, if authentication is on.
     pub token: Option<String>,
+    /// How its clients connect, if not in plaintext to `address`.
+    pub target: Option<Target>,
     /// A change takes effect at the next start.
     pub binary: PathBuf,
     pub(super) has_disk_faults: bool,
@@ -78,6 +80,7 @@ impl Member {
             has_disk_faults: false,
             flags: all,
             token: None,
+            target: None,
             child: None,
             paused: false,
             log_start: 0,
@@ -163,13 +166,18 @@ impl Member {
 
     /// Waits until the process logs that it is ready. Fails if it exits first.
     pub async fn wait_ready(&mut self) -> Result<()> {
+        self.wait_logged(READY).await
+    }
+
+    /// Waits until the process logs `text`. Fails if it exits first.
+    pub async fn wait_logged(&mut self, text: &str) -> Result<()> {
         let started = Instant::now();
-        while !self.log().contains(READY) {
+        while !self.log().contains(text) {
             if let Some(status) = self.ended()? {
-                bail!("{} exited before it was ready: {status}", self.name);
+                bail!("{} exited before it logged {text:?}: {status}", self.name);
             }
             let waited = started.elapsed();
-            ensure!(waited < READY_TIMEOUT, "{} is not ready after {waited:?}", self.name);
+            ensure!(waited < READY_TIMEOUT, "{} has not logged {text:?} in {waited:?}", self.name);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -252,9 +260,14 @@ impl Member {
         self.child.as_mut().map_or(Ok(None), |child| child.try_wait().context("wait"))
     }
 
+    /// How clients reach this member. It does not include `token`.
+    pub fn target(&self) -> Target {
+        self.target.clone().unwrap_or_else(|| self.address.clone().into())
+    }
+
     /// A client of this member.
     pub fn client(&self) -> Client {
-        let client = Client::new(&self.address);
+        let client = self.target().connect();
         match &self.token {
             Some(token) => client.with_token(token),
             None => client,

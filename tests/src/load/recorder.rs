@@ -20,7 +20,7 @@ use super::{Control, RETRY_DELAY};
 use crate::check::{
     Action, Condition, Effect, History, Operation, Outcome, Row, Rows, Timeline, Write,
 };
-use crate::client::{Client, prefix, within};
+use crate::client::{Client, Target, connect_all, prefix, within};
 
 const PREFIX: &str = "history/";
 const KEYS: [&str; 6] =
@@ -43,21 +43,23 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts `count` clients, spread over the members at `addresses`. The prefix `history/` must
-    /// be empty.
-    pub async fn start(addresses: &[String], count: usize, seed: u64) -> Result<Self> {
-        let any = Client::new(addresses.first().context("no member")?);
+    /// Starts `count` clients, spread over `members`. The prefix `history/` must be empty.
+    pub async fn start(
+        members: &[impl Into<Target> + Clone],
+        count: usize,
+        seed: u64,
+    ) -> Result<Self> {
+        let any = members.first().context("no member")?.clone().into().connect();
         let first = any.get("any").await.context("read the first revision")?;
         let first = first.header.unwrap_or_default().revision;
         let control = Control::default();
         let epoch = Instant::now();
         let mut clients = JoinSet::new();
         for number in 0..count {
-            let members: Vec<Client> = addresses.iter().map(|at| Client::new(at)).collect();
             let client = Session {
                 number,
                 random: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
-                members: members.into(),
+                members: connect_all(members).into(),
                 member: number,
                 epoch,
                 seen: None,
