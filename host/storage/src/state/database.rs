@@ -188,8 +188,8 @@ pub(super) fn read(
     in_use: &Sender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
-    let marker = contents.marker();
-    Stored::new(transaction, specs, marker, database.pages().clone(), in_use.clone()).map(Arc::new)
+    let file = database.pages().clone();
+    Stored::new(transaction, specs, contents, file, in_use.clone()).map(Arc::new)
 }
 
 /// Fills a new file from a snapshot, and syncs it. The table list is recorded if the old file

@@ -58,16 +58,12 @@ pub fn write_to(view: &View, sink: &mut impl Write) -> Result<(), WriteError> {
     Ok(sink.flush()?)
 }
 
-/// The exact length of a view's snapshot. This takes a scan of its rows.
+/// The exact length of a view's snapshot.
 pub fn size(view: &View) -> Result<u64, StorageError> {
-    let tables = view.durable_tables();
-    let head = head(view.applied_state(), &tables);
-    let mut bytes = (head.len() + end(Xxh3::new(), &head, 0).len()) as u64;
-    for table in &tables {
-        let totals = view.totals(table.id)?;
-        bytes += totals.rows * ROW_HEAD_BYTES as u64 + totals.bytes;
-    }
-    Ok(bytes)
+    let head = head(view.applied_state(), &view.durable_tables());
+    let framing_bytes = (head.len() + end(Xxh3::new(), &head, 0).len()) as u64;
+    let totals = view.totals()?;
+    Ok(framing_bytes + totals.rows * ROW_HEAD_BYTES as u64 + totals.bytes)
 }
 
 /// Encodes the header. Its length depends only on the membership and the tables.

@@ -14,6 +14,7 @@ use super::database::{FILE, failed, table_name};
 use super::derived::{DerivedTable, RowSet};
 use super::layers;
 use super::pages::VerifiedFile;
+use super::row_writer::Contents;
 use super::size::{Size, Totals};
 use super::write_buffer::{BufferedRows, WriteBuffer};
 use crate::tables::{PastCount, TableId, TableKind, TableSpec, Tables, Visit, bounds};
@@ -30,6 +31,7 @@ pub(super) struct Stored {
     tables: Vec<(TableId, OnceLock<Rows>)>,
     /// `None` in a file of format 1.
     blocks: Option<(Marker, Blocks)>,
+    totals: Totals,
     file: VerifiedFile,
     /// Keeps the file open after it is replaced.
     _in_use: Sender<Infallible>,
@@ -39,14 +41,15 @@ impl Stored {
     pub(super) fn new(
         transaction: ReadTransaction,
         specs: &[TableSpec],
-        marker: Option<Marker>,
+        contents: &Contents,
         file: VerifiedFile,
         in_use: Sender<Infallible>,
     ) -> Result<Self, StorageError> {
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
+        let (marker, totals) = (contents.marker(), contents.totals);
         let blocks = marker.map(|marker| Ok((marker, open_blocks(&transaction)?))).transpose()?;
-        Ok(Self { transaction, tables, blocks, file, _in_use: in_use })
+        Ok(Self { transaction, tables, blocks, totals, file, _in_use: in_use })
     }
 
     pub(super) fn transaction(&self) -> &ReadTransaction {
@@ -149,23 +152,23 @@ impl View {
         tables
     }
 
-    /// Counts a durable table's rows and their bytes. This scans the rows, but reads no blocks.
-    pub(super) fn totals(&self, table: TableId) -> Result<Totals, StorageError> {
-        let Open::Durable(rows, buffer) = self.table(table)? else {
-            return Err(StorageError::NoTable(table));
-        };
-        let (mut totals, values) = (Totals::default(), self.stored.values());
-        self.stored.read(|| {
-            for row in rows.iter().map_err(failed)? {
-                let (key, stored) = row.map_err(failed)?;
-                if buffer.get(key.value()).is_none() {
-                    totals.add(key.value().len() + values.length(stored.value()));
-                }
+    /// The exact totals of the durable tables. `Size` counts a row twice while a buffered write
+    /// hides it, so this looks up each buffered key in the file.
+    pub(super) fn totals(&self) -> Result<Totals, StorageError> {
+        let (mut totals, values) = (self.stored.totals, self.stored.values());
+        for (table, view) in &self.tables {
+            let TableView::Durable(buffer) = view else { continue };
+            let rows = self.stored.table(*table)?;
+            for (key, written) in buffer.rows() {
+                self.stored.read(|| {
+                    if let Some(hidden) = rows.get(key).map_err(failed)? {
+                        totals.remove(key.len() + values.length(hidden.value()));
+                    }
+                    Ok(())
+                })?;
+                written.into_iter().for_each(|value| totals.add(key.len() + value.len()));
             }
-            Ok(())
-        })?;
-        let written = buffer.rows().filter_map(|(key, value)| Some(key.len() + value?.len()));
-        written.for_each(|row_bytes| totals.add(row_bytes));
+        }
         Ok(totals)
     }
 
