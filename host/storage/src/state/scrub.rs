@@ -1,25 +1,31 @@
 //! The scrub: verifies every page of the last durable commit in small steps, to find damage in
 //! pages that are not being read.
 //!
-//! It reads the file directly, bypassing redb's cache, and first drops each page from the kernel's
-//! cache. It holds no transaction, so it never delays page reuse. redb does not overwrite a page of
-//! the last durable commit until the next commit is in the header. A mismatch is therefore damage
-//! if the header is unchanged, and is otherwise retried in the next step.
+//! It reads with direct I/O, bypassing the caches of redb and of the kernel. Dropping each page
+//! from the kernel's cache would not do: the kernel keeps a folio unless all of it is dropped.
+//!
+//! It holds no transaction, so it never delays page reuse. redb does not overwrite a page of the
+//! last durable commit until the next commit is in the header. A mismatch is therefore damage if
+//! the header is unchanged, and is otherwise retried in the next step.
 //!
 //! The position is a table and a key rather than a page, so it stays valid across commits,
 //! defragmentations and snapshots.
 
 use std::fs::File;
 use std::num::NonZeroU64;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use redb::StorageBackend;
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::database::FILE;
-use super::pages::format::{self, PageRef};
+use super::pages::format::{self, PAGE_BYTES, PageRef};
 use super::pages::{VerifiedFile, WRONG_CHECKSUM, is_unreadable};
 use crate::{StorageError, Views};
+
+/// The largest unit of the kernel's cache, with pages of 4 KiB.
+const FOLIO_BYTES: u64 = 2 << 20;
 
 /// A resumable scrub of the state file.
 pub struct Scrub {
@@ -66,9 +72,10 @@ impl Scrub {
     pub fn step(&mut self, budget_bytes: u64) -> Result<Scrubbed, StorageError> {
         let file = self.views.latest().file().clone();
         let commit = file.commit();
+        let direct = OFlags::DIRECT.bits() as i32;
         let mut walk = Walk {
             file: &file,
-            // Used only for `fadvise`. An in-memory state has no file.
+            direct: File::options().read(true).custom_flags(direct).open(&self.path).ok(),
             cached: File::open(&self.path).ok(),
             position: &mut self.position,
             budget_bytes,
@@ -94,6 +101,9 @@ impl Scrub {
 
 struct Walk<'a> {
     file: &'a VerifiedFile,
+    /// `None` if the file system has no direct I/O.
+    direct: Option<File>,
+    /// Used only for `fadvise`. An in-memory state has no file.
     cached: Option<File>,
     position: &'a mut Position,
     /// The remaining budget for leaves. Branches do not count, so every step makes progress.
@@ -155,9 +165,30 @@ impl Walk<'_> {
     }
 
     fn read(&mut self, page: PageRef) -> Result<Children, Stop> {
-        let PageRef { offset, bytes, checksum, tree } = page;
+        // The path may name a newer file by now, so only the state's own handle can show damage.
+        let children = self.read_direct(page).map_or_else(|| self.read_evicted(page), Ok)?;
+        self.bytes += page.bytes;
+        Ok(children)
+    }
+
+    /// Returns `None` unless the page was read and is intact.
+    fn read_direct(&self, page: PageRef) -> Option<Children> {
+        let (direct, alignment) = (self.direct.as_ref()?, PAGE_BYTES as usize);
+        let mut buffer = vec![0; page.bytes as usize + alignment];
+        let start = buffer.as_ptr().addr().wrapping_neg() % alignment;
+        let content = &mut buffer[start..][..page.bytes as usize];
+        let read_file = |out: &mut [u8]| direct.read_exact_at(out, page.offset);
+        self.file.unverified().read_with(page.offset, content, read_file).ok()?;
+        verify(content, page)
+    }
+
+    /// Drops the folios of a page from the kernel's cache, and reads it as redb would.
+    fn read_evicted(&self, page: PageRef) -> Result<Children, Stop> {
+        let PageRef { offset, bytes, .. } = page;
         if let Some(cached) = &self.cached {
-            fadvise(cached, offset, NonZeroU64::new(bytes), Advice::DontNeed)
+            let start = offset - offset % FOLIO_BYTES;
+            let length = (offset + bytes).next_multiple_of(FOLIO_BYTES) - start;
+            fadvise(cached, start, NonZeroU64::new(length), Advice::DontNeed)
                 .map_err(|error| Stop::Failed(error.into()))?;
         }
         let mut content = vec![0; bytes as usize];
@@ -167,9 +198,12 @@ impl Walk<'_> {
                 false => Stop::Failed(error),
             }
         })?;
-        self.bytes += bytes;
-        let children = format::verify(&content, checksum, tree)
-            .ok_or_else(|| Stop::Suspect { offset, problem: WRONG_CHECKSUM.to_owned() })?;
-        Ok(children.into_iter().map(|it| (it.key.map(<[u8]>::to_vec), it.page)).collect())
+        verify(&content, page)
+            .ok_or_else(|| Stop::Suspect { offset, problem: WRONG_CHECKSUM.to_owned() })
     }
+}
+
+fn verify(content: &[u8], page: PageRef) -> Option<Children> {
+    let children = format::verify(content, page.checksum, page.tree)?;
+    Some(children.into_iter().map(|it| (it.key.map(<[u8]>::to_vec), it.page)).collect())
 }

@@ -216,6 +216,24 @@ impl WriteBehindFile {
         queue_state.unwrap_or_else(PoisonError::into_inner).check()
     }
 
+    /// Reads a range as it will be after the queued operations. `read_file` must fill its argument
+    /// with the file's present bytes from `offset` on.
+    pub fn read_with(
+        &self,
+        offset: u64,
+        out: &mut [u8],
+        read_file: impl FnOnce(&mut [u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Some(queue_state) = self.0.queue_state()? else { return read_file(out) };
+        let (there, ahead) = queue_state.pending_in(offset, offset + out.len() as u64)?;
+        drop(queue_state);
+        let (on_disk, beyond) = out.split_at_mut((there - offset) as usize);
+        read_file(on_disk)?;
+        beyond.fill(0);
+        ahead.iter().for_each(|operation| operation.apply_to(offset, out));
+        Ok(())
+    }
+
     /// Whether the background thread has work.
     pub fn is_busy(&self) -> bool {
         self.0.is_holding.load(Ordering::Acquire) && !self.0.lock().operations.is_empty()
@@ -382,18 +400,7 @@ impl StorageBackend for WriteBehindFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        match self.0.queue_state()? {
-            Some(queue_state) => {
-                let (there, ahead) = queue_state.pending_in(offset, offset + out.len() as u64)?;
-                drop(queue_state);
-                let (on_disk, beyond) = out.split_at_mut((there - offset) as usize);
-                self.0.file.read(offset, on_disk)?;
-                beyond.fill(0);
-                ahead.iter().for_each(|operation| operation.apply_to(offset, out));
-                Ok(())
-            }
-            None => self.0.file.read(offset, out),
-        }
+        self.read_with(offset, out, |out| self.0.file.read(offset, out))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -134,6 +134,30 @@ fn written_page_is_verified_after_cache_eviction() {
     assert!(get().is_err() && database.pages().damage().is_some());
 }
 
+/// The bytes that the kernel has fetched from a disk for this thread, if it counts them.
+fn disk_read_bytes() -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    let line = counters.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    line.map_or(0, |bytes| bytes.parse().unwrap())
+}
+
+#[test]
+fn scrub_reads_from_the_disk_although_the_kernel_has_cached_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+    put(&mut state, 0..5_000).unwrap();
+    state.persist().unwrap();
+    let disk_bytes_of_pass = || {
+        let before = disk_read_bytes();
+        let scrubbed = scrub_pass(directory.path(), &state).unwrap();
+        (disk_read_bytes() - before).min(scrubbed)
+    };
+    let cached = disk_bytes_of_pass();
+    // Where files are in memory, both passes count nothing.
+    crate::file::forget_cached(&directory.path().join("state.redb"));
+    assert_eq!(cached, disk_bytes_of_pass());
+}
+
 #[test]
 fn scrub_reads_every_row_once_and_tolerates_concurrent_commits() {
     let directory = scratch();
