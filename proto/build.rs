@@ -2,16 +2,19 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 13] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
     "grpc/health/health.proto",
+    "grpc/reflection/v1/reflection.proto",
+    "grpc/reflection/v1alpha/reflection.proto",
     "instar/kv.proto",
     "instar/log.proto",
     "instar/machine.proto",
     "instar/module.proto",
     "instar/peer.proto",
+    "instar/takeover.proto",
     "instar/upgrade.proto",
 ];
 

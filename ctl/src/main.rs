@@ -13,7 +13,6 @@
 //!
 //! DNS discovery and TLS are shared with the server, in `instar-net`.
 
-mod backup;
 mod client;
 mod command_line;
 mod commands;

@@ -37,6 +37,10 @@ pub mod grpc {
     pub mod health {
         package! { v1 = "grpc.health.v1" }
     }
+
+    pub mod reflection {
+        package! { v1 = "grpc.reflection.v1" }
+    }
 }
 
 pub mod instar {

@@ -11,6 +11,9 @@
 //! DATA_DIR/member/snapshot/    snapshots in transit; emptied at each start
 //! DATA_DIR/member/machine/     cache of compiled components
 //! DATA_DIR/member/first-machine   the cluster's initial state machine
+//! DATA_DIR/member/wal/         a file that keeps etcd from starting here
+//! DATA_DIR/member/etcd-backup/ etcd's files, after a take-over
+//! DATA_DIR/member/takeover/    a take-over in progress; removed at each later start
 //! DATA_DIR/member.new/         `member` while it is created; recreated after a crash
 //! ```
 //!
@@ -29,6 +32,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::etcd_fence;
 use crate::file::{remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
@@ -115,13 +119,13 @@ enum StateFile {
 const MAGIC: &[u8; 8] = b"INSTARID";
 const VERSION: u32 = 1;
 const IDENTITY_BYTES: usize = 8 + 4 + 8 + 8 + 16 + 8;
-const MEMBER: &str = "member";
+pub(crate) const MEMBER: &str = "member";
 const UNFINISHED: &str = "member.new";
 /// The entries of a dedicated data directory. `fixtures` holds self-signed certificates.
 const IN_DATA_DIR: [&str; 4] = [MEMBER, UNFINISHED, "fixtures", "lost+found"];
-const IDENTITY: &str = "identity";
-const LOG: &str = log::FILE;
-const STATE: &str = "state.redb";
+pub(crate) const IDENTITY: &str = "identity";
+pub(crate) const LOG: &str = log::FILE;
+pub(crate) const STATE: &str = "state.redb";
 const STATE_UNFINISHED: &str = "state.new";
 const STATE_DEFRAGMENTED: &str = "state.defragmented";
 /// The restored rows. The file is removed once the state has been built from it.
@@ -129,8 +133,9 @@ pub(crate) const RESTORED: &str = "state.restored";
 /// The magic number of the state file.
 const REDB: &[u8] = b"redb";
 const SNAPSHOTS: &str = "snapshot";
-const MACHINES: &str = "machine";
-const FIRST_MACHINE: &str = "first-machine";
+pub(crate) const TAKEOVER: &str = "takeover";
+pub(crate) const MACHINES: &str = "machine";
+pub(crate) const FIRST_MACHINE: &str = "first-machine";
 
 impl DataDir {
     /// Locks and opens a data directory. A new one is created with the identity `fresh`.
@@ -290,6 +295,8 @@ impl DataDir {
         ignore_not_found(fs::remove_dir_all(self.snapshots()))?;
         ignore_not_found(fs::remove_file(self.member.join(STATE_UNFINISHED)))?;
         ignore_not_found(fs::remove_file(self.member.join(STATE_DEFRAGMENTED)))?;
+        ignore_not_found(fs::remove_dir_all(self.member.join(TAKEOVER)))?;
+        etcd_fence::create(&self.member.join(etcd_fence::WAL))?;
         create_private_directory(&self.snapshots())?;
         create_private_directory(&self.machines())?;
         self.restrict_permissions()
@@ -325,7 +332,7 @@ pub fn free_bytes(directory: &Path) -> io::Result<u64> {
     Ok(free(&directory.join(LOG)).map_or(of_directory, |of_log| of_log.min(of_directory)))
 }
 
-fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -355,9 +362,10 @@ fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
             .map(Some)
             .map_err(|reason| DataDirError::Damaged { path, reason: reason.to_owned() }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::read_dir(member) {
-            Ok(mut entries) => entries
-                .next()
-                .map_or(Ok(None), |entry| Err(foreign_directory(member, &entry.map_err(failed)?))),
+            Ok(mut entries) => match entries.next() {
+                None => Ok(None),
+                Some(entry) => Err(foreign_directory(member, &entry.map_err(failed)?)),
+            },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),
         },
@@ -366,10 +374,11 @@ fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
 }
 
 fn foreign_directory(member: &Path, entry: &fs::DirEntry) -> DataDirError {
-    let name = entry.file_name();
-    let reason = match name.to_str() {
-        Some("snap" | "wal") => "it is an etcd data directory".to_owned(),
-        _ => format!("it has no identity file, but contains {}", name.display()),
+    let is_etcds = member.join("snap").exists() && !member.join(LOG).exists();
+    let reason = match member.join(LOG).exists() {
+        _ if is_etcds => "it is an etcd data directory".to_owned(),
+        true => format!("it has no identity file, but contains {LOG}"),
+        false => format!("it has no identity file, but contains {}", entry.file_name().display()),
     };
     DataDirError::Foreign { path: member.to_owned(), reason }
 }
@@ -478,7 +487,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Reads and verifies the initial state machine. With a damaged one, the member would start but
 /// never serve.
-fn first_machine(member: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
+pub(crate) fn first_machine(member: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
     let path = member.join(FIRST_MACHINE);
     let file = match fs::read(&path) {
         Ok(file) => file,
@@ -534,6 +543,7 @@ fn create_and_rename(
     ignore_not_found(fs::remove_dir_all(&unfinished)).map_err(failed)?;
     create_private_directory(&unfinished).map_err(failed)?;
     fill(&unfinished)?;
+    etcd_fence::create(&unfinished.join(etcd_fence::WAL)).map_err(failed)?;
     write_identity(&unfinished, identity).map_err(failed)?;
     fs::rename(&unfinished, &member).map_err(failed)?;
     sync_directory(&member).map_err(failed)
@@ -541,7 +551,7 @@ fn create_and_rename(
 
 /// The lock of a data directory.
 #[derive(Debug)]
-struct Lock(File);
+pub(crate) struct Lock(File);
 
 impl Drop for Lock {
     /// Unlocks explicitly: a child that another thread has just forked shares the descriptor until
@@ -554,7 +564,7 @@ impl Drop for Lock {
 }
 
 /// Locks the directory itself, so no lock file is needed.
-fn lock(path: &Path) -> Result<Lock, DataDirError> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, DataDirError> {
     let failed = |error| DataDirError::Io { path: path.to_owned(), error };
     if !path.is_dir() {
         return Err(failed(io::ErrorKind::NotADirectory.into()));

@@ -12,6 +12,8 @@ pub const HOST_TABLE: TableId = limits::HOST_TABLES_FROM;
 pub const SLOTS_ROW: &[u8] = &[0];
 /// The key of the row that holds the token-signing key.
 pub const TOKEN_KEY_ROW: &[u8] = &[32];
+/// The key of an empty row that exists if the state was taken over from etcd.
+pub const TAKEN_OVER_ROW: &[u8] = &[33];
 
 /// Returns a state machine's tables plus the host's table.
 pub fn with_host_tables(machine: &[TableSpec]) -> Vec<TableSpec> {

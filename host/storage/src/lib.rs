@@ -4,6 +4,7 @@
 //! - `state`: the tables and the applied state in redb, with views, snapshots and defragmentation.
 //! - `data_dir`: the directory's identity, lock and files. `offline` opens it without a server.
 //! - `backup`: the layout of a backup file. `restore` creates data directories from its rows.
+//! - `takeover`: an etcd data directory while it becomes Instar's.
 //!
 //! Only this crate uses redb and imbl. The log and the state open their files through a
 //! [`FileOpener`], so that tests can simulate power loss.
@@ -21,6 +22,7 @@ pub mod backup;
 mod component_digest;
 mod data_dir;
 mod error;
+mod etcd_fence;
 mod file;
 pub mod host_table;
 mod log;
@@ -29,6 +31,7 @@ mod private;
 mod restore;
 mod state;
 mod tables;
+pub mod takeover;
 pub mod testing;
 #[cfg(test)]
 mod tests;
@@ -41,7 +44,7 @@ pub use file::{FileOpener, files, in_memory, unsynced_files};
 pub use log::{Log, LogBatch, LogReader, LogState};
 pub use offline::{OfflineError, OfflineState};
 pub use private::{create_private, create_private_directory};
-pub use restore::builder::RestoreBuilder;
+pub use restore::builder::{RestoreBuilder, create_data_dir};
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, restore};
 pub use state::{

@@ -11,8 +11,15 @@ use super::source::Source;
 /// A module: the crate's source folder, then the names below it.
 pub type ModulePath = Vec<String>;
 
-const CRATES: [&str; 6] =
-    ["host/src", "host/config/src", "host/net/src", "host/storage/src", "ctl/src", "guest-kv/src"];
+const CRATES: [&str; 7] = [
+    "host/src",
+    "host/config/src",
+    "host/etcd/src",
+    "host/net/src",
+    "host/storage/src",
+    "ctl/src",
+    "guest-kv/src",
+];
 /// No chain of re-exports is longer.
 const REEXPORTS_MAX: usize = 8;
 

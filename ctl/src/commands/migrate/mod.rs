@@ -27,6 +27,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use instar_etcd::backup::ExtraSelection;
 use instar_storage::NewMember;
 use proto::etcdserverpb as pb;
 use tempfile::TempPath;
@@ -37,7 +38,6 @@ use super::rpc;
 use super::snapshot::restore::{self, RestoreOptions};
 use super::snapshot::save::save_to;
 use super::support::interrupts::Interrupts;
-use crate::backup::ExtraSelection;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};

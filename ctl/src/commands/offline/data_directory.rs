@@ -4,10 +4,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use guest_kv::tables::{DESCRIPTIONS, TableKind};
-use instar_storage::{
-    DataDirError, OfflineError, OfflineState, TableKind as StoredKind, TableSpec,
-};
+use instar_etcd::backup::tables;
+use instar_storage::{DataDirError, OfflineError, OfflineState};
 
 use crate::command_line::Invocation;
 use crate::failure::Failure;
@@ -85,13 +83,6 @@ fn target_version(text: &str) -> Result<(i64, i64), Failure> {
         }
         target => Ok(target),
     }
-}
-
-/// The durable tables of the built-in state machine, ordered by ID.
-pub fn tables() -> Vec<TableSpec> {
-    let durable = DESCRIPTIONS.iter().filter(|table| table.kind == TableKind::Durable);
-    let kind = StoredKind::Durable;
-    durable.map(|table| TableSpec { id: table.table, name: table.name.to_owned(), kind }).collect()
 }
 
 /// Locks and opens a data directory. etcdutl waits up to `--timeout` for the lock, or indefinitely

@@ -9,12 +9,12 @@ use std::path::Path;
 
 use bolt::Database;
 use crc::{CRC_32_ISCSI, Crc};
+use instar_etcd::backup::Revision;
 use instar_storage::{OfflineState, Tables};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
 use super::data_directory;
-use crate::backup::Revision;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::go;

@@ -4,9 +4,9 @@
 
 use std::fs::File;
 
+use instar_etcd::backup::{Backup, BackupError, Extra, ExtraSelection};
 use serde_json::json;
 
-use crate::backup::{Backup, BackupError, Extra, ExtraSelection};
 use crate::failure::Failure;
 use crate::output::{Format, line};
 use crate::{go, logging};

@@ -11,13 +11,14 @@ use std::thread;
 
 use bolt::Database;
 use instar_config::{Config, InitialCluster, Invocation as ServerInvocation, Url};
+use instar_etcd::backup::{
+    Authentication, Backup, BackupError, Extra, ExtraSelection, OrphanedKey,
+};
 use instar_storage::{NewMember, restore};
 use ring::digest::{Context, SHA256};
 
 use super::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
-use crate::backup::{Authentication, Backup, BackupError, Extra, ExtraSelection, OrphanedKey};
 use crate::command_line::Invocation;
-use crate::commands::offline::data_directory;
 use crate::failure::Failure;
 use crate::{go, logging};
 
@@ -128,7 +129,7 @@ fn fill(
     };
     let position = backup.position(found.as_ref(), options.bump).map_err(failed)?;
     let extra = found.clone().and_then(|found| found.select(options.extra_buckets));
-    let mut tables = data_directory::tables();
+    let mut tables = instar_etcd::backup::tables();
     tables.extend(extra.iter().flat_map(Extra::added_tables));
     tables.sort_by_key(|table| table.id);
     let first_machine = extra.as_ref().and_then(|extra| extra.first_machine.clone());

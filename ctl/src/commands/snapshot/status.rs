@@ -5,11 +5,11 @@ use std::fs::File;
 
 use bolt::Database;
 use crc::{CRC_32_ISCSI, Crc};
+use instar_etcd::backup::Revision;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
 use super::extra_buckets;
-use crate::backup::Revision;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::go;

@@ -6,6 +6,7 @@ mod raft;
 mod runtime;
 mod server;
 mod storage;
+mod takeover;
 mod watch;
 
 pub use api::*;
@@ -14,6 +15,7 @@ pub use raft::*;
 pub use runtime::*;
 pub use server::*;
 pub use storage::*;
+pub use takeover::*;
 pub use watch::*;
 
 /// The part of a shared budget (`all`) that one client may use: half of what the other clients

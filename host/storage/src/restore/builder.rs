@@ -116,7 +116,7 @@ impl RestoreBuilder {
 /// Atomically creates a data directory from the rows that `fill` provides. The directory must not
 /// contain a member. `applied_state` lacks only the revision and the digest; `tables` are the
 /// durable tables.
-pub(crate) fn create_data_dir(
+pub fn create_data_dir(
     path: &Path,
     identity: &Identity,
     (applied_state, tables): (AppliedState, Vec<TableSpec>),

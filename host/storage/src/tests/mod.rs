@@ -15,6 +15,7 @@ mod power_loss_log;
 mod power_loss_state;
 mod saved_derived;
 mod snapshot;
+mod takeover;
 mod timing;
 
 use std::ops::ControlFlow;

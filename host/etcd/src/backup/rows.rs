@@ -38,6 +38,11 @@ pub fn check_lease(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
     }
 }
 
+/// A lease row without its checkpoint, so that the lease has its full TTL.
+pub fn without_checkpoint(value: &[u8]) -> Result<Vec<u8>, prost::DecodeError> {
+    Ok(Lease { remaining_ttl: 0, ..Lease::decode(value)? }.encode_to_vec())
+}
+
 pub fn check_alarm(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
     let alarm = AlarmMember::decode(key).map_err(|_| RowFault::Unreadable("invalid alarm"))?;
     if !value.is_empty() {
@@ -73,7 +78,7 @@ pub fn check_removed_member(key: &[u8], _: &[u8]) -> Result<(), RowFault> {
 }
 
 /// Members are keyed by their ID in hexadecimal, without leading zeros.
-fn member_id(key: &[u8]) -> Result<u64, RowFault> {
+pub fn member_id(key: &[u8]) -> Result<u64, RowFault> {
     let text = std::str::from_utf8(key).map_err(|_| RowFault::MemberId)?;
     let id = u64::from_str_radix(text, 16).map_err(|_| RowFault::MemberId)?;
     match format!("{id:x}") == text {

@@ -27,10 +27,10 @@ const LEAF: u8 = 2;
 
 fn corpus() -> Vec<Vec<u8>> {
     vec![
-        include_bytes!("../../../../bolt/corpus/etcd-3.7.1.db").to_vec(),
-        include_bytes!("../../../../bolt/corpus/etcd-3.7.1-auth.db").to_vec(),
-        include_bytes!("../../../../bolt/corpus/etcd-3.7.1-history.db").to_vec(),
-        include_bytes!("../../../../bolt/corpus/instar-history.db").to_vec(),
+        include_bytes!("../../../../../bolt/corpus/etcd-3.7.1.db").to_vec(),
+        include_bytes!("../../../../../bolt/corpus/etcd-3.7.1-auth.db").to_vec(),
+        include_bytes!("../../../../../bolt/corpus/etcd-3.7.1-history.db").to_vec(),
+        include_bytes!("../../../../../bolt/corpus/instar-history.db").to_vec(),
         written(&store()),
     ]
 }

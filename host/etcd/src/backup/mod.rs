@@ -15,13 +15,16 @@ mod extra;
 mod file;
 mod history;
 mod revision;
-mod rows;
+pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
 
-pub use error::BackupError;
+use guest_kv::tables::{DESCRIPTIONS, TableKind};
+use instar_storage::{TableKind as StoredKind, TableSpec};
+
+pub use error::{BackupError, ExtraFault, RowFault};
 pub use extra::{Extra, ExtraSelection};
-pub use file::{Authentication, Backup};
+pub use file::{Authentication, Backup, Restored};
 pub use history::OrphanedKey;
 pub use revision::Revision;
 
@@ -31,3 +34,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Receives a row: its table, key and value.
 pub type RowSink<'a> =
     &'a mut dyn FnMut(guest_kv::tables::Table, &[u8], &[u8]) -> Result<(), BoxError>;
+
+/// The durable tables of the built-in state machine, ordered by ID.
+pub fn tables() -> Vec<TableSpec> {
+    let durable = DESCRIPTIONS.iter().filter(|table| table.kind == TableKind::Durable);
+    let kind = StoredKind::Durable;
+    durable.map(|table| TableSpec { id: table.table, name: table.name.to_owned(), kind }).collect()
+}

@@ -1,0 +1,25 @@
+//! Limits of a take-over of an etcd cluster.
+
+use std::time::Duration;
+
+/// The size of a record in etcd's WAL, far above any request that etcd accepts. A larger length is
+/// damage, not the end of an interrupted write.
+pub const ETCD_RECORD_BYTES: u64 = 1 << 30;
+
+/// The free disk space that a take-over needs, as a percentage of etcd's rows: the rows once in a
+/// temporary file, and once in the state with its index.
+pub const TAKEOVER_DISK_PERCENT: u64 = 250;
+/// Added to that, for the log and the compiled state machine.
+pub const TAKEOVER_DISK_RESERVE_BYTES: u64 = 32 << 20;
+
+/// The peers whose status a member tracks. Further ones are ignored.
+pub const TAKEOVER_PEERS: usize = 256;
+/// The time between two status requests to a peer. A change is sent at once.
+pub const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A peer that has not responded for this long is taken to be down.
+pub const TAKEOVER_PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time between two checks of the etcd member that clients are forwarded to.
+pub const FORWARD_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for such a check, or for a connection to that member.
+pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,7 @@
+//! Reads what etcd wrote. All of it is untrusted, and nothing here writes to it.
+//!
+//! - `backup`: validates a database file, and turns it into rows of the built-in state machine.
+//! - `member`: the data directory of a stopped etcd member, for a take-over in place.
+
+pub mod backup;
+pub mod member;

@@ -1,0 +1,99 @@
+//! Finds a member's newest database, and reads its position, version and members.
+//!
+//! A follower saves a database from the leader as `INDEX.snap.db`, and later renames it to `db`. Such
+//! a file is complete, and holds only committed entries.
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use super::error::MemberError;
+use super::log::Position;
+use super::members::Members;
+use crate::backup::rows::member_id;
+
+/// The minor versions of etcd 3 that can be taken over.
+const MINOR_VERSIONS: std::ops::RangeInclusive<u32> = 5..=7;
+
+/// An open database file. It is locked as etcd locks it, so that etcd cannot use it meanwhile.
+pub struct Database {
+    pub path: PathBuf,
+    pub file: File,
+    /// The consistent index and its term.
+    pub applied: Position,
+    /// The minor version that all members had. `None` before the cluster's first election.
+    pub minor_version: Option<u32>,
+    pub members: Members,
+    /// The size of the file's pages, used or free.
+    pub bytes: u64,
+}
+
+impl Database {
+    pub fn newest(directory: &Path) -> Result<Self, MemberError> {
+        let entries = fs::read_dir(directory).and_then(Iterator::collect);
+        let entries: Vec<fs::DirEntry> = entries.map_err(MemberError::io(directory))?;
+        let current = directory.join("db");
+        let mut newest = current.exists().then(|| Self::open(current.clone())).transpose()?;
+        for entry in entries {
+            let name = entry.file_name();
+            let index = name.to_str().and_then(|name| name.strip_suffix(".snap.db"));
+            let index = index.and_then(|index| u64::from_str_radix(index, 16).ok());
+            if index > newest.as_ref().map(|newest| newest.applied.index) {
+                newest = Some(Self::open(entry.path())?);
+            }
+        }
+        newest.ok_or_else(|| MemberError::damaged(current, "it is missing"))
+    }
+
+    fn open(path: PathBuf) -> Result<Self, MemberError> {
+        let file = File::open(&path).map_err(MemberError::io(&path))?;
+        match file.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(MemberError::InUse(path)),
+            Err(TryLockError::Error(error)) => return Err(MemberError::Io { path, error }),
+        }
+        let pages = bolt::Database::open(file.try_clone().map_err(MemberError::io(&path))?);
+        let pages = pages.map_err(|error| MemberError::damaged(&path, error))?;
+        let (applied, members, bytes) = (Position::default(), Members::default(), pages.bytes());
+        let mut database = Self { path, file, applied, minor_version: None, members, bytes };
+        for bucket in ["meta", "cluster", "members", "members_removed"] {
+            let path = database.path.clone();
+            let damaged = |error| MemberError::damaged(&path, error);
+            let Some(mut rows) = pages.rows(bucket.as_bytes()).map_err(damaged)? else { continue };
+            while let Some((key, value)) = rows.next().map_err(damaged)? {
+                database.read_row(bucket, key, value)?;
+            }
+        }
+        Ok(database)
+    }
+
+    fn read_row(&mut self, bucket: &str, key: &[u8], value: &[u8]) -> Result<(), MemberError> {
+        let invalid = || {
+            let reason = format!("row \"{}\" of bucket {bucket:?} is invalid", key.escape_ascii());
+            MemberError::damaged(&self.path, reason)
+        };
+        let number = || value.try_into().map(u64::from_be_bytes).map_err(|_| invalid());
+        let version = || minor_version(&String::from_utf8_lossy(value));
+        match (bucket, key) {
+            ("meta", b"consistent_index") => self.applied.index = number()?,
+            ("meta", b"term") => self.applied.term = number()?,
+            ("meta", b"storageVersion") => drop(version()?),
+            ("cluster", b"clusterVersion") => self.minor_version = Some(version()?),
+            ("members", _) => {
+                let member = serde_json::from_slice(value).map_err(|_| invalid())?;
+                self.members.insert(member_id(key).map_err(|_| invalid())?, member);
+            }
+            ("members_removed", _) => {
+                self.members.removed.insert(member_id(key).map_err(|_| invalid())?);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Parses a version such as `3.5.0`, and fails unless it can be taken over.
+pub fn minor_version(version: &str) -> Result<u32, MemberError> {
+    let minor = version.strip_prefix("3.").and_then(|rest| rest.split('.').next()?.parse().ok());
+    let supported = minor.filter(|minor| MINOR_VERSIONS.contains(minor));
+    supported.ok_or_else(|| MemberError::Version(version.escape_debug().to_string()))
+}

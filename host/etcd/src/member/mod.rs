@@ -1,0 +1,172 @@
+//! The data directory of a stopped etcd member: its database, and the log entries after it.
+//!
+//! Invariants:
+//! - The database and the entries together hold everything that the member has acknowledged.
+//!   Entries past the commit index count, because other members may know them to be committed.
+//! - Every entry is decoded when the directory is read, so that a refusal comes early.
+
+mod database;
+mod error;
+mod log;
+mod members;
+mod request;
+#[cfg(test)]
+mod tests;
+mod wal;
+
+use std::path::Path;
+
+use guest_kv::tables::LEASE;
+use prost::Message;
+use proto::instar::log::membership::Voters;
+
+use self::database::{Database, minor_version};
+pub use self::error::MemberError;
+pub use self::log::Position;
+use self::log::{CONF_CHANGE, Entry, Log, NORMAL};
+use self::members::ConfChange;
+pub use self::members::Members;
+use self::request::Effect;
+pub use self::request::{Replayed, Write};
+use crate::backup::rows::without_checkpoint;
+use crate::backup::{Backup, BackupError, RowSink};
+
+/// The flags that decide how etcd would apply the membership changes in its log.
+#[derive(Clone, Copy, Debug)]
+pub struct Flags {
+    pub max_learners: u32,
+    pub force_new_cluster: bool,
+}
+
+pub struct EtcdMember {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    /// The highest term that the member has seen.
+    pub term: u64,
+    pub last: Position,
+    pub commit_index: u64,
+    /// The voters at the commit index, and after each later change.
+    pub configs: Vec<Voters>,
+    /// The index from which the last of `configs` is known to hold.
+    pub config_index: u64,
+    /// The members after the last entry.
+    pub members: Members,
+    /// The entries after the database that the state machine has to apply.
+    pub writes: Vec<Write>,
+    database: Database,
+}
+
+impl EtcdMember {
+    /// Reads etcd's `snap` and WAL directories. Most of the database is read only by `rows`.
+    pub fn read(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
+        let database = Database::newest(snap)?;
+        let applied = database.applied;
+        let log = Log::read(wal, applied)?;
+        check_members(&database, &log)?;
+        let commit_index = log.hard_state.commit.max(applied.index);
+        let last = log.last(applied);
+        let mut member = Self {
+            cluster_id: log.metadata.cluster_id,
+            member_id: log.metadata.member_id,
+            term: log.hard_state.term.max(last.term),
+            last,
+            commit_index,
+            configs: vec![database.members.voters()],
+            config_index: commit_index,
+            members: database.members.clone(),
+            writes: Vec::new(),
+            database,
+        };
+        member.check_not_removed()?;
+        for entry in log.after(applied.index) {
+            member.add(entry, flags.max_learners)?;
+        }
+        if flags.force_new_cluster {
+            member.members.keep_only(member.member_id);
+            member.configs = vec![member.members.voters()];
+        }
+        Ok(member)
+    }
+
+    fn add(&mut self, entry: &Entry, max_learners: u32) -> Result<(), MemberError> {
+        let index = entry.index;
+        let refused = |reason| MemberError::entry(index, reason);
+        match entry.kind {
+            NORMAL => match request::effect(&entry.data).map_err(refused)? {
+                Effect::None => {}
+                Effect::Write(request) => {
+                    let minor_version = self.database.minor_version.unwrap_or(5);
+                    self.writes.push(Write { index, request: *request, minor_version });
+                }
+                Effect::Publish { member_id, name, client_urls } => {
+                    self.members.publish(member_id, name, client_urls);
+                }
+                Effect::SetVersion(version) => {
+                    self.database.minor_version = Some(minor_version(&version)?);
+                }
+            },
+            CONF_CHANGE => {
+                self.members.change(&conf_change(entry)?, max_learners).map_err(refused)?;
+                if index <= self.commit_index {
+                    self.check_not_removed()?;
+                    self.configs.clear();
+                }
+                self.configs.push(self.members.voters());
+                self.config_index = self.config_index.max(index);
+            }
+            kind => return Err(refused(format!("it has the unknown type {kind}"))),
+        }
+        Ok(())
+    }
+
+    fn check_not_removed(&self) -> Result<(), MemberError> {
+        match self.members.removed.contains(&self.member_id) {
+            true => Err(MemberError::Removed),
+            false => Ok(()),
+        }
+    }
+
+    pub fn database_bytes(&self) -> u64 {
+        self.database.bytes
+    }
+
+    /// Validates the whole database, and emits the state machine's rows in order. Returns the
+    /// revision.
+    pub fn rows(&self, sink: RowSink<'_>) -> Result<u64, MemberError> {
+        let Database { file, path, .. } = &self.database;
+        let file = file.try_clone().map_err(MemberError::io(path))?;
+        let restored = Backup::open(file).and_then(|backup| {
+            backup.restore(0, &mut |table, key, value| match table {
+                LEASE => sink(table, key, &without_checkpoint(value)?),
+                _ => sink(table, key, value),
+            })
+        });
+        match restored {
+            Ok(restored) => Ok(restored.revision),
+            Err(BackupError::Sink(error)) => Err(MemberError::Sink(error)),
+            Err(error) => Err(MemberError::damaged(path, error)),
+        }
+    }
+}
+
+fn conf_change(entry: &Entry) -> Result<ConfChange, MemberError> {
+    ConfChange::decode(entry.data.clone()).map_err(|error| MemberError::entry(entry.index, error))
+}
+
+/// Compares the database's members with the Raft configuration of the last snapshot before it.
+fn check_members(database: &Database, log: &Log) -> Result<(), MemberError> {
+    let Some(snapshot) = log.snapshot(database.applied.index) else { return Ok(()) };
+    let Some(configuration) = &snapshot.configuration else { return Ok(()) };
+    let applied = log.after(snapshot.index).iter().filter(|it| it.index <= database.applied.index);
+    // After a crash the log may lack entries that the database has, and any of them may be a change.
+    if applied.clone().count() as u64 != database.applied.index - snapshot.index {
+        return Ok(());
+    }
+    let changes = applied.filter(|entry| entry.kind == CONF_CHANGE);
+    let changed: Result<Vec<u64>, _> =
+        changes.map(|entry| conf_change(entry).map(|change| change.member_id)).collect();
+    database
+        .members
+        .disagreement(configuration, &changed?)
+        .map_or(Ok(()), |id| Err(MemberError::Membership(id)))
+}

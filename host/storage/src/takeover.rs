@@ -1,0 +1,222 @@
+//! An etcd data directory while it becomes Instar's.
+//!
+//! ```text
+//! member/takeover/record    what the member has promised in the election
+//! member/takeover/N/        a data directory with a state that the cluster may start from
+//! member/etcd-backup/       etcd's `snap` and `wal` directories, once they are fenced
+//! ```
+//!
+//! Invariants:
+//! - At every moment, etcd finds either all of its files or the fence.
+//! - Each step can be repeated after a crash, and [`TakeoverDir::lock`] finishes an interrupted
+//!   fencing.
+//! - The record exists from just before the fence until the member has an identity file. etcd's
+//!   backup is read only during that time, so it never replaces a state that was lost later.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use proto::instar::peer::TakeoverRecord;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::data_dir::{
+    self, FIRST_MACHINE, IDENTITY, LOG, Lock, MACHINES, MEMBER, STATE, TAKEOVER, ignore_not_found,
+};
+pub use crate::etcd_fence::FENCE;
+use crate::etcd_fence::{self, WAL};
+use crate::file::sync_directory;
+use crate::private::{create_private, create_private_directory};
+use crate::{DataDir, DataDirError};
+
+const RECORD: &str = "record";
+const BACKUP: &str = "etcd-backup";
+const SNAP: &str = "snap";
+
+/// The locked data directory of an etcd member.
+pub struct TakeoverDir {
+    member: PathBuf,
+    /// etcd's WAL directory, and where its files are moved to.
+    wal: PathBuf,
+    wal_backup: PathBuf,
+    _lock: Lock,
+}
+
+impl TakeoverDir {
+    /// Whether a data directory is etcd's, or its take-over is unfinished.
+    pub fn is_needed(data_dir: &Path) -> bool {
+        let has = |name| data_dir.join(MEMBER).join(name).exists();
+        let is_etcds = (has(SNAP) || has(WAL)) && !has(LOG) && !has(BACKUP);
+        let has_only_fence = !has(SNAP) && data_dir.join(MEMBER).join(WAL).join(FENCE).exists();
+        !DataDir::exists(data_dir) && (has(TAKEOVER) || is_etcds && !has_only_fence)
+    }
+
+    /// Locks the directory. `wal_dir` is the value of `--wal-dir`.
+    pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
+        let member = data_dir.join(MEMBER);
+        let (wal, wal_backup) = match wal_dir {
+            // A rename cannot cross file systems.
+            Some(wal) if wal != member.join(WAL) => (wal.to_owned(), wal.join(BACKUP)),
+            _ => (member.join(WAL), member.join(BACKUP).join(WAL)),
+        };
+        let directory = Self { member, wal, wal_backup, _lock: data_dir::lock(data_dir)? };
+        if directory.is_fenced() {
+            directory.fence()?;
+        }
+        Ok(directory)
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.wal.join(FENCE).exists() && self.record_path().exists()
+    }
+
+    /// The current places of etcd's `snap` and WAL directories.
+    pub fn etcd_directories(&self) -> (PathBuf, PathBuf) {
+        match self.is_fenced() {
+            true => (self.backup().join(SNAP), self.wal_backup.clone()),
+            false => (self.member.join(SNAP), self.wal.clone()),
+        }
+    }
+
+    pub fn backup(&self) -> PathBuf {
+        self.member.join(BACKUP)
+    }
+
+    /// Durably keeps etcd from running here, and moves its files to the backup.
+    pub fn fence(&self) -> Result<(), DataDirError> {
+        if !self.record_path().exists() {
+            self.save(&TakeoverRecord::default())?;
+        }
+        let fence = || {
+            etcd_fence::create(&self.wal)?;
+            etcd_fence::create(&self.member.join(WAL))?;
+            for directory in [&self.backup(), &self.wal_backup] {
+                create_private_directory(directory)?;
+                sync_directory(directory)?;
+            }
+            // If etcd was started after the fencing, it has created an empty `snap` of its own.
+            if !self.backup().join(SNAP).exists() {
+                rename(&self.member.join(SNAP), &self.backup().join(SNAP))?;
+            }
+            for entry in fs::read_dir(&self.wal)? {
+                let name = entry?.file_name();
+                let is_etcds = name.to_str().is_some_and(|it| it.contains('-') && it != FENCE);
+                if is_etcds && Path::new(&name).extension().is_some_and(|it| it == "wal") {
+                    rename(&self.wal.join(&name), &self.wal_backup.join(&name))?;
+                }
+            }
+            Ok(())
+        };
+        fence().map_err(self.failed())
+    }
+
+    /// The saved record, or an empty one if there is none yet.
+    pub fn record(&self) -> Result<TakeoverRecord, DataDirError> {
+        let path = self.record_path();
+        let file = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
+            read => read.map_err(self.failed())?,
+        };
+        let checked = file.split_last_chunk::<8>();
+        let checked = checked.filter(|(record, sum)| xxh3_64(record).to_le_bytes() == **sum);
+        let record = checked.and_then(|(record, _)| TakeoverRecord::decode(record).ok());
+        record.ok_or(DataDirError::Damaged { path, reason: "its checksum is wrong".to_owned() })
+    }
+
+    /// Replaces the record, atomically and durably.
+    pub fn save(&self, record: &TakeoverRecord) -> Result<(), DataDirError> {
+        let (path, record) = (self.record_path(), record.encode_to_vec());
+        let save = || {
+            create_private_directory(&self.member.join(TAKEOVER))?;
+            sync_directory(&self.member.join(TAKEOVER))?;
+            let mut file = create_private(&path.with_extension("new"))?;
+            file.write_all(&[&record[..], &xxh3_64(&record).to_le_bytes()].concat())?;
+            file.sync_all()?;
+            rename(&path.with_extension("new"), &path)
+        };
+        save().map_err(self.failed())
+    }
+
+    /// The data directory with this number.
+    pub fn staged(&self, number: u64) -> Staged {
+        Staged(self.member.join(TAKEOVER).join(number.to_string()))
+    }
+
+    /// Deletes all staged directories except those with these numbers.
+    pub fn keep_staged(&self, numbers: &[u64]) -> Result<(), DataDirError> {
+        let remove = || {
+            for entry in fs::read_dir(self.member.join(TAKEOVER))? {
+                let entry = entry?;
+                let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
+                if number.is_some_and(|number| !numbers.contains(&number)) {
+                    fs::remove_dir_all(entry.path())?;
+                }
+            }
+            Ok(())
+        };
+        ignore_not_found(remove()).map_err(self.failed())
+    }
+
+    /// Leaves a directory that is not fenced as etcd left it.
+    pub fn abandon(&self) -> Result<(), DataDirError> {
+        match self.is_fenced() {
+            true => Ok(()),
+            false => ignore_not_found(fs::remove_dir_all(self.member.join(TAKEOVER)))
+                .map_err(self.failed()),
+        }
+    }
+
+    /// Makes the directory that a chosen record names this member's own.
+    pub fn finish(self, record: &TakeoverRecord) -> Result<(), DataDirError> {
+        assert!(record.is_chosen && self.is_fenced(), "a take-over finished too early");
+        let staged = self.staged(record.directory).files();
+        // The identity comes last: it makes this an ordinary data directory.
+        for name in [FIRST_MACHINE, MACHINES, LOG, STATE, IDENTITY] {
+            if !self.member.join(name).exists() {
+                rename(&staged.join(name), &self.member.join(name)).map_err(self.failed())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn record_path(&self) -> PathBuf {
+        self.member.join(TAKEOVER).join(RECORD)
+    }
+
+    fn failed(&self) -> impl FnOnce(io::Error) -> DataDirError {
+        |error| DataDirError::Io { path: self.member.clone(), error }
+    }
+}
+
+/// A data directory inside one that is being taken over.
+#[derive(Clone, Debug)]
+pub struct Staged(PathBuf);
+
+impl Staged {
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// The directory of the log and the state.
+    pub fn files(&self) -> PathBuf {
+        self.0.join(MEMBER)
+    }
+
+    pub fn state_file(&self) -> PathBuf {
+        self.files().join(STATE)
+    }
+
+    pub fn first_machine(&self) -> Result<Vec<u8>, DataDirError> {
+        let path = self.files().join(FIRST_MACHINE);
+        let missing = DataDirError::Damaged { path, reason: "it is missing".to_owned() };
+        data_dir::first_machine(&self.files())?.ok_or(missing)
+    }
+}
+
+/// Renames durably.
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    sync_directory(to)?;
+    sync_directory(from)
+}
