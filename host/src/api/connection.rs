@@ -18,7 +18,7 @@ use http::header::CONTENT_LENGTH;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use instar_config::{limits, logging};
-use instar_net::tls::ServerStream;
+use instar_net::tls::{Acceptor, ServerStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -77,7 +77,7 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     let mut stopping = service.stopping.clone();
     let secured = tokio::select! {
         biased;
-        secured = secure(&service, stream, port.transport) => secured,
+        secured = secure(service.acceptor.as_ref(), stream, port.transport) => secured,
         () = has_stopped(&mut stopping) => None,
     };
     let Some(mut stream) = secured else { return };
@@ -112,8 +112,8 @@ fn loopback<C: Backend>(service: Arc<Service<C>>) -> Loopback {
 }
 
 /// Performs the TLS handshake if the port calls for one. Returns `None` if that fails.
-async fn secure<C>(
-    service: &Service<C>,
+pub(super) async fn secure(
+    acceptor: Option<&Arc<Acceptor>>,
     stream: ClientStream,
     transport: Transport,
 ) -> Option<ServerStream<ClientStream>> {
@@ -129,7 +129,7 @@ async fn secure<C>(
     }
     let remote = remote(&stream);
     // Boxed, to keep the future small for plaintext connections.
-    Box::pin(service.acceptor.as_ref()?.accept(stream, remote)).await
+    Box::pin(acceptor?.accept(stream, remote)).await
 }
 
 /// Reads enough to tell whether this is HTTP/2. Returns `None` on EOF, error, timeout or shutdown.

@@ -26,6 +26,9 @@ use crate::apply::{Standby, internal_identity, internal_request};
 use crate::runtime::QueryError;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
+/// Marks a call that a gateway makes for someone else. As in etcd, the gateway's certificate then
+/// identifies no user.
+pub(crate) const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 /// The common name of a client certificate, if that identifies the user (`--client-cert-auth`). The
 /// connection adds it to the extensions of each request. The gateway's loopback connection has
@@ -42,7 +45,9 @@ pub(crate) struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     pub(crate) fn of(head: &'a request::Parts) -> Caller<'a> {
-        Caller { headers: &head.headers, common_name: head.extensions.get() }
+        let common_name =
+            head.extensions.get().filter(|_| !head.headers.contains_key(FROM_GATEWAY));
+        Caller { headers: &head.headers, common_name }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
@@ -50,7 +55,7 @@ impl<'a> Caller<'a> {
         Caller { headers, common_name: None }
     }
 
-    fn token(&self) -> Option<&'a HeaderValue> {
+    pub(crate) fn token(&self) -> Option<&'a HeaderValue> {
         self.headers.get(TOKEN).or_else(|| self.headers.get(AUTHORIZATION))
     }
 }

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Each module uses only those to its right, and `backend` and `settings`. A connection passes each
-//! request to `http`, or to `router`, which runs a gRPC method of `services`.
+//! request to `http`, or to `router`, which runs a gRPC method of `services`. During a
+//! take-over of etcd, `forward` serves the ports in place of `workers`.
 //!
 //! - The API holds no replicated state. It gets everything from its `Backend`.
 //! - It does not decode requests that the state machine serves. It wraps them, and prepends a
@@ -16,6 +17,7 @@ mod auth;
 mod backend;
 mod connection;
 mod context;
+mod forward;
 mod grpc;
 mod http;
 mod identity;
@@ -32,6 +34,7 @@ pub use backend::{
     Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus,
     ReadResponse, RequestError, SnapshotFile, WriteResponse,
 };
+pub use forward::Forwarder;
 pub use net::listener::{BindError, Listeners, Protocols};
 pub use settings::Settings;
 pub use workers::{ServeError, Server, serve};

@@ -23,7 +23,7 @@ pub struct LeaseRow {
     /// The remaining TTL at the last checkpoint, in seconds. 0 if there is none.
     pub remaining_s: i64,
     /// The index of the entry that granted it. 0 if it was restored from another cluster's
-    /// snapshot.
+    /// snapshot, or taken over from etcd.
     pub granted_index: u64,
 }
 

@@ -29,6 +29,14 @@ fn s(seconds: u64) -> Duration {
 const MS: Duration = Duration::from_millis(1);
 
 #[test]
+fn lease_from_etcd_is_extended_by_two_election_timeouts() {
+    let start = Instant::now();
+    let mut timers = begin(&[LeaseRow { granted_index: 0, ..lease(1, 5) }], start);
+    assert_eq!(timers.take_expired(start + s(5) + EXTENSION * 2 - MS, 10), []);
+    assert_eq!(timers.take_expired(start + s(5) + EXTENSION * 2, 10), [(1, 0)]);
+}
+
+#[test]
 fn lease_expires_exactly_at_its_deadline() {
     let start = Instant::now();
     let mut timers = begin(&[], start);

@@ -105,6 +105,9 @@ impl Timers {
             checkpoints: Queue::new(),
         };
         for row in rows {
+            // A lease without a grant index may come from etcd, whose last leader renews leases for
+            // up to two election timeouts after it has lost its quorum.
+            let extension = if row.granted_index == 0 { extension * 2 } else { extension };
             timers.insert(row, now, Some(extension));
         }
         timers

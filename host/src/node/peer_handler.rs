@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use instar_storage::Views;
+use instar_storage::host_table::{HOST_TABLE, TAKEN_OVER_ROW};
+use instar_storage::{Tables, Views};
 use proto::instar::peer as pb;
 use tokio::sync::{mpsc, oneshot};
 
@@ -63,8 +64,10 @@ impl PeerHandler for NodePeerHandler {
     }
 
     fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError> {
-        let slots = slots(&*self.views.latest())?;
+        let view = self.views.latest();
+        let slots = slots(&*view)?;
         Ok(pb::MembersResponse {
+            is_taken_over: view.get(HOST_TABLE, TAKEN_OVER_ROW, &mut |_| ())?,
             first_machine: self.first_machine.clone(),
             environment: slots.environment,
             architecture: slots.architecture,

@@ -38,6 +38,7 @@ pub(crate) mod retention;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 mod status_updater;
+pub(crate) mod takeover;
 pub(crate) mod temporary_file;
 pub(crate) mod transport;
 pub(crate) mod types;

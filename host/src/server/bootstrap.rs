@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use instar_config::{ClusterState, Config, Discovery, InitialCluster};
 use instar_net::discovery;
+use instar_storage::takeover::TakeoverDir;
 use instar_storage::{
     DataDir, DataDirError, Identity, Log, LogState, State, files, unsynced_files,
 };
@@ -24,7 +25,8 @@ pub(super) fn check_first_start(
     connector: &Arc<PeerConnector>,
 ) -> Result<(), ServerError> {
     let is_new = config.initial_cluster_state == ClusterState::New;
-    if is_new && config.discovery.is_none() && !DataDir::exists(&config.data_dir) {
+    let has_data = DataDir::exists(&config.data_dir) || TakeoverDir::is_needed(&config.data_dir);
+    if is_new && config.discovery.is_none() && !has_data {
         raft::check_not_bootstrapped(&config.initial_cluster, &config.name, connector)?;
     }
     Ok(())
@@ -140,6 +142,11 @@ fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), 
                 "ignoring --initial-cluster and --initial-cluster-token, because this member \
                  already has cluster data"
             );
+            Ok(())
+        }
+        // kubeadm and RKE2 list only the member itself. If it founded the cluster and was later
+        // added again, that gives the cluster's ID and its former member ID.
+        Err(DataDirError::OtherMember { .. }) if config.initial_cluster.members.len() == 1 => {
             Ok(())
         }
         // Flags that describe another member of this cluster mean that the directory is the wrong

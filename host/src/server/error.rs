@@ -5,6 +5,7 @@ use instar_net::tls::CertificateError;
 use instar_storage::{DataDirError, REPLACE_MEMBER, StorageError};
 use thiserror::Error;
 
+use super::takeover_error::TakeoverError;
 use crate::api::{BindError, ServeError, TokenError};
 use crate::node::integrity::hash_checks::InconsistentHash;
 use crate::raft::error::StartError;
@@ -30,6 +31,8 @@ pub enum ServerError {
          member of that cluster; check --name and --data-dir"
     )]
     OtherName { directory: String, found: String, name: String },
+    #[error(transparent)]
+    Takeover(#[from] TakeoverError),
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
     #[error(transparent)]

@@ -1,8 +1,9 @@
 //! The server process: starts all parts in order, waits for a reason to exit, and shuts them down.
 //!
 //! Ports and certificates come first and the data directory second, so a start that fails on them
-//! changes nothing on disk (except for self-signed certificates). Then come the state machine, the
-//! state, Raft, and finally the client API. Shutdown runs in reverse order.
+//! changes nothing on disk (except for self-signed certificates). A directory of etcd's is taken
+//! over first. Then come the state machine, the state, Raft, and finally the client API. Shutdown
+//! runs in reverse order.
 
 mod backend;
 mod bootstrap;
@@ -15,6 +16,8 @@ mod raft_thread;
 pub(crate) mod repair;
 mod signals;
 mod systemd;
+mod takeover;
+mod takeover_error;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -54,6 +57,9 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
     let peers = peers.and(&config.listen_peer_urls, "listen-peer-urls", Protocols::Everything)?;
     let peers = peers.secured(&config.security.peers, "peer")?;
     let mut signals = StopSignals::default();
+    if takeover::run(&config, (&clients, &peers), &connector, &mut signals)?.is_break() {
+        return Ok(());
+    }
     let opened = open_files(&mut config, &connector, &mut signals)?;
     let Some((data, mut log)) = opened else { return Ok(()) };
     let repair =

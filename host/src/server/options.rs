@@ -106,7 +106,7 @@ pub(super) fn new_lessor(config: &Config, machine: &Machine) -> Lessor {
 }
 
 /// As in etcd: 1.5 election timeouts, rounded up to whole seconds.
-fn minimum_lease_ttl_s(config: &Config) -> i64 {
+pub(super) fn minimum_lease_ttl_s(config: &Config) -> i64 {
     let ticks = config.election_timeout_ms / config.heartbeat_interval_ms.max(1);
     let minimum_ms = u64::from(3 * ticks / 2) * u64::from(config.heartbeat_interval_ms);
     minimum_ms.div_ceil(1_000) as i64

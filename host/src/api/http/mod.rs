@@ -3,7 +3,7 @@
 
 pub(crate) mod body;
 pub(crate) mod client;
-mod cors;
+pub(crate) mod cors;
 mod gateway;
 mod health;
 pub(crate) mod http2;
@@ -11,7 +11,7 @@ pub(crate) mod loopback;
 mod metrics;
 mod module;
 mod query;
-mod response;
+pub(crate) mod response;
 mod router;
 
 pub(crate) use self::router::serve;

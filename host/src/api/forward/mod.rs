@@ -1,0 +1,69 @@
+//! Serves the client ports during a take-over, by forwarding calls to a member that runs etcd.
+//!
+//! Invariant: a forwarded call never gets this member's identity. The connection may need this
+//! member's certificate, so every call is marked as one of a gateway, for which both etcd and Instar
+//! ignore the certificate's name. A caller that is known only by its own certificate therefore
+//! cannot be forwarded while authentication is on.
+
+mod proxy;
+mod upstream;
+
+use std::io;
+use std::sync::Arc;
+
+use instar_config::{Config, Url, limits};
+use instar_net::socket::Accepting;
+use tokio::sync::{mpsc, watch};
+
+use self::proxy::Proxy;
+use self::upstream::Upstreams;
+use super::net::listener::Listeners;
+use super::workers::accept_all;
+
+/// Serves until the runtime stops.
+pub struct Forwarder {
+    is_stopped: watch::Sender<bool>,
+    /// Dropping it would stop the listeners.
+    _accepting: watch::Sender<bool>,
+}
+
+impl Forwarder {
+    /// Forwards to the first of `urls` that serves the cluster. Must be called on the runtime.
+    ///
+    /// # Errors
+    /// A listener cannot be registered, or a certificate cannot be loaded.
+    pub fn start(
+        listeners: Listeners,
+        urls: Vec<Url>,
+        cluster_id: u64,
+        config: &Config,
+    ) -> io::Result<Self> {
+        let (is_stopped, stopped) = watch::channel(false);
+        let upstreams =
+            Upstreams::new(urls, cluster_id, &config.security).map_err(io::Error::other)?;
+        let upstream = upstreams.start(stopped.clone());
+        let (acceptor, http) = (listeners.acceptor(), config.http.clone());
+        let proxy = Arc::new(Proxy { acceptor, http, upstream, stopped });
+
+        let sockets = listeners.into_listening().into_iter();
+        let sockets = sockets.map(|(port, socket)| Ok((port, Accepting::new(socket)?)));
+        let (queue, mut accepted) = mpsc::channel(limits::ACCEPTED_CONNECTIONS);
+        let (accepting, stops_accepting) = watch::channel(false);
+        tokio::spawn(accept_all(sockets.collect::<io::Result<_>>()?, vec![queue], stops_accepting));
+        tokio::spawn(async move {
+            while let Some((stream, port, permit)) = accepted.recv().await {
+                let proxy = proxy.clone();
+                tokio::spawn(async move {
+                    proxy.serve(stream, port).await;
+                    drop(permit);
+                });
+            }
+        });
+        Ok(Self { is_stopped, _accepting: accepting })
+    }
+
+    /// Closes the open connections. Later calls get `Unavailable`, and the member is not ready.
+    pub fn stop_forwarding(&self) {
+        self.is_stopped.send_replace(true);
+    }
+}

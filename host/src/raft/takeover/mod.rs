@@ -1,0 +1,32 @@
+//! Agreement on the state with which a cluster continues after etcd.
+//!
+//! Members that run Instar on etcd's data exchange their status (`exchange`). Each derives its next
+//! step from the statuses that it sees (`election`), and copies the winner's state (`transfer`).
+//! Raft starts only afterwards, from the same state on every member.
+
+mod election;
+mod exchange;
+mod transfer;
+
+use instar_storage::{Log, LogBatch, StorageError, files};
+use proto::instar::peer::AcceptedState;
+
+pub use self::election::{Step, next_step};
+pub use self::exchange::{Exchange, RunningPeer};
+pub use self::transfer::TransferError;
+use super::types::{self, LeaderId, LogId, Vote};
+
+/// Starts a log after etcd's last entry, in a term above etcd's. Like a restored log, it starts with
+/// a purged entry, so a member that joins later is sent a snapshot.
+pub fn begin_log(directory: &std::path::Path, state: &AcceptedState) -> Result<(), StorageError> {
+    let leader = |term| LeaderId { term, node_id: 0 };
+    let last = LogId { leader_id: leader(state.last_term), index: state.last_index };
+    let (row, vote) =
+        (types::log_id_to_row(&last), Vote { leader_id: leader(state.term), committed: false });
+    Log::open(directory, &files())?.0.write(&LogBatch {
+        purge_through: Some((last.index, row.clone())),
+        committed: Some(row),
+        vote: Some(types::vote_to_row(&vote)),
+        ..LogBatch::default()
+    })
+}

@@ -1,0 +1,87 @@
+//! Copies an accepted state between members.
+//!
+//! The state file is closed and does not change, so it is sent as it is. Unlike a snapshot, the
+//! receiver then builds neither a B-tree nor the key index, and clients wait for less.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use instar_config::limits;
+use instar_storage::takeover::Staged;
+use instar_storage::{DataDir, DataDirError, Identity, create_private};
+use proto::instar::peer::StatePart;
+use proto::instar::peer::state_part::Part;
+use tokio::task::spawn_blocking;
+use tonic::Status;
+use xxhash_rust::xxh3::Xxh3;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// Can be retried.
+    #[error("cannot copy the state from a peer: {0}")]
+    Peer(String),
+    #[error(transparent)]
+    Local(#[from] DataDirError),
+}
+
+pub fn send(staged: &Staged) -> Result<BoxStream<'static, Result<StatePart, Status>>, Status> {
+    fn failed(error: impl ToString) -> Status {
+        Status::internal(error.to_string())
+    }
+    let machine = staged.first_machine().map_err(failed)?;
+    let file = File::open(staged.state_file()).map_err(failed)?;
+    let mut sum = Box::new(Xxh3::new());
+    sum.update(&machine);
+    let rest = stream::try_unfold(Some((file, sum)), async |reading| {
+        let Some((file, mut sum)) = reading else { return Ok(None) };
+        let read = spawn_blocking(move || {
+            let mut chunk = Vec::with_capacity(limits::SNAPSHOT_CHUNK_BYTES);
+            (&file).take(limits::SNAPSHOT_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            sum.update(&chunk);
+            Ok::<_, io::Error>(match chunk.is_empty() {
+                true => (Part::Checksum(sum.digest()), None),
+                false => (Part::Chunk(chunk.into()), Some((file, sum))),
+            })
+        });
+        read.await.map_err(failed)?.map(Some).map_err(failed)
+    });
+    let parts = stream::iter([Ok(Part::FirstMachine(machine.into()))]).chain(rest);
+    Ok(parts.map(|part| part.map(|part| StatePart { part: Some(part) })).boxed())
+}
+
+/// Creates a durable staged directory from the parts. After a failure the caller deletes it.
+pub async fn receive(
+    mut parts: impl Stream<Item = Result<StatePart, Status>> + Unpin,
+    identity: Identity,
+    staged: &Staged,
+) -> Result<(), TransferError> {
+    let peer = |reason: &str| TransferError::Peer(reason.to_owned());
+    let local = |error| DataDirError::Io { path: staged.state_file(), error };
+    let mut next = async || match tokio::time::timeout(limits::TRANSFER_STALL, parts.next()).await {
+        Ok(Some(Ok(StatePart { part: Some(part) }))) => Ok(part),
+        Ok(Some(Err(status))) => Err(peer(status.message())),
+        Ok(_) => Err(peer("the stream ended early")),
+        Err(_) => Err(peer("the stream stalled")),
+    };
+    let Part::FirstMachine(machine) = next().await? else {
+        return Err(peer("the stream does not start with a state machine"));
+    };
+    drop(DataDir::begin(staged.path(), identity, &machine)?);
+    let mut file = create_private(&staged.state_file()).map_err(local)?;
+    let mut sum = Box::new(Xxh3::new());
+    sum.update(&machine);
+    loop {
+        let chunk = match next().await? {
+            Part::Chunk(chunk) => chunk,
+            Part::Checksum(expected) if expected == sum.digest() => break,
+            _ => return Err(peer("the checksum is wrong")),
+        };
+        sum.update(&chunk);
+        let written = spawn_blocking(move || file.write_all(&chunk).map(|()| file));
+        file = written.await.map_err(io::Error::other).flatten().map_err(local)?;
+    }
+    let synced = spawn_blocking(move || file.sync_all()).await;
+    Ok(synced.map_err(io::Error::other).flatten().map_err(local)?)
+}

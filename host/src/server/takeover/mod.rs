@@ -1,0 +1,111 @@
+//! Takes over etcd's data directory in place, before the member starts as usual.
+//!
+//! ```text
+//! waiting   etcd's files are read and checked; clients are forwarded to etcd
+//!    │ a majority of the voters runs Instar
+//! checked   the dry run has built a state from this member's files
+//!    │ a majority has passed the dry run
+//! fenced    etcd cannot run here; the members agree on one state (`raft::takeover`)
+//! ```
+//!
+//! A member that finds a peer already running copies that peer's state, and is fenced afterwards.
+//!
+//! Invariants:
+//! - A waiting member changes no file, and a refusal before the fence leaves nothing behind.
+//! - The record is on disk before a peer learns of it, and names only a complete directory.
+
+mod member;
+mod replay;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Instant;
+
+use instar_config::{Config, limits};
+use instar_etcd::member::{EtcdMember, Flags};
+use instar_storage::takeover::TakeoverDir;
+
+use self::member::Member;
+use super::error::ServerError;
+use super::signals::StopSignals;
+use super::takeover_error::TakeoverError;
+use crate::api::Listeners;
+use crate::raft::PeerConnector;
+
+/// Does nothing unless the data directory is etcd's. Returns `Break` on a stop signal.
+pub(super) fn run(
+    config: &Config,
+    (clients, peers): (&Listeners, &Listeners),
+    connector: &Arc<PeerConnector>,
+    signals: &mut StopSignals,
+) -> Result<ControlFlow<()>, ServerError> {
+    if !TakeoverDir::is_needed(&config.data_dir) {
+        return Ok(ControlFlow::Continue(()));
+    }
+    let started = Instant::now();
+    let directory = TakeoverDir::lock(&config.data_dir, config.wal_dir.as_deref())?;
+    let mut record = directory.record()?;
+    if !record.is_chosen {
+        let etcd = read(config, &directory)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let chosen = runtime.block_on(async {
+            let stop_signal = signals.listen()?;
+            let listeners = (clients.try_clone()?, peers.try_clone()?);
+            let member = Member::start(config, &directory, etcd, listeners, connector)?;
+            tokio::select! {
+                chosen = member.run() => chosen.map(Some),
+                () = stop_signal => Ok(None),
+            }
+        });
+        // This also ends a transfer of the state file, which is about to change.
+        runtime.shutdown_background();
+        if chosen.is_err()
+            && let Err(error) = directory.abandon()
+        {
+            tracing::warn!(%error, "cannot delete the files of the dry run");
+        }
+        let Some(chosen) = chosen? else { return Ok(ControlFlow::Break(())) };
+        record = chosen;
+    }
+    let backup = directory.backup();
+    directory.finish(&record)?;
+    tracing::info!(backup = %backup.display(), took = ?started.elapsed(), "took over from etcd");
+    Ok(ControlFlow::Continue(()))
+}
+
+/// Reads etcd's files. Until they are fenced, also checks all of them and the free disk space, so
+/// that a refusal comes while etcd still has its quorum.
+fn read(config: &Config, directory: &TakeoverDir) -> Result<EtcdMember, ServerError> {
+    let (snap, wal) = directory.etcd_directories();
+    let flags =
+        Flags { max_learners: config.max_learners, force_new_cluster: config.force_new_cluster };
+    let etcd = EtcdMember::read(&snap, &wal, flags).map_err(TakeoverError::from)?;
+    tracing::info!(
+        member = format!("{:x}", etcd.member_id),
+        cluster = format!("{:x}", etcd.cluster_id),
+        term = etcd.last.term,
+        index = etcd.last.index,
+        entries_to_replay = etcd.writes.len(),
+        "found etcd's data directory"
+    );
+    if directory.is_fenced() {
+        return Ok(etcd);
+    }
+    // An earlier start may have been killed during its dry run.
+    directory.abandon()?;
+    let mut row_bytes = 0;
+    let counted = etcd.rows(&mut |_, key, value| {
+        row_bytes += (key.len() + value.len()) as u64;
+        Ok(())
+    });
+    counted.map_err(TakeoverError::from)?;
+    let needed =
+        row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + limits::TAKEOVER_DISK_RESERVE_BYTES;
+    match instar_storage::free_bytes(&snap)? {
+        free if free >= needed => Ok(etcd),
+        free => {
+            let (path, needed_mib) = (config.data_dir.clone(), needed.div_ceil(1 << 20));
+            Err(TakeoverError::NoSpace { path, needed_mib, free_mib: free >> 20 }.into())
+        }
+    }
+}

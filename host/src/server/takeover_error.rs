@@ -1,0 +1,28 @@
+//! Why a take-over is refused or fails. Each message says what to do.
+
+use std::path::PathBuf;
+
+use instar_config::Unsupported;
+use instar_etcd::member::MemberError;
+
+use crate::raft::RepairError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TakeoverError {
+    #[error("cannot take over etcd's data: {0}")]
+    Etcd(#[from] MemberError),
+    #[error(
+        "cannot take over etcd's data: it needs {needed_mib} MiB of free disk space in {path}, \
+         which has {free_mib} MiB; free some space, or start etcd again and compact its history"
+    )]
+    NoSpace { path: PathBuf, needed_mib: u64, free_mib: u64 },
+    #[error("cannot join the members that took over from etcd: {0}")]
+    Unsupported(#[from] Unsupported),
+    #[error("cannot join the members that took over from etcd: {0}")]
+    Join(RepairError),
+    #[error(
+        "cannot take over etcd's data: the state machine failed ({0}); check the system's limits \
+         on memory and address space"
+    )]
+    Machine(String),
+}
