@@ -8,6 +8,8 @@ pub const STATE_CACHE_BYTES: usize = 48 << 20;
 /// The index pages that are cached for lists of large values, at up to 5 KiB each. They cover about
 /// a gigabyte of values.
 pub const DIRECT_READ_BRANCHES: usize = 1_024;
+/// The blocks whose place in the file is cached for such lists, at 48 bytes each.
+pub const DIRECT_READ_LOCATIONS: usize = 1 << 16;
 /// A read bypasses redb's cache once it has read this much of large values.
 pub const DIRECT_READ_FROM_BYTES: usize = 128 << 10;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
@@ -38,6 +40,8 @@ pub const DERIVED_RECORD_BYTES: usize = 256 << 10;
 /// them.
 pub const DERIVED_CHANGES_BYTES: u64 = 4 << 20;
 pub const DERIVED_CHANGES_DIVISOR: u64 = 4;
+/// The threads that load the saved derived tables, if there are as many cores.
+pub const DERIVED_LOAD_THREADS: usize = 8;
 /// Obsolete records that one transaction deletes.
 pub const DERIVED_DELETED_RECORDS: usize = 8;
 /// The read size for copying a file.

@@ -276,9 +276,9 @@ impl State {
     pub fn load_derived(&mut self) -> Result<bool, StorageError> {
         self.unless_failed(|state| {
             let ids: Vec<TableId> = state.derived.iter().map(|(id, _)| *id).collect();
-            let file = (state.stored.transaction(), state.stored.values());
             let applied_state = state.latest.applied_state();
-            let Some(sets) = state.saver.load(file, applied_state, &ids)? else { return Ok(false) };
+            let loaded = state.saver.load(&state.stored, applied_state, &ids)?;
+            let Some(sets) = loaded else { return Ok(false) };
             let tables =
                 sets.into_iter().map(|rows| DerivedTable::new(rows, applied_state.revision));
             state.publish_derived(ids.into_iter().zip(tables).collect());

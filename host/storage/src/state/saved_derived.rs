@@ -14,17 +14,19 @@
 //!   them.
 
 use std::ops::{ControlFlow, Range};
+use std::thread;
 
 use instar_config::limits;
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::blocks::BlockReader;
+use super::catch_panic::guarded;
 use super::chunk::{ROW_HEAD_BYTES, fields, row_head};
 use super::database::{FILE, META, failed};
 use super::derived::{DerivedTable, RowSet, RowSetBuilder};
 use super::row_writer::RowWriter;
 use super::size::Totals;
+use super::view::Stored;
 use crate::tables::TableId;
 use crate::{AppliedState, StorageError};
 
@@ -101,46 +103,40 @@ impl Saver {
     /// them for this applied state.
     pub(super) fn load(
         &mut self,
-        (transaction, mut values): (&ReadTransaction, BlockReader<'_>),
+        stored: &Stored,
         applied_state: &AppliedState,
         ids: &[TableId],
     ) -> Result<Option<Vec<RowSet>>, StorageError> {
         let is_current = !self.is_started && self.saved_at == Some(checksum(applied_state));
         let Some(complete) = self.complete.clone().filter(|_| is_current) else { return Ok(None) };
-        let records = transaction.open_table(RECORDS).map_err(failed)?;
-        let mut read = |numbers: Range<u64>, kind, visit: &mut dyn FnMut(Vec<u8>) -> Option<()>| {
-            for number in numbers {
-                let stored = records.get(&number.to_be_bytes()[..]).map_err(failed)?;
-                let stored = stored.ok_or_else(malformed)?;
-                if let Some(compressed) = values.value(stored.value())?.strip_prefix(&[kind]) {
-                    let rows = lz4_flex::decompress_size_prepended(compressed);
-                    visit(rows.map_err(|_| malformed())?).ok_or_else(malformed)?;
-                }
-            }
-            Ok::<_, StorageError>(())
-        };
         // A table that is not declared belonged to a state machine that was rolled back.
         let position = |table: TableId| ids.iter().position(|id| *id == table);
-        let mut changed = Vec::new();
-        read(complete.start..self.records.end, CHANGES, &mut |record| {
-            changed.push(record);
-            Some(())
-        })?;
-        let mut changes = vec![Vec::new(); ids.len()];
-        for record in &changed {
-            for (table, key, value) in decode(record).ok_or_else(malformed)? {
-                position(table).into_iter().for_each(|at| changes[at].push((key, value)));
+        let changed = read_records(stored, complete.start..self.records.end, CHANGES, Some)?;
+        let sorted = in_parallel(0..changed.len() as u64, |numbers| {
+            let mut changes = vec![Vec::new(); ids.len()];
+            for record in &changed[numbers.start as usize..numbers.end as usize] {
+                for (table, key, value) in decode(record).ok_or_else(malformed)? {
+                    position(table).into_iter().for_each(|at| changes[at].push((key, value)));
+                }
             }
-        }
-        let mut builders: Vec<_> = changes.into_iter().map(RowSetBuilder::new).collect();
-        read(complete, SLICE, &mut |slice| {
+            changes.iter_mut().for_each(|changes| changes.sort_by_key(|(key, _)| *key));
+            Ok(changes)
+        })?;
+        let of_table = |at: usize| sorted.iter().flat_map(|part| &part[at]).copied().collect();
+        let builders: Vec<_> = (0..ids.len()).map(of_table).map(RowSetBuilder::new).collect();
+        drop(sorted);
+        let slices = read_records(stored, complete, SLICE, |slice| {
             let rows = decode(&slice)?;
             let Some(at) = rows.first().and_then(|(table, ..)| position(*table)) else {
-                return Some(());
+                return Some(None);
             };
-            builders[at].extend(rows.into_iter().filter_map(|(_, key, value)| Some((key, value?))))
+            let rows = rows.into_iter().filter_map(|(_, key, value)| Some((key, value?)));
+            Some(Some((at, builders[at].run(&rows.collect::<Vec<_>>())?)))
         })?;
-        let sets: Option<Vec<_>> = builders.into_iter().map(RowSetBuilder::finish).collect();
+        let mut runs: Vec<_> = ids.iter().map(|_| Vec::new()).collect();
+        slices.into_iter().flatten().for_each(|(at, run)| runs[at].push(run));
+        let sets = builders.into_iter().zip(runs).map(|(builder, runs)| builder.finish(runs));
+        let sets: Option<Vec<_>> = sets.collect();
         self.changed_bytes = changed.iter().map(|record| record.len() as u64).sum();
         self.is_started = true;
         sets.map(Some).ok_or_else(malformed)
@@ -248,6 +244,50 @@ impl Saver {
         }
         Ok(())
     }
+}
+
+/// Decompresses the records of one kind, and converts each. `convert` returns `None` if a record is
+/// malformed.
+fn read_records<T: Send>(
+    stored: &Stored,
+    numbers: Range<u64>,
+    kind: u8,
+    convert: impl Fn(Vec<u8>) -> Option<T> + Sync,
+) -> Result<Vec<T>, StorageError> {
+    let records = stored.transaction().open_table(RECORDS).map_err(failed)?;
+    let parts = in_parallel(numbers, |numbers| {
+        let (mut values, mut converted) = (stored.values(), Vec::new());
+        for number in numbers {
+            let record = records.get(&number.to_be_bytes()[..]).map_err(failed)?;
+            let record = record.ok_or_else(malformed)?;
+            if let Some(compressed) = values.value(record.value())?.strip_prefix(&[kind]) {
+                let rows = lz4_flex::decompress_size_prepended(compressed).ok();
+                converted.push(rows.and_then(&convert).ok_or_else(malformed)?);
+            }
+        }
+        Ok(converted)
+    })?;
+    Ok(parts.into_iter().flatten().collect())
+}
+
+/// Splits a range into a part for each core. Returns the results of the parts in order.
+fn in_parallel<T: Send>(
+    range: Range<u64>,
+    work: impl Fn(Range<u64>) -> Result<T, StorageError> + Sync,
+) -> Result<Vec<T>, StorageError> {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let threads = cores.min(limits::DERIVED_LOAD_THREADS) as u64;
+    let (length, work) = (range.end.saturating_sub(range.start).div_ceil(threads).max(1), &work);
+    thread::scope(|scope| {
+        let spawn = |start: u64| {
+            let part = start..range.end.min(start.saturating_add(length));
+            let builder = thread::Builder::new().name("state-load".into());
+            builder.spawn_scoped(scope, move || guarded(FILE, || work(part))).map_err(failed)
+        };
+        let threads = range.clone().step_by(length as usize).map(spawn);
+        let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
+        threads.into_iter().map(|thread| thread.join().map_err(|_| malformed())?).collect()
+    })
 }
 
 fn checksum(applied_state: &AppliedState) -> u64 {

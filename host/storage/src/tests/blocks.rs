@@ -137,6 +137,23 @@ fn every_block_but_the_open_one_can_be_read_directly() {
 }
 
 #[test]
+fn remembered_place_of_a_deleted_block_never_yields_another() {
+    let mut state = State::open(Path::new(""), &in_memory(), &specs()).unwrap();
+    (0..3).for_each(|_| commit(&mut state, []));
+    let mut first_block_after = |byte: u8| {
+        commit(&mut state, (0..100).map(|key| (key, Some(vec![byte; 5_000]))));
+        state.persist().unwrap();
+        let file = state.view().file().clone();
+        DirectReader::open(&file, "blocks").unwrap().block(0).map(|block| block[0])
+    };
+    assert_eq!(first_block_after(0), Some(0));
+    // Its page stays readable until it is reused.
+    let later: Vec<_> = (1..20).map(first_block_after).collect();
+    assert!(later.iter().flatten().all(|byte| *byte == 0), "{later:?}");
+    assert_eq!(later.last(), Some(&None));
+}
+
+#[test]
 fn deletion_lowers_the_size_in_use_at_once_but_not_the_peak() {
     let directory = scratch();
     let mut state = open(directory.path());

@@ -1,96 +1,108 @@
-//! Builds a set from sorted rows and later changes to them, in one pass.
+//! Builds a set from sorted rows and later changes to them.
 //!
-//! Putting each row into the tree would cost a search and the copy of a leaf.
+//! Putting each row into the tree would cost a search and the copy of a leaf. Instead, each slice
+//! of the rows becomes a run of leaves, on any thread, and the runs are joined.
 
-use std::iter::Peekable;
-use std::vec;
+use std::ops::Range;
 
 use super::leaf::{Leaf, Part};
 use super::node::{BRANCH_CHILDREN, LEAF_BYTES, LEAF_ROWS, Node, Sibling, separator};
 use super::row_set::RowSet;
 
+type Row<'a> = (&'a [u8], &'a [u8]);
 /// A key with its new value, or with `None` if it was deleted.
 type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
 pub struct RowSetBuilder<'a> {
-    /// The last change of each key that no row has reached yet, by key.
-    changes: Peekable<vec::IntoIter<Change<'a>>>,
-    leaves: Vec<Sibling>,
-    bytes: u64,
+    /// The last change of each key, by key.
+    changes: Vec<Change<'a>>,
+}
+
+/// The leaves for a slice of the rows.
+pub struct Run {
+    leaves: Vec<Leaf>,
+    /// The positions of the changes that they include.
+    changes: Range<usize>,
 }
 
 impl<'a> RowSetBuilder<'a> {
-    /// `changes` are in the order in which they were made.
+    /// The changes of each key must be in the order in which they were made. Parts that are already
+    /// sorted by key are only merged.
     pub fn new(mut changes: Vec<Change<'a>>) -> Self {
-        // The sort is stable, and the first of equal keys is kept.
-        changes.reverse();
         changes.sort_by_key(|(key, _)| *key);
-        changes.dedup_by_key(|(key, _)| *key);
-        Self { changes: changes.into_iter().peekable(), leaves: Vec::new(), bytes: 0 }
+        changes.dedup_by(|later, kept| {
+            let is_same_key = later.0 == kept.0;
+            if is_same_key {
+                *kept = *later;
+            }
+            is_same_key
+        });
+        Self { changes }
     }
 
-    /// Appends rows, with the changes up to the last of them. Returns `None` if the keys do not
-    /// ascend.
-    pub fn extend<'r>(&mut self, rows: impl Iterator<Item = (&'r [u8], &'r [u8])>) -> Option<()>
-    where
-        'a: 'r,
-    {
-        let mut merged = Vec::new();
-        for (key, value) in rows {
+    /// Applies the changes from the first row's key to the last row's. Returns `None` if there are
+    /// no rows, or the keys do not ascend.
+    pub fn run(&self, rows: &[Row<'_>]) -> Option<Run> {
+        rows.is_sorted_by(|(before, _), (key, _)| before < key).then_some(())?;
+        let (first, _) = rows.first()?;
+        let start = self.changes.partition_point(|(key, _)| key < first);
+        let (mut merged, mut end) = (Vec::with_capacity(rows.len()), start);
+        for &(key, value) in rows {
             let mut is_changed = false;
-            while let Some((changed, new)) = self.changes.next_if(|(changed, _)| *changed <= key) {
+            while let Some(&(changed, new)) = self.changes.get(end).filter(|it| it.0 <= key) {
                 merged.extend(new.map(|new| (changed, new)));
-                is_changed = changed == key;
+                (is_changed, end) = (changed == key, end + 1);
             }
             if !is_changed {
                 merged.push((key, value));
             }
         }
-        self.append(&merged)
+        Some(Run { leaves: leaves(&merged), changes: start..end })
     }
 
-    fn append(&mut self, mut rows: &[(&[u8], &[u8])]) -> Option<()> {
-        rows.is_sorted_by(|(before, _), (key, _)| before < key).then_some(())?;
-        let mut parts = Vec::with_capacity(LEAF_ROWS);
-        while let Some((first, _)) = rows.first() {
-            let separator = match self.leaves.last() {
-                Some((_, Node::Leaf(leaf))) => {
-                    let before = leaf.key(leaf.len() - 1);
-                    (before < *first).then(|| separator(before, first))?
-                }
-                _ => &[],
-            };
-            // Leave room, so that the first put into each leaf does not split it.
-            let mut bytes = 0;
-            parts.clear();
-            for (key, value) in rows.iter().take(LEAF_ROWS * 3 / 4) {
-                if !parts.is_empty() && bytes + key.len() + value.len() > LEAF_BYTES * 3 / 4 {
-                    break;
-                }
-                bytes += key.len() + value.len();
-                parts.push(Part::Row(key, value));
+    /// Joins the runs and the changes between them. Returns `None` if the runs do not ascend.
+    pub fn finish(self, runs: Vec<Run>) -> Option<RowSet> {
+        let (mut level, mut bytes, mut done) = (Vec::<Sibling>::new(), 0, 0);
+        let end = Run { leaves: Vec::new(), changes: self.changes.len()..self.changes.len() };
+        for run in runs.into_iter().chain([end]) {
+            let between = self.changes.get(done..run.changes.start)?.iter();
+            let between: Vec<_> = between.filter_map(|&(key, value)| Some((key, value?))).collect();
+            for leaf in leaves(&between).into_iter().chain(run.leaves) {
+                let separator = match level.last() {
+                    Some((_, Node::Leaf(previous))) => {
+                        let (before, first) = (previous.key(previous.len() - 1), leaf.key(0));
+                        (before < first).then(|| separator(before, first).to_vec())?
+                    }
+                    _ => Vec::new(),
+                };
+                bytes += leaf.bytes() as u64;
+                level.push((separator, Node::Leaf(leaf)));
             }
-            self.leaves.push((separator.to_vec(), Node::Leaf(Leaf::new(&parts))));
-            self.bytes += bytes as u64;
-            rows = &rows[parts.len()..];
+            done = run.changes.end;
         }
-        Some(())
-    }
-
-    /// Returns `None` if the keys did not ascend.
-    pub fn finish(mut self) -> Option<RowSet> {
-        let rest = self.changes.by_ref().filter_map(|(key, value)| Some((key, value?)));
-        let rest: Vec<_> = rest.collect();
-        self.append(&rest)?;
-        let mut level = self.leaves;
         while level.len() > 1 {
             let groups = level.chunks(BRANCH_CHILDREN * 3 / 4);
             level = groups.map(|group| (group[0].0.clone(), Node::branch(group))).collect();
         }
-        Some(
-            level
-                .pop()
-                .map_or_else(RowSet::default, |(_, root)| RowSet { root, bytes: self.bytes }),
-        )
+        Some(level.pop().map_or_else(RowSet::default, |(_, root)| RowSet { root, bytes }))
     }
+}
+
+fn leaves(mut rows: &[Row<'_>]) -> Vec<Leaf> {
+    let (mut leaves, mut parts) = (Vec::new(), Vec::with_capacity(LEAF_ROWS));
+    while !rows.is_empty() {
+        // Leave room, so that the first put into each leaf does not split it.
+        let mut bytes = 0;
+        parts.clear();
+        for (key, value) in rows.iter().take(LEAF_ROWS * 3 / 4) {
+            bytes += key.len() + value.len();
+            if !parts.is_empty() && bytes > LEAF_BYTES * 3 / 4 {
+                break;
+            }
+            parts.push(Part::Row(key, value));
+        }
+        leaves.push(Leaf::new(&parts));
+        rows = &rows[parts.len()..];
+    }
+    leaves
 }

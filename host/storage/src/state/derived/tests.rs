@@ -51,11 +51,11 @@ fn built(old: &Model, new: &Model, random: &mut StdRng) -> RowSet {
     let changed = || old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
     let superseded = changed().map(|key| (&key[..], Some(&b"superseded"[..])));
     let last = changed().map(|key| (&key[..], new.get(key).map(Vec::as_slice)));
-    let mut builder = RowSetBuilder::new(superseded.chain(last).collect());
-    for rows in range(old, b"", b"").chunks(random.random_range(1..500)) {
-        builder.extend(rows.iter().copied()).expect("the keys ascend");
-    }
-    builder.finish().expect("the keys ascend")
+    let (builder, rows) =
+        (RowSetBuilder::new(superseded.chain(last).collect()), range(old, b"", b""));
+    let runs = rows.chunks(random.random_range(1..500)).map(|rows| builder.run(rows));
+    let runs = runs.collect::<Option<_>>().expect("the keys ascend");
+    builder.finish(runs).expect("the keys ascend")
 }
 
 #[test]
@@ -92,11 +92,18 @@ fn rows_match_a_map_while_it_grows_and_shrinks() {
 
 #[test]
 fn builder_rejects_keys_that_do_not_ascend() {
-    let mut builder = RowSetBuilder::new(Vec::new());
-    let rows = |keys: &'static [u8]| keys.chunks(1).map(|key| (key, &b""[..]));
-    assert_eq!(builder.extend(rows(b"ba")), None);
-    assert_eq!(builder.extend(rows(b"b")), Some(()));
-    assert_eq!(builder.extend(rows(b"b")), None);
+    let built = |slices: &[&'static str]| {
+        let builder = RowSetBuilder::new(Vec::new());
+        let runs = slices.iter().map(|keys| {
+            let rows: Vec<_> = keys.as_bytes().chunks(1).map(|key| (key, &b""[..])).collect();
+            builder.run(&rows)
+        });
+        let runs = runs.collect::<Option<_>>()?;
+        Some(builder.finish(runs)?.count(b"", b""))
+    };
+    assert_eq!(built(&["ab", "c"]), Some(3));
+    assert_eq!(built(&["ba"]), None);
+    assert_eq!(built(&["ab", "b"]), None);
 }
 
 #[test]

@@ -23,9 +23,19 @@ use super::{VerifiedFile, lock};
 /// The children of a branch, each with the highest block number that it may hold.
 type Branch = Arc<[(u64, PageRef)]>;
 
-/// The branches of the table of blocks that were read recently, by checksum.
+/// What readers have learned of the table of blocks. It may be outdated.
 #[derive(Default)]
-pub(super) struct Branches(Mutex<HashMap<u64, Branch>>);
+pub(super) struct BlockIndex {
+    /// The branches that were read recently, by checksum.
+    branches: Mutex<HashMap<u64, Branch>>,
+    /// The number and page of the last block that was found for each `slot`. In a large file, each
+    /// value of a list is below another branch, and the branches would not fit a cache.
+    locations: Mutex<Vec<Option<(u64, PageRef)>>>,
+}
+
+fn slot(number: u64) -> usize {
+    number as usize % limits::DIRECT_READ_LOCATIONS
+}
 
 /// Reads the blocks of one table, as of the commit at which it was opened.
 pub struct DirectReader<'a> {
@@ -62,6 +72,25 @@ impl<'a> DirectReader<'a> {
     }
 
     fn load(&mut self, number: u64) -> Option<Range<usize>> {
+        let (locations, slot) = (&self.file.0.block_index.locations, slot(number));
+        let known = lock(locations).get(slot).copied().flatten();
+        if let Some((_, at)) = known.filter(|(known, _)| *known == number)
+            && let Some(content) = self.read_block(number, at)
+        {
+            return Some(content);
+        }
+        let at = self.find(number)?;
+        let content = self.read_block(number, at)?;
+        let mut locations = lock(locations);
+        if locations.len() <= slot {
+            locations.resize(slot + 1, None);
+        }
+        locations[slot] = Some((number, at));
+        Some(content)
+    }
+
+    /// The only page that can hold a block, unless it is the last.
+    fn find(&mut self, number: u64) -> Option<PageRef> {
         let (mut at, mut is_last) = (self.root, true);
         // A branch takes the smallest page, and a block a larger one.
         while at.bytes == format::PAGE_BYTES {
@@ -70,15 +99,16 @@ impl<'a> DirectReader<'a> {
             is_last &= position + 1 == branch.len();
             at = branch.get(position)?.1;
         }
-        if is_last {
-            return None;
-        }
+        (!is_last).then_some(at)
+    }
+
+    fn read_block(&mut self, number: u64, at: PageRef) -> Option<Range<usize>> {
         let (key, value) = format::only_row(self.read(at)?, at.checksum, at.tree)?;
         (key == number.to_be_bytes()).then_some(value)
     }
 
     fn branch(&mut self, at: PageRef) -> Option<Branch> {
-        let cache = &self.file.0.branches.0;
+        let cache = &self.file.0.block_index.branches;
         if let Some(branch) = lock(cache).get(&at.checksum) {
             return Some(branch.clone());
         }

@@ -20,7 +20,7 @@ use std::{fmt, io};
 use redb::StorageBackend;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::direct::Branches;
+use self::direct::BlockIndex;
 pub use self::direct::DirectReader;
 use self::format::{Commit, HEADER_BYTES, PAGE_BYTES, PageRef, Tree};
 use crate::StorageError;
@@ -43,7 +43,7 @@ struct Inner {
     /// The commit in the header. It changes before any page of the previous commit can be
     /// overwritten.
     commit: Mutex<Commit>,
-    branches: Branches,
+    block_index: BlockIndex,
     damage: OnceLock<StorageError>,
     listener: Mutex<Option<DamageListener>>,
 }
@@ -78,7 +78,7 @@ impl VerifiedFile {
             length_at_open: length,
             expected: Mutex::default(),
             commit: Mutex::new(commit),
-            branches: Branches::default(),
+            block_index: BlockIndex::default(),
             damage: OnceLock::new(),
             listener: Mutex::default(),
         };
