@@ -33,8 +33,7 @@ pub enum EtcdError {
 
 /// Builds the binaries into the target directory. Takes under a second if they are up to date.
 pub fn programs() -> Result<Programs, EtcdError> {
-    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd");
-    let target = target_dir().join("etcd-3.7.1");
+    let target = target_dir().join("etcd-3.7.5");
     for (package, name) in PACKAGES {
         let mut build = Command::new("go");
         build.current_dir(&module).arg("build").arg("-o").arg(target.join(name)).arg(package);

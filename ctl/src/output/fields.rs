@@ -210,7 +210,6 @@ impl Lines {
         self.field("Leader", status.leader);
         self.field("IsLearner", status.is_learner);
         self.field("RaftIndex", status.raft_index);
-        self.field("RaftTerm", status.raft_term);
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", format_args!("[{}]", status.errors.join(" ")));
         self.quoted("Endpoint", endpoint.as_bytes());

@@ -99,7 +99,7 @@ fn document() -> String {
         "# Metrics\n\nThis page is generated from the metrics that the server registers, and a \
          test keeps it up to date.\n\nMetrics are served at `/metrics` on the client ports and \
          on `--listen-metrics-urls`. The names, types, labels and\nhelp texts of `etcd_`, \
-         `grpc_` and `os_` metrics match etcd 3.7.1. `grpc_server_handling_seconds` has values \
+         `grpc_` and `os_` metrics match etcd 3.7.5. `grpc_server_handling_seconds` has values \
          only with\n`--metrics=extensive`.\n\nThe active state machine adds its own gauges \
          (`figures` in `wit/machine.wit`). The built-in one \
          exports\n`etcd_debugging_mvcc_keys_total` and \

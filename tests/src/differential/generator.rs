@@ -248,7 +248,7 @@ impl Generator {
     fn stream(&mut self) -> pb::RangeRequest {
         if self.chance(0.15) {
             let mut range = self.range();
-            // etcd 3.7.1 accepts a non-key sort target without a sort order. It then sorts each
+            // etcd 3.7.5 accepts a non-key sort target without a sort order. It then sorts each
             // chunk separately and continues after the chunk's last key, which skips keys.
             if range.sort_order == 0 && (0..5).contains(&range.sort_target) {
                 range.sort_target = 0;
@@ -428,7 +428,7 @@ pub(super) fn deletes_range(txn: &pb::TxnRequest) -> bool {
     })
 }
 
-/// Clears `ignore_value` and `ignore_lease` on all puts. etcd 3.7.1 crashes, and crashes again on
+/// Clears `ignore_value` and `ignore_lease` on all puts. etcd 3.7.5 crashes, and crashes again on
 /// every restart, if a transaction deletes a key and then puts it with either flag. It rejects such
 /// a transaction only if the deleted range does not extend to the end of the key space. A separate
 /// end-to-end test sends one to Instar.

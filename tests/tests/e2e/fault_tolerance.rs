@@ -360,7 +360,7 @@ pub(super) fn fill(path: &Path) -> Result<()> {
     file.set_len(written.saturating_sub(LEFT_FREE_BYTES)).context("leave some room")
 }
 
-/// A transaction that deletes a key and then puts it with `ignore_value` crashes etcd 3.7.1, again
+/// A transaction that deletes a key and then puts it with `ignore_value` crashes etcd 3.7.5, again
 /// on every restart. Instar responds and keeps running.
 pub async fn txn_that_crashes_etcd_is_handled(ctx: TestContext) -> Result<Verdict> {
     if !ctx.is_instar() {

@@ -427,7 +427,7 @@ async fn check_offline_commands(cluster: &mut Cluster) -> Result<()> {
     let doctor = run(&program, &words(&["doctor", &endpoint, "--data-dir=/nowhere"])).await?;
     let printed = String::from_utf8_lossy(&doctor.stdout);
     ensure!(
-        printed.contains("is serving: version 3.7.1") && printed.contains("MEND  disk"),
+        printed.contains("is serving: version 3.7.5") && printed.contains("MEND  disk"),
         "{doctor:?}"
     );
     check_defrag_waits_for_stop(&mut cluster.members[2]).await?;

@@ -32,7 +32,7 @@ pub async fn version_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     let output = Command::new(ctx.subject.binary()?).arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{output:?}");
-    ensure!(text.lines().next() == Some("etcd Version: 3.7.1"), "{text}");
+    ensure!(text.lines().next() == Some("etcd Version: 3.7.5"), "{text}");
     Ok(Verdict::Passed)
 }
 

@@ -52,7 +52,7 @@ use security::ListenUrls;
 
 /// The etcd version that Instar is compatible with, as `Maintenance.Status` and `/version` report
 /// it.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster and storage version that Instar reports.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 /// Instar's own version.

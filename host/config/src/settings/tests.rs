@@ -771,7 +771,7 @@ fn version_and_help_are_printed() {
         Ok(Invocation::Print(text)) => text,
         other => panic!("{other:?}"),
     };
-    assert!(printed(&["--version"]).starts_with("etcd Version: 3.7.1\nGit SHA: "));
+    assert!(printed(&["--version"]).starts_with("etcd Version: 3.7.5\nGit SHA: "));
     assert_eq!(printed(&["--version", "--name=x"]).lines().count(), 5);
     assert_eq!(printed(&["-h"]), printed(&["--help"]));
     let tested = read(&["--test-module=a.wasm", "--name=x"], &[("ETCD_NAME", "a")]);

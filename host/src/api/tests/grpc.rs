@@ -68,7 +68,7 @@ async fn hashes_status_and_members_are_reported() {
     let status: pb::StatusResponse =
         call(running.address, path, &pb::StatusRequest {}).await.message();
     assert_eq!(status.header.unwrap().revision, 3);
-    assert_eq!((status.version.as_str(), status.storage_version.as_str()), ("3.7.1", "3.7.0"));
+    assert_eq!((status.version.as_str(), status.storage_version.as_str()), ("3.7.5", "3.7.0"));
     assert_eq!(
         (status.leader, status.raft_index, status.raft_term, status.raft_applied_index),
         (0xa1, 11, 2, 10)

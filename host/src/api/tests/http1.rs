@@ -35,7 +35,7 @@ const NOSNIFF: &str = "X-Content-Type-Options: nosniff";
 async fn healthy_member_passes_all_checks() {
     let running = start();
     let health = "{\"health\":\"true\",\"reason\":\"\"}";
-    let versions = "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
+    let versions = "{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
     let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
     let some = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n";
     for (target, headers, body) in [

@@ -36,7 +36,7 @@ async fn tonic_clients_work() {
     let mut maintenance = MaintenanceClient::new(channel);
     assert_eq!(
         maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().version,
-        "3.7.1"
+        "3.7.5"
     );
     let alarms = maintenance.alarm(pb::AlarmRequest::default()).await.unwrap().into_inner();
     assert_eq!(alarms.alarms, []);
