@@ -78,7 +78,7 @@ use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
-const VERSION: &str = if counters::ENABLED { "1.1.1" } else { "1.0.1" };
+const VERSION: &str = if counters::ENABLED { "1.1.2" } else { "1.0.2" };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,7 +193,7 @@ pub fn query<T: Tables>(
             answer.append(&txn::read(tables, &view, txns)?);
         }
         Request::CompactionStep(_) => answer.append(&compaction::progress(tables)),
-        Request::HashKv(revision) => answer.append(&hash::hash_kv(tables, &view, *revision)?),
+        Request::HashKv(hash) => answer.append(&hash::hash_kv(tables, &view, *hash)?),
         Request::Hash => answer.append(&hash::hash(tables)),
         Request::LeaseTimeToLive(ttl) => answer.append(&lease::time_to_live(tables, ttl)?),
         Request::LeaseLeases => answer.append(&lease::list(tables)),

@@ -5,13 +5,12 @@
 //! requested revision. The hash is therefore the same before, during and after the removal of dead
 //! rows, and matches etcd's.
 //!
-//! One etcd behaviour is not reproduced: for the revision of a recent compaction, etcd returns
-//! (until it restarts) the hash that it computed while compacting, which includes the removed rows.
+//! As in etcd, a request that names the revision of the last compaction gets the hash and the
+//! compacted revision from before that compaction (`compaction_hash`).
 
 use std::ops::ControlFlow;
 
-use crc::{CRC_32_ISCSI, Crc, Digest, Table as CrcTable};
-
+use crate::mvcc::compaction_hash::{CASTAGNOLI, CompactionHash};
 use crate::mvcc::index;
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::listing;
@@ -20,9 +19,7 @@ use crate::mvcc::state::State;
 use crate::rejection::Rejection;
 use crate::tables::{DESCRIPTIONS, KEY, TableKind, Tables, corrupt, scan_all};
 use crate::wire;
-use crate::wire::request::Span;
-
-static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
+use crate::wire::request::{HashKv, Span};
 
 /// Rows per scan.
 const PAGE_ROWS: u32 = 1000;
@@ -31,22 +28,34 @@ const KEY_TABLE_NAME: &[u8] = b"key";
 
 /// Returns the body of a HashKVResponse. Revision 0 means the current revision; a negative one
 /// covers no rows.
-pub fn hash_kv<T: Tables>(tables: &T, state: &State, revision: i64) -> Result<Vec<u8>, Rejection> {
+pub fn hash_kv<T: Tables>(
+    tables: &T,
+    state: &State,
+    HashKv { revision, from_rows }: HashKv,
+) -> Result<Vec<u8>, Rejection> {
     if revision > 0 && revision < state.compacted {
         return Err(Rejection::compacted());
     }
     if revision > state.revision {
         return Err(Rejection::future_revision());
     }
+    let names_compaction = revision > 0 && revision == state.compacted && !from_rows;
+    let recorded = names_compaction.then(|| CompactionHash::current(tables, state)).flatten();
     let revision = if revision == 0 { state.revision } else { revision };
-    let mut digest = CASTAGNOLI.digest();
-    digest.update(KEY_TABLE_NAME);
-    if revision > 0 {
-        hash_rows(tables, state, revision, &mut digest);
-    }
+    let (hash, compacted) = match recorded {
+        Some(mut recorded) => {
+            recorded.advance(tables, u64::MAX, u64::MAX);
+            let previous = recorded.previous;
+            (recorded.after(hash_rows(tables, previous, previous, revision)), previous)
+        }
+        None => {
+            let horizon = horizon(tables, state, revision);
+            (hash_rows(tables, revision, state.compacted, horizon), state.compacted)
+        }
+    };
     let mut out = Vec::new();
-    wire::put_int64(&mut out, 2, i64::from(digest.finalize()));
-    wire::put_int64(&mut out, 3, state.compacted);
+    wire::put_int64(&mut out, 2, i64::from(hash));
+    wire::put_int64(&mut out, 3, compacted);
     wire::put_int64(&mut out, 4, revision);
     Ok(out)
 }
@@ -67,19 +76,20 @@ pub fn hash<T: Tables>(tables: &T) -> Vec<u8> {
     out
 }
 
-fn hash_rows<T: Tables>(
-    tables: &T,
-    state: &State,
-    revision: i64,
-    digest: &mut Digest<'_, u32, CrcTable<16>>,
-) {
-    let horizon = horizon(tables, state, revision);
+/// Hashes the rows up to `revision`. Of those up to `compacted`, it includes only the ones that are
+/// live at `horizon`.
+fn hash_rows<T: Tables>(tables: &T, revision: i64, compacted: i64, horizon: i64) -> u32 {
+    let mut digest = CASTAGNOLI.digest();
+    digest.update(KEY_TABLE_NAME);
+    if revision <= 0 {
+        return digest.finalize();
+    }
     let end = Revision { main: revision, sub: i64::MAX }.tombstone_key();
     let _ = scan_all(tables, KEY, &[], &end, PAGE_ROWS, &mut |key, row| {
         let Some((at, tombstone)) = Revision::parse(key) else {
             corrupt("invalid revision key in the key table")
         };
-        let included = at.main > state.compacted
+        let included = at.main > compacted
             || (!tombstone && is_newest(tables, KeyValue::expect(row).key, at, horizon));
         if included {
             digest.update(key);
@@ -87,12 +97,16 @@ fn hash_rows<T: Tables>(
         }
         ControlFlow::Continue(())
     });
+    digest.finalize()
 }
 
 /// The revision at which a compacted row must be its key's newest to be hashed. This is the
 /// requested revision, unless no key is live there. In that case etcd's keep set is empty, which
 /// etcd treats as "no compaction", so it hashes every row that the compaction kept.
 fn horizon<T: Tables>(tables: &T, state: &State, revision: i64) -> i64 {
+    if revision <= 0 {
+        return revision;
+    }
     let everything = Span { key: &[0], end: Some(&[]) };
     let mut alive = false;
     let _ = listing::visit(tables, state, everything, revision, 1, &mut |_, _| {

@@ -61,12 +61,20 @@ pub struct Store {
     pub revision: i64,
     /// -1 if the store was never compacted.
     pub compacted: i64,
+    /// The hash from before the last compaction, at its revision.
+    compaction_hash: Option<HashKvResponse>,
     pub leases: Leases,
 }
 
 impl Default for Store {
     fn default() -> Self {
-        Store { changes: Vec::new(), revision: 1, compacted: -1, leases: Leases::default() }
+        Store {
+            changes: Vec::new(),
+            revision: 1,
+            compacted: -1,
+            compaction_hash: None,
+            leases: Leases::default(),
+        }
     }
 }
 
@@ -372,6 +380,7 @@ impl Store {
         if revision > self.revision {
             return Err(FUTURE);
         }
+        self.compaction_hash = (revision > 0).then(|| self.hash(revision, true));
         self.compacted = revision;
         let mut newest = BTreeMap::new();
         for change in self.changes.iter().filter(|c| c.main <= revision) {
@@ -391,7 +400,13 @@ impl Store {
         if revision > self.revision {
             return Err(FUTURE);
         }
+        let recorded = self.compaction_hash.filter(|hash| hash.hash_revision == revision);
         let revision = if revision == 0 { self.revision } else { revision };
+        Ok(recorded.unwrap_or_else(|| self.hash(revision, false)))
+    }
+
+    /// A compaction also keeps a tombstone at its revision, so its keep set is never empty.
+    fn hash(&self, revision: i64, is_compaction: bool) -> HashKvResponse {
         let keep: BTreeMap<_, _> = self
             .alive(revision, b"\0", b"\0")
             .into_iter()
@@ -400,19 +415,20 @@ impl Store {
         let mut bytes = b"key".to_vec();
         for change in self.changes.iter().filter(|c| c.main <= revision) {
             let kept = change.kv.is_some() && keep.get(&change.key) == Some(&change.main);
-            let dropped = change.main <= self.compacted && !keep.is_empty() && !kept;
+            let keeps_any = is_compaction || !keep.is_empty();
+            let dropped = change.main <= self.compacted && keeps_any && !kept;
             let skipped = change.main == self.compacted && change.kv.is_none();
             if !dropped && !skipped {
                 bytes.extend(change.row_key());
                 bytes.extend(change.row());
             }
         }
-        Ok(HashKvResponse {
+        HashKvResponse {
             header: None,
             hash: crc32c(&bytes),
             compact_revision: self.compacted,
             hash_revision: revision,
-        })
+        }
     }
 }
 

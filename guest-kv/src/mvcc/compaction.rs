@@ -8,9 +8,12 @@
 //!
 //! Writes between steps cannot make the scan miss a row: a revision that is superseded after the
 //! cursor has passed it was live until then, so its successor is above C and it must be kept.
+//!
+//! The first steps hash the rows since the previous compaction (`compaction_hash`).
 
 use std::ops::ControlFlow;
 
+use crate::mvcc::compaction_hash::CompactionHash;
 use crate::mvcc::index::{self, HistoryRow};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::state::{self, State};
@@ -25,6 +28,8 @@ const STEP_ROWS: u32 = 150;
 /// Bytes processed per step, not counting the last row. Deleting a row reads all of it, at about 1
 /// ms per megabyte.
 const STEP_BYTES: usize = 4 << 20;
+/// A step hashes this many times more rows than it would examine, because they are adjacent.
+const HASH_ROWS_FACTOR: u64 = 16;
 /// Rows per scan.
 const PAGE_ROWS: u32 = 75;
 
@@ -39,6 +44,7 @@ pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<S
         return Err(Rejection::future_revision());
     }
     state::set_scheduled_compaction(tables, revision);
+    CompactionHash::new(state.compacted, revision).write(tables);
     state::set_compaction_cursor(tables, &[]);
     let state = State { compacted: revision, compaction_pending: true, ..state };
     state.write(tables);
@@ -57,9 +63,16 @@ pub fn step<T: Tables>(tables: &mut T, state: State, step: &CompactionStep) -> S
     if !state.compaction_pending || step.revision != state.compacted {
         return state;
     }
-    let cursor = state::compaction_cursor(tables);
     // A row is classified when the next one is read, so a limit below 2 would make no progress.
     let row_limit = step.row_limit.max(2);
+    if let Some(mut hash) = CompactionHash::current(tables, &state).filter(|it| !it.is_finished()) {
+        hash.advance(tables, u64::from(row_limit) * HASH_ROWS_FACTOR, STEP_BYTES as u64);
+        hash.write(tables);
+        if !hash.is_finished() {
+            return state;
+        }
+    }
+    let cursor = state::compaction_cursor(tables);
     let (dead, next) = find_dead(tables, state.compacted, &cursor, row_limit);
     for row in dead {
         tables.delete(HISTORY, &row.history_key);
@@ -220,9 +233,9 @@ mod tests {
         (max_rows, max_bytes)
     }
 
-    /// Five accesses per examined row (the row, its successor, its length and two deletes), plus a
-    /// few in `meta`.
-    const ROWS_MAX: u64 = 5 * STEP_ROWS as u64 + 10;
+    /// Five accesses per examined row (the row, its successor, its length and two deletes), the
+    /// hashed rows, and a few in `meta`.
+    const ROWS_MAX: u64 = (5 + HASH_ROWS_FACTOR) * STEP_ROWS as u64 + 20;
 
     /// A step blocks the apply loop, so its cost must not grow with the number of dead rows.
     #[test]

@@ -2,10 +2,11 @@
 //!
 //! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`.
 //! - Reads: `listing`, `range`, `range_stream`, `watch`.
-//! - Writes: `write`, `txn`, `compaction`.
+//! - Writes: `write`, `txn`, `compaction`, `compaction_hash`.
 
 pub mod attachments;
 pub mod compaction;
+pub mod compaction_hash;
 pub mod counters;
 pub mod index;
 pub mod key_value;

@@ -7,7 +7,7 @@
 //!
 //! The `meta` table holds etcd's `scheduledCompactRev` and `finishedCompactRev` (17-byte revision
 //! keys), and `compactionCursor`, the key of `history` at which an unfinished compaction resumes.
-//! Its other rows belong to `auth`.
+//! Its other rows belong to `compaction_hash` and `auth`.
 
 use crate::mvcc::revision::{Revision, number};
 use crate::tables::{META, STATE, Tables, corrupt};

@@ -401,6 +401,28 @@ pub struct CompactionStep {
     pub row_limit: u32,
 }
 
+/// etcdserverpb.HashKVRequest, merged with instar.kv.HashKVOptions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HashKv {
+    pub revision: i64,
+    pub from_rows: bool,
+}
+
+impl HashKv {
+    fn parse(message: &[u8]) -> Result<Self, Malformed> {
+        let mut hash = HashKv::default();
+        let mut fields = Fields::new(message);
+        while let Some((number, content)) = fields.next()? {
+            match number {
+                1 => content.int64(&mut hash.revision),
+                1000 => content.boolean(&mut hash.from_rows),
+                _ => {}
+            }
+        }
+        Ok(hash)
+    }
+}
+
 /// instar.kv.RangeStreamStep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RangeStreamStep<'a> {
@@ -440,8 +462,7 @@ pub enum Request<'a> {
     Compaction(i64),
     CompactionStep(CompactionStep),
     RangeStream(RangeStreamStep<'a>),
-    /// The revision to hash.
-    HashKv(i64),
+    HashKv(HashKv),
     Hash,
     LeaseGrant(LeaseGrant),
     /// The lease to revoke.
@@ -472,7 +493,7 @@ impl<'a> Request<'a> {
                 1 => request = Self::parse_etcd(message)?,
                 2 => request = Request::CompactionStep(parse_compaction_step(message)?),
                 3 => request = Request::RangeStream(RangeStreamStep::parse(message)?),
-                4 => request = Request::HashKv(parse_revision(message)?),
+                4 => request = Request::HashKv(HashKv::parse(message)?),
                 5 => {
                     parse_revision(message)?;
                     request = Request::Hash;

@@ -3,7 +3,7 @@
 
 use crate::store::{Store, all_at, delete_range, etcd, op, put};
 use guest_kv::memory::MemoryTables;
-use guest_kv::tables::{CURRENT, HISTORY, KEY, STATE, Tables};
+use guest_kv::tables::{CURRENT, HISTORY, KEY, META, STATE, Tables};
 use guest_kv::{Progress, RequestLimits};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -68,6 +68,55 @@ fn hashes_match_etcd() {
         store.query(Kind::HashKv(HashKvRequest { revision: 11 })).map_err(|r| r.code),
         Err(11)
     );
+}
+
+/// Three keys with 100 revisions each, of which the first 30 are compacted.
+fn compacted_once() -> Store {
+    let mut store = Store::default();
+    store.put("old", "x");
+    for round in 0..300 {
+        store.put(["a", "b", "c"][round % 3], &round.to_string());
+    }
+    store.compact(30);
+    store
+}
+
+fn small_step(revision: i64) -> Kind {
+    Kind::CompactionStep(CompactionStep { revision, row_limit: 2 })
+}
+
+#[test]
+fn hash_at_a_compaction_is_the_same_after_every_step() {
+    for supersedes in [false, true] {
+        let mut store = compacted_once();
+        if !supersedes {
+            store.finish_compaction();
+        }
+        let before = hash(&store, 290);
+        assert_eq!((before.1, before.2), (30, 290));
+        let mut is_pending = store.compact(290).task_pending;
+        store.put("old", "overwritten");
+        while is_pending {
+            assert_eq!(hash(&store, 290), before);
+            is_pending = store.apply(small_step(290)).task_pending;
+        }
+        assert_eq!(store.rows_of("a").len(), 5);
+        assert_eq!(hash(&store, 290), before);
+    }
+}
+
+/// After a rollback, an earlier state machine removes rows without hashing them.
+#[test]
+fn unfinished_hash_is_ignored_once_rows_are_removed() {
+    let mut store = compacted_once();
+    store.compact(302);
+    let unfinished = store.tables.get(META, b"compactionHash", <[u8]>::to_vec).expect("a row");
+    store.tables.delete(META, b"compactionHash");
+    store.apply(small_step(302));
+    store.tables.put(META, b"compactionHash", &unfinished);
+    assert_eq!(hash(&store, 302), hash(&store, 0));
+    store.finish_compaction();
+    assert_eq!(hash(&store, 302), hash(&store, 0));
 }
 
 /// The history of etcd's key_index_test.go: foo at 2, 4, 6 (deleted), 8, 10, 12 (deleted),

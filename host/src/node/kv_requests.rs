@@ -7,7 +7,7 @@ use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
 use proto::{Alarm, AlarmKind};
 
-use crate::apply::internal_request;
+use crate::apply::{internal_identity, internal_request};
 
 fn etcd(request: InternalRaftRequest) -> Bytes {
     internal_request(kv::request::Kind::Etcd(request))
@@ -52,7 +52,13 @@ pub fn compact(revision: i64) -> Bytes {
 
 /// A query for the hash of the keys up to a revision; 0 is the current one.
 pub fn hash_kv(revision: i64) -> Bytes {
-    internal_request(kv::request::Kind::HashKv(pb::HashKvRequest { revision }))
+    const HASH_KV_FIELD: u32 = 4;
+    let mut hash = pb::HashKvRequest { revision }.encode_to_vec();
+    hash.extend(kv::HashKvOptions { from_rows: true }.encode_to_vec());
+    let mut request = Vec::new();
+    prost::encoding::bytes::encode(HASH_KV_FIELD, &hash, &mut request);
+    request.extend(internal_identity());
+    request.into()
 }
 
 /// A query for the progress of compaction.

@@ -25,6 +25,11 @@ pub struct RevisionState {
     pub compacted: i64,
     /// The revisions of all compactions.
     pub compactions: BTreeSet<i64>,
+    /// Whether etcd may still be working on the last compaction.
+    pub is_compacting: bool,
+    /// Whether etcd has certainly stored the hash of the last compaction. It does so at the end,
+    /// and only if the previous compaction had finished before this one began.
+    pub has_compaction_hash: bool,
     /// Revisions that may have deleted and recreated a key.
     pub recreations: BTreeSet<i64>,
 }
@@ -59,8 +64,9 @@ impl RevisionState {
             Call::HashKv(hash) => {
                 self.absolute(&mut hash.revision);
                 // Until it restarts, etcd caches the hashes from its last ten compactions, and
-                // returns them even for a compacted revision.
-                if self.compactions.contains(&hash.revision) {
+                // returns them even for a compacted revision. Instar keeps only the last one.
+                let is_kept = hash.revision == self.compacted && self.has_compaction_hash;
+                if self.compactions.contains(&hash.revision) && !is_kept {
                     hash.revision = 0;
                 }
                 // etcd treats a key that was deleted and recreated at the hashed revision as
@@ -112,6 +118,8 @@ impl RevisionState {
             Call::Compact(compact) => {
                 self.compacted = compact.revision;
                 self.compactions.insert(compact.revision);
+                self.has_compaction_hash = compact.physical && !self.is_compacting;
+                self.is_compacting = !compact.physical;
             }
             Call::Txn(txn) if deletes_range(txn) => drop(self.recreations.insert(revision)),
             _ => {}

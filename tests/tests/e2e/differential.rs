@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
-use tests::client::everything;
+use tests::client::{Client, everything};
 use tests::cluster::{Program, etcd_programs};
 use tests::differential::{Call, EtcdExited, Generator, Message, Pair, Reply, Users, shrink};
+
+use crate::api_compat::start_both;
+use crate::raw;
 
 /// The number of requests in CI.
 const REQUESTS: u64 = 24_000;
@@ -47,7 +50,7 @@ pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
         let next = || generator.call();
         match compare(&ctx, &pair, next, REQUESTS_PER_PAIR, &[]).await {
             Ok(()) => part += 1,
-            // Some requests crash etcd 3.7.1, which leaves nothing to compare with.
+            // Some requests crash etcd 3.7.5, which leaves nothing to compare with.
             Err(error) if crashes < MAX_ETCD_CRASHES && error.is::<EtcdExited>() => {
                 ctx.note(format!("retrying with another seed: {error}"));
                 crashes += 1;
@@ -92,6 +95,72 @@ pub async fn permissions_match_etcd(ctx: TestContext) -> Result<Verdict> {
         compare(&ctx, &pair, next, AUTH_REQUESTS, &Users::end()).await?;
     }
     ctx.note(format!("{} requests, seed {}", pairs * AUTH_REQUESTS, ctx.seed));
+    Ok(Verdict::Passed)
+}
+
+/// HashKV at the revision of a compaction is etcd's, and neither the compaction, a defragmentation
+/// nor a restart changes it. The first round is etcd's `TestVerifyHashKVAfterCompactAndDefrag`.
+pub async fn hash_at_a_compaction_matches_etcd(ctx: TestContext) -> Result<Verdict> {
+    if let Err(reason) = etcd_programs() {
+        return Ok(Verdict::Skipped(reason));
+    }
+    let mut clusters = start_both(&ctx).await?;
+    let hash = async |client: &Client, revision| {
+        anyhow::Ok(pb::HashKvResponse { header: None, ..client.hash_kv(revision).await? })
+    };
+    let mut last = pb::HashKvResponse::default();
+    for round in 0..3 {
+        let mut hashes = Vec::new();
+        for mut client in clusters.each_ref().map(|cluster| cluster.client(0)) {
+            // Large enough that the last round takes several compaction steps to hash.
+            let value = "v".repeat(round * 300_000);
+            for _ in 0..9 {
+                client.put("key", &value).await?;
+            }
+            let delete = pb::DeleteRangeRequest { key: "key".into(), ..Default::default() };
+            let deleted = client.kv.delete_range(delete).await?.into_inner();
+            let revision = deleted.header.unwrap_or_default().revision;
+            client.put(&format!("kept/{round}"), "v").await?;
+            hashes.push(hash(&client, revision).await?);
+            client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
+            client.maintenance.defragment(pb::DefragmentRequest {}).await?;
+            hashes.push(hash(&client, revision).await?);
+        }
+        last = hashes[0];
+        ensure!(hashes == [last; 4], "before and after, on etcd and here: {hashes:?}");
+    }
+    if ctx.is_instar() {
+        clusters[1].members[0].kill();
+        clusters[1].members[0].start().await?;
+        let restarted = hash(&clusters[1].client(0), last.hash_revision).await?;
+        ensure!(restarted == last, "{last:?} became {restarted:?} after a restart");
+    }
+    Ok(Verdict::Passed)
+}
+
+/// A `range_end` that is present but empty selects one key. Generated clients omit an empty field,
+/// so these messages are encoded by hand.
+pub async fn empty_range_end_selects_one_key(ctx: TestContext) -> Result<Verdict> {
+    if let Err(reason) = etcd_programs() {
+        return Ok(Verdict::Skipped(reason));
+    }
+    for (cluster, name) in start_both(&ctx).await?.iter().zip(["etcd", "the subject"]) {
+        let (client, address) = (cluster.client(0), &cluster.members[0].address);
+        for key in ["a", "b", "c", "d"] {
+            client.put(key, "v").await?;
+        }
+        // Key "a", and field 2 with length 0. Then the same for "b", as a transaction's operation.
+        let deletes: [(&str, &[u8]); 2] =
+            [("DeleteRange", b"\x0a\x01a\x12\x00"), ("Txn", b"\x12\x07\x1a\x05\x0a\x01b\x12\x00")];
+        for (method, message) in deletes {
+            let request = raw::grpc_request(address, &format!("/etcdserverpb.KV/{method}"))?;
+            let status = raw::grpc_status_of(address, request, raw::framed(message)).await?;
+            ensure!(status.starts_with("0 "), "{method} on {name}: {status}");
+        }
+        let left: Vec<_> =
+            client.range(everything()).await?.kvs.into_iter().map(|kv| kv.key).collect();
+        ensure!(left == ["c", "d"], "{name} has the keys {left:?}");
+    }
     Ok(Verdict::Passed)
 }
 

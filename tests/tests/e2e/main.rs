@@ -64,6 +64,8 @@ const CASES: &[Case] = &tests::cases![
     differential::responses_match_etcd,
     differential::leases_match_etcd,
     differential::permissions_match_etcd,
+    differential::hash_at_a_compaction_matches_etcd,
+    differential::empty_range_end_selects_one_key,
     differential::injected_difference_is_found,
     ctl::output_matches_etcdctl,
     ctl::auth_output_matches_etcdctl,

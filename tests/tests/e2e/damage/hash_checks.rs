@@ -12,11 +12,15 @@ use super::{KEY, VALUE, alarms, check_healthy, expect_exit_with, file, wait_unti
 use crate::maintenance::corrupt;
 
 /// Returns a cluster with a stopped follower whose rows were altered, and that follower's index and
-/// ID.
-async fn with_wrong_rows(plan: ClusterSpec) -> Result<(Cluster, usize, u64)> {
+/// ID. With `compacts`, the members have recorded equal hashes for the current revision.
+async fn with_wrong_rows(plan: ClusterSpec, compacts: bool) -> Result<(Cluster, usize, u64)> {
     let mut cluster = plan.start().await?;
     let leader = cluster.leader().await?;
-    cluster.client(leader).put(KEY, VALUE).await?;
+    let mut client = cluster.client(leader);
+    let revision = client.put(KEY, VALUE).await?.header.unwrap_or_default().revision;
+    if compacts {
+        client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
+    }
     check_healthy(&cluster).await?;
     let wrong = (leader + 1) % 3;
     let id = cluster.id(leader, wrong).await?;
@@ -41,7 +45,7 @@ async fn wait_for_alarm(cluster: &Cluster, wrong: usize, member_id: u64) -> Resu
 pub async fn initial_check_stops_diverged_member(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
     let (mut cluster, wrong, _) =
-        with_wrong_rows(plan.flag("feature-gates", "InitialCorruptCheck=true")).await?;
+        with_wrong_rows(plan.flag("feature-gates", "InitialCorruptCheck=true"), false).await?;
     cluster.members[wrong].spawn()?;
     expect_exit_with(&mut cluster.members[wrong], &["found data inconsistency with peers"]).await?;
     ensure!(!cluster.members[wrong].log().contains("ready to serve"), "the member served clients");
@@ -53,7 +57,7 @@ pub async fn initial_check_stops_diverged_member(ctx: TestContext) -> Result<Ver
 
 pub async fn periodic_check_raises_alarm(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("corrupt-check-time", "200ms");
-    let (mut cluster, wrong, id) = with_wrong_rows(plan).await?;
+    let (mut cluster, wrong, id) = with_wrong_rows(plan, true).await?;
     cluster.members[wrong].start().await?;
     wait_for_alarm(&cluster, wrong, id).await?;
     Ok(Verdict::Passed)
@@ -63,12 +67,13 @@ pub async fn compact_hash_check_raises_alarm(ctx: TestContext) -> Result<Verdict
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .flag("feature-gates", "CompactHashCheck=true")
         .flag("compact-hash-check-time", "200ms");
-    let (mut cluster, wrong, id) = with_wrong_rows(plan).await?;
+    let (mut cluster, wrong, id) = with_wrong_rows(plan, false).await?;
     cluster.members[wrong].start().await?;
     let mut client = cluster.client((wrong + 1) % 3);
-    let revision = client.put("another", "v").await?.header.unwrap_or_default().revision;
+    client.put("another", "v").await?;
     ensure!(alarms(&cluster.members[wrong]).await?.is_empty(), "alarm before any compaction");
-    client.kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
+    // Below the altered rows: a compaction that hashed them would change the state digest.
+    client.kv.compact(pb::CompactionRequest { revision: 1, physical: false }).await?;
     wait_for_alarm(&cluster, wrong, id).await?;
     Ok(Verdict::Passed)
 }

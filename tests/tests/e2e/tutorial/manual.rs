@@ -35,10 +35,10 @@ const PAGES: [(&str, &str); 7] = [
     page!("docs/security.md"),
     page!("docs/tls.md"),
 ];
-const MIGRATION_PAGE: (&str, &str) = page!("docs/migration.md");
+const MIGRATION_PAGES: [(&str, &str); 2] = [page!("docs/takeover.md"), page!("docs/migration.md")];
 /// What the README's skipped build commands would produce.
 const BUILT_FILES: [(&str, &[u8]); 2] = [
-    ("target/machines/kv-1.1.1.wasm", machines::KV_1_1),
+    ("target/machines/kv-1.1.2.wasm", machines::KV_1_1),
     ("examples/prefix-quota/prefix-quota.wasm", modules::PREFIX_QUOTA),
 ];
 /// Name, client port and peer port of each member that the `cluster` directive starts.
@@ -63,12 +63,12 @@ pub async fn manual_commands_run(ctx: TestContext) -> Result<Verdict> {
     run_pages(&ctx, &PAGES, &[]).await
 }
 
-/// The same for the migration page, which needs the real etcd.
+/// The same for the migration pages, which need the real etcd.
 pub async fn migration_commands_run(ctx: TestContext) -> Result<Verdict> {
     match etcd_programs() {
         Ok(etcd) => {
             let programs = [("etcd", etcd.server.clone()), ("etcdutl", etcd.etcdutl.clone())];
-            run_pages(&ctx, &[MIGRATION_PAGE], &programs).await
+            run_pages(&ctx, &MIGRATION_PAGES, &programs).await
         }
         Err(reason) => Ok(Verdict::Skipped(reason)),
     }

@@ -1,0 +1,153 @@
+//! The hash of the rows between the last two compactions, which HashKV needs after they are removed.
+//!
+//! For the revision of a compaction, etcd returns the hash that the store had before it. That hash
+//! covers the live rows up to the previous compaction, which remain, and all rows after it, which
+//! may not. A compaction hashes only the latter, so its cost does not grow with the size of the
+//! store.
+//!
+//! The `meta` row `compactionHash` holds the two revisions and the number of hashed bytes (8 bytes
+//! big-endian each), their CRC (4), and the key of `key` at which hashing resumes, if it is
+//! unfinished.
+//!
+//! Invariant: a compaction removes no row until hashing has finished. A state machine before 1.0.2
+//! ignores the row, so `current` checks that it is still valid.
+
+use std::ops::ControlFlow;
+
+use crc::{CRC_32_ISCSI, Crc, Table as CrcTable};
+
+use crate::mvcc::revision::{Revision, number};
+use crate::mvcc::state::{self, State};
+use crate::tables::{KEY, META, Tables, corrupt, scan_all};
+
+pub static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
+
+const ROW_KEY: &[u8] = b"compactionHash";
+/// Rows per scan.
+const PAGE_ROWS: u32 = 500;
+
+/// The hash of the rows after `previous`, up to and including `revision`.
+pub struct CompactionHash {
+    revision: i64,
+    /// The compacted revision before this compaction.
+    pub previous: i64,
+    bytes: u64,
+    crc: u32,
+    /// The key at which hashing resumes; empty when it has finished.
+    next: Vec<u8>,
+}
+
+impl CompactionHash {
+    /// Nothing is hashed yet.
+    pub fn new(previous: i64, revision: i64) -> Self {
+        let next = Revision { main: previous + 1, sub: 0 }.key().to_vec();
+        CompactionHash { revision, previous, bytes: 0, crc: 0, next }
+    }
+
+    /// The hash of the last compaction. `None` if another state machine or etcd started that
+    /// compaction, or removed rows before they were hashed.
+    pub fn current<T: Tables>(tables: &T, state: &State) -> Option<Self> {
+        let hash = tables.get(META, ROW_KEY, Self::parse)?;
+        let has_all_rows =
+            || state.compaction_pending && state::compaction_cursor(tables).is_empty();
+        (hash.revision == state.compacted && (hash.is_finished() || has_all_rows())).then_some(hash)
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.next.is_empty()
+    }
+
+    /// Hashes more rows, until it reaches one of the limits or the end.
+    pub fn advance<T: Tables>(&mut self, tables: &T, row_limit: u64, byte_limit: u64) {
+        if self.is_finished() {
+            return;
+        }
+        let start = std::mem::take(&mut self.next);
+        let end = Revision { main: self.revision, sub: i64::MAX }.tombstone_key();
+        let (mut digest, mut rows, mut bytes) = (CASTAGNOLI.digest(), 0, 0);
+        let _ = scan_all(tables, KEY, &start, &end, PAGE_ROWS, &mut |key, row| {
+            digest.update(key);
+            digest.update(row);
+            rows += 1;
+            bytes += (key.len() + row.len()) as u64;
+            if rows < row_limit && bytes < byte_limit {
+                return ControlFlow::Continue(());
+            }
+            self.next = [key, &[0]].concat();
+            ControlFlow::Break(())
+        });
+        self.crc = concatenate(self.crc, digest.finalize(), bytes);
+        self.bytes += bytes;
+    }
+
+    /// The CRC of some bytes followed by the hashed rows, given the CRC of those bytes.
+    pub fn after(&self, crc: u32) -> u32 {
+        concatenate(crc, self.crc, self.bytes)
+    }
+
+    pub fn write<T: Tables>(&self, tables: &mut T) {
+        let row = [
+            &self.revision.to_be_bytes()[..],
+            &self.previous.to_be_bytes(),
+            &self.bytes.to_be_bytes(),
+            &self.crc.to_be_bytes(),
+            &self.next,
+        ];
+        tables.put(META, ROW_KEY, &row.concat());
+    }
+
+    fn parse(row: &[u8]) -> Self {
+        let read = || {
+            let (crc, next) = row.get(24..)?.split_first_chunk()?;
+            Some(CompactionHash {
+                revision: number(row, 0)?,
+                previous: number(row, 8)?,
+                bytes: number(row, 16)?.cast_unsigned(),
+                crc: u32::from_be_bytes(*crc),
+                next: next.to_vec(),
+            })
+        };
+        read().unwrap_or_else(|| corrupt("the compaction hash in the meta table is too short"))
+    }
+}
+
+/// The CRC of two byte strings in sequence, from their CRCs.
+///
+/// A CRC is the remainder of a polynomial division, so appending a byte multiplies the first one by
+/// x^8. The power is computed by repeated squaring.
+fn concatenate(mut first: u32, second: u32, mut second_bytes: u64) -> u32 {
+    let mut power = 1 << (31 - 8);
+    while second_bytes > 0 {
+        if second_bytes & 1 == 1 {
+            first = multiply(first, power);
+        }
+        power = multiply(power, power);
+        second_bytes >>= 1;
+    }
+    first ^ second
+}
+
+/// Multiplies two polynomials modulo that of the CRC. The highest bit is the coefficient of x^0.
+fn multiply(a: u32, mut b: u32) -> u32 {
+    let mut product = 0;
+    for bit in (0..32).rev() {
+        product ^= b * ((a >> bit) & 1);
+        b = (b >> 1) ^ (CRC_32_ISCSI.poly.reverse_bits() * (b & 1));
+    }
+    product
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concatenation_matches_hashing_in_one_pass() {
+        let bytes: Vec<u8> = (0..70_000u32).map(|n| (n % 251) as u8).collect();
+        for at in [0, 1, 3, 4_096, 69_999, 70_000] {
+            let (first, second) = bytes.split_at(at);
+            let [a, b] = [first, second].map(|part| CASTAGNOLI.checksum(part));
+            assert_eq!(concatenate(a, b, second.len() as u64), CASTAGNOLI.checksum(&bytes), "{at}");
+        }
+    }
+}
