@@ -33,6 +33,7 @@ pub enum EtcdError {
 
 /// Builds the binaries into the target directory. Takes under a second if they are up to date.
 pub fn programs() -> Result<Programs, EtcdError> {
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd");
     let target = target_dir().join("etcd-3.7.5");
     for (package, name) in PACKAGES {
         let mut build = Command::new("go");

@@ -50,7 +50,8 @@ pub fn compact(revision: i64) -> Bytes {
     etcd(InternalRaftRequest { compaction, ..Default::default() })
 }
 
-/// A query for the hash of the keys up to a revision; 0 is the current one.
+/// A query for the hash of the stored rows up to a revision. The hash that a compaction has
+/// recorded would not show damage since then.
 pub fn hash_kv(revision: i64) -> Bytes {
     const HASH_KV_FIELD: u32 = 4;
     let mut hash = pb::HashKvRequest { revision }.encode_to_vec();
