@@ -1,7 +1,9 @@
-//! Builds the real etcd binaries from the Go module in `tests/etcd`, which pins their version.
+//! Builds the real etcd binaries from the Go module in `tests/etcd`, which pins their version,
+//! and the servers of older releases from the modules beside it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 /// Each Go package and the name of its binary.
 const PACKAGES: [(&str, &str); 4] = [
@@ -33,19 +35,54 @@ pub enum EtcdError {
 
 /// Builds the binaries into the target directory. Takes under a second if they are up to date.
 pub fn programs() -> Result<Programs, EtcdError> {
-    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("etcd");
     let target = target_dir().join("etcd-3.7.5");
     for (package, name) in PACKAGES {
-        let mut build = Command::new("go");
-        build.current_dir(&module).arg("build").arg("-o").arg(target.join(name)).arg(package);
-        let output = build.output().map_err(EtcdError::NoGo)?;
-        if !output.status.success() {
-            let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            return Err(EtcdError::Build { package, message });
-        }
+        build("etcd", package, &target.join(name))?;
     }
     let [server, etcdctl, etcdutl, benchmark] = PACKAGES.map(|(_, name)| target.join(name));
     Ok(Programs { server, etcdctl, etcdutl, benchmark })
+}
+
+/// A release of etcd whose clusters Instar takes over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    V3_5,
+    V3_6,
+    /// The release of `programs`.
+    V3_7,
+}
+
+impl Release {
+    pub const ALL: [Self; 3] = [Self::V3_5, Self::V3_6, Self::V3_7];
+
+    /// The server's binary, built once per run, or the build error.
+    pub fn server(self) -> Result<PathBuf, String> {
+        static BUILT: [OnceLock<Result<PathBuf, String>>; 2] = [const { OnceLock::new() }; 2];
+        let (module, directory) = match self {
+            Self::V3_5 => ("etcd-3.5", "etcd-3.5.37"),
+            Self::V3_6 => ("etcd-3.6", "etcd-3.6.18"),
+            Self::V3_7 => return crate::cluster::etcd_programs().map(|it| it.server.clone()),
+        };
+        let built = BUILT[self as usize].get_or_init(|| {
+            let (package, name) = PACKAGES[0];
+            let binary = target_dir().join(directory).join(name);
+            build(module, package, &binary).map(|()| binary).map_err(|error| error.to_string())
+        });
+        built.clone()
+    }
+}
+
+/// Builds a package of the Go module in the directory `module` of this crate.
+fn build(module: &str, package: &'static str, binary: &Path) -> Result<(), EtcdError> {
+    let mut build = Command::new("go");
+    build.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(module));
+    let output = build.arg("build").arg("-o").arg(binary).arg(package).output();
+    let output = output.map_err(EtcdError::NoGo)?;
+    if !output.status.success() {
+        let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        return Err(EtcdError::Build { package, message });
+    }
+    Ok(())
 }
 
 /// Cargo's target directory, found from the running binary in `<target>/<profile>`.

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
+use instar_config::limits::{TAKEOVER_DISK_PERCENT, TAKEOVER_DISK_RESERVE_BYTES};
 use proto::etcdserverpb as pb;
 use tonic::{Code, Response};
 
@@ -24,8 +25,6 @@ use crate::settings::Settings;
 const FORWARDING_HEADER: &str = "instar-forwarding";
 /// The major and minor versions of etcd whose files the server reads.
 const RELEASES: RangeInclusive<(u64, u64)> = (3, 5)..=(3, 7);
-/// The disk space that a member needs in addition to etcd's files, in percent of the data in use.
-const DISK_PERCENT: u64 = 250;
 /// The write pause for an empty store, and for each gigabyte in use. docs/migration.md has the
 /// measurements.
 const PAUSE_FIXED: Duration = Duration::from_secs(3);
@@ -284,7 +283,7 @@ fn authentication(is_enabled: Result<bool, Failure>, uses_tls: bool) -> Vec<Find
 
 /// etcd does not report its free space, so only the local `directory` can be compared.
 fn disk_space(in_use: u64, directory: &str, free: Option<u64>) -> Finding {
-    let needed = (in_use / 100).saturating_mul(DISK_PERCENT);
+    let needed = in_use.saturating_mul(TAKEOVER_DISK_PERCENT) / 100 + TAKEOVER_DISK_RESERVE_BYTES;
     let summary =
         format!("take-over: each member needs about {} of free disk space", go::size(needed));
     match free {
@@ -370,7 +369,7 @@ mod tests {
     fn estimates_grow_with_the_data() {
         let space = |free| text(&disk_space(2 * GB, "/data", Some(free)));
         assert_eq!(
-            space(5 * GB),
+            space(6 * GB),
             "ok take-over: each member needs about 5.0 GB of free disk space"
         );
         assert!(space(4 * GB).starts_with("MEND") && space(4 * GB).ends_with("/data has 4.0 GB"));

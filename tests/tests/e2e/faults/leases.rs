@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
 use tests::cluster::Cluster;
-use tests::watching::{WatchStream, WatchUpdate, channel};
+use tests::watching::{WatchStream, WatchUpdate};
 use tokio::task::JoinSet;
 use tonic::Code;
 
@@ -39,6 +39,7 @@ impl Holders {
         random: &mut StdRng,
     ) -> Result<Self> {
         let mut holders = JoinSet::new();
+        let (member, client) = (&cluster.members[0], cluster.client(0));
         for id in 1..=LEASES {
             let ttl = Duration::from_secs(random.random_range(2..4));
             let mut holder = Holder {
@@ -47,8 +48,7 @@ impl Holders {
                 random: StdRng::from_rng(random),
                 epoch,
             };
-            let member = &cluster.members[0];
-            member.retry_until_ok(async || holder.grant(&member.client()).await).await?;
+            member.retry_until_ok(async || holder.grant(&client).await).await?;
             holders.spawn(holder.run(length.mul_f64(random.random())));
         }
         Ok(Self(holders))
@@ -56,10 +56,10 @@ impl Holders {
 
     /// Waits until all leases have expired, and checks their histories. The cluster has been
     /// healthy since `healed`.
-    pub async fn finish(self, address: &str, healed: Duration) -> Result<()> {
+    pub async fn finish(self, client: &Client, healed: Duration) -> Result<()> {
         let histories = tokio::time::timeout(EXPIRY_TIMEOUT, self.0.join_all()).await;
         for mut history in histories.context("a lease did not expire")? {
-            history.keys = keys_by_revision(address, history.id).await?;
+            history.keys = keys_by_revision(client, history.id).await?;
             let health = Health { since: healed, extension: EXTENSION };
             check_lease(&history, health).map_err(anyhow::Error::msg)?;
         }
@@ -69,11 +69,11 @@ impl Holders {
 
 /// Returns the lease's key count after each revision that changed one of its keys, until none is
 /// left.
-async fn keys_by_revision(address: &str, id: i64) -> Result<Vec<(i64, usize)>> {
+async fn keys_by_revision(client: &Client, id: i64) -> Result<Vec<(i64, usize)>> {
     let pb::RangeRequest { key, range_end, .. } = prefix(&directory(id));
     let request =
         pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
-    let watching = WatchStream::open(channel(address), request).await?;
+    let watching = WatchStream::open_as(client, request, false, false).await?;
     watching
         .wait("the deletion of a lease's keys", |log| log.events(0) >= 2 * KEYS_PER_LEASE)
         .await?;

@@ -10,8 +10,10 @@ mod schedule;
 
 use tests::case::Case;
 
+pub use self::leases::Holders;
 // The prefix of the test names.
 use self::run as faults;
+pub use self::run::check_history;
 
 pub const CASES: &[Case] = &tests::cases![
     harness::disk_and_link_faults_take_effect,

@@ -78,7 +78,7 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
     let client = Client::new(intact);
     let (history, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
     check_history(ctx, &history)?;
-    holders.finish(intact, in_service).await?;
+    holders.finish(&client, in_service).await?;
     // A member may detect its damage only now, when its whole state is read.
     operator.check_equal().await?;
     operator.wait_full_service().await?;
@@ -92,7 +92,7 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-fn check_history(ctx: &TestContext, history: &History) -> Result<()> {
+pub fn check_history(ctx: &TestContext, history: &History) -> Result<()> {
     let Err(violation) = check_among_other_writes(history) else { return Ok(()) };
     let lines = history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}\n"));
     std::fs::write(ctx.directory.join("history.txt"), lines.collect::<String>())?;

@@ -12,9 +12,9 @@ use proto::mvccpb::Event;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::check::{GroundTruth, Observation, Session, check_watch};
-use tests::client::{Client, prefix, within};
+use tests::client::{Client, Target, connect_all, prefix, within};
 use tests::cluster::POLL_INTERVAL;
-use tests::watching::{WatchStream, channel};
+use tests::watching::WatchStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -80,17 +80,22 @@ pub struct Checked {
 }
 
 impl WatchLoad {
-    pub fn start(addresses: &[String], intensity: Intensity, seed: u64) -> Self {
+    pub fn start(members: &[impl Into<Target> + Clone], intensity: Intensity, seed: u64) -> Self {
         let shared = Arc::new(Shared::default());
         let (mut writers, mut watchers) = (JoinSet::new(), JoinSet::new());
         let seed = |number: usize| seed.wrapping_add(number as u64);
         for number in 0..intensity.writers {
             let writer = Writer::new(number, seed(number), intensity.large_value_bytes);
-            writers.spawn(write(shared.clone(), addresses.to_vec(), writer, intensity.write_pause));
+            writers.spawn(write(
+                shared.clone(),
+                connect_all(members),
+                writer,
+                intensity.write_pause,
+            ));
         }
         for number in 0..intensity.watchers {
             let pace = (seed(number), intensity.poll_every);
-            watchers.spawn(watch(shared.clone(), addresses.to_vec(), number, pace));
+            watchers.spawn(watch(shared.clone(), connect_all(members), number, pace));
         }
         Self { shared, writers, watchers }
     }
@@ -142,11 +147,10 @@ fn check_histories(truth: GroundTruth, all: &[Watched], last_revision: i64) -> R
 
 async fn write(
     shared: Arc<Shared>,
-    addresses: Vec<String>,
+    clients: Vec<Client>,
     mut writer: Writer,
     pause: Duration,
 ) -> Vec<Event> {
-    let clients: Vec<Client> = addresses.iter().map(|address| Client::new(address)).collect();
     while !shared.has_ended.load(Ordering::SeqCst) {
         writer.write(&clients).await;
         shared.written.fetch_add(1, Ordering::SeqCst);
@@ -161,7 +165,7 @@ async fn write(
 /// after a random time.
 async fn watch(
     shared: Arc<Shared>,
-    addresses: Vec<String>,
+    clients: Vec<Client>,
     watcher: usize,
     (seed, poll_every): (u64, Duration),
 ) -> Watched {
@@ -169,7 +173,6 @@ async fn watch(
     // unprompted.
     let requests_progress = watcher.is_multiple_of(2);
     let wants_previous = watcher.is_multiple_of(3);
-    let channels: Vec<_> = addresses.iter().map(|address| channel(address)).collect();
     let mut random = StdRng::seed_from_u64(seed);
     let (mut sessions, mut next): (Vec<Session>, i64) = (Vec::new(), 1);
     for attempt in watcher.. {
@@ -181,8 +184,8 @@ async fn watch(
             prev_kv: wants_previous,
             ..Default::default()
         };
-        let channel = channels[attempt % channels.len()].clone();
-        let opened = within(REQUEST_TIMEOUT, WatchStream::open_with(channel, request, true, true));
+        let client = &clients[attempt % clients.len()];
+        let opened = within(REQUEST_TIMEOUT, WatchStream::open_as(client, request, true, true));
         let Ok(stream) = opened.await else {
             tokio::time::sleep(poll_every).await;
             continue;
@@ -196,6 +199,8 @@ async fn watch(
             tokio::time::sleep(poll_every).await;
             let (responses, end) =
                 stream.log(|log| (std::mem::take(&mut log.responses), log.end.clone()));
+            // A member rejects a watcher whose token it does not know.
+            let is_rejected = responses.iter().any(|it| it.created && it.canceled);
             next = record(&shared, &mut session, responses, next);
             let last_revision = shared.last_revision.load(Ordering::SeqCst);
             if last_revision != 0 && next > last_revision {
@@ -203,6 +208,7 @@ async fn watch(
                 return (wants_previous, sessions);
             }
             if end.is_some()
+                || is_rejected
                 || matches!(session.observations.last(), Some(Observation::Compacted(_)))
             {
                 break;

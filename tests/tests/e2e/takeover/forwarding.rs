@@ -1,0 +1,158 @@
+//! A replaced member while etcd still has a quorum.
+
+use anyhow::{Result, ensure};
+use tests::case::{TestContext, Verdict};
+use tests::client::within;
+use tests::cluster::{Member, free_port};
+use tests::etcd::Release;
+use tokio::process::Command;
+use tonic::{Code, Status};
+
+use super::access::{Certificates, Sessions};
+use super::facts::{
+    ALICE, Facts, LEASE, alice_must_be_confined, events_until, populate, revision, watch,
+};
+use super::{
+    Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put, replace,
+    replace_and_forward, replace_the_rest, server, without_etcd,
+};
+use crate::certificates::Identity;
+use crate::raw::{http, http_with};
+use crate::restore::AS_ROOT;
+
+/// The key `dir/00`, for the JSON gateway.
+const RANGE: &str = r#"{"key":"ZGlyLzAw"}"#;
+
+/// The member changes no file, serves clients and probes, and etcd can be put back on it. Its
+/// streams end with the take-over, and resume without a gap.
+pub async fn member_forwards_until_the_majority(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let mut cluster = etcd(Release::V3_6, 3, &ctx.directory)?.prepare()?;
+    // kubeadm sends its probes to this port.
+    let metrics = format!("127.0.0.1:{}", free_port());
+    cluster.members[0].flags.push(format!("--listen-metrics-urls=http://{metrics}"));
+    cluster.start_all().await?;
+    populate(&cluster.client(0)).await?;
+    let first = &mut cluster.members[0];
+    let before = ["m0 runs etcd 3.6.", "2 of 3 voters run Instar (0 do)", "writes pause for about"];
+    let printed = doctor_prints(first, &[], &before).await?;
+    ensure!(!printed.contains("MEND  take-over"), "{printed}");
+
+    first.terminate().await?;
+    let files = Files::of(first)?;
+    replace_and_forward(first).await?;
+    must_serve_http(first, &metrics).await?;
+    put(first, "forwarded", "").await?;
+    ensure!(first.client().keep_alive(LEASE).await?.ttl > 0, "the lease is not renewed");
+    doctor_prints(first, &[], &["m0 runs Instar, forwards", "m1 runs etcd", "(1 do)"]).await?;
+    ensure!(first.terminate().await?.status.success(), "a forwarding member fails on SIGTERM");
+    files.must_be_unchanged()?;
+
+    first.restart_with(&server(Release::V3_6)?).await?;
+    Facts::of(&mut cluster.members[1]).await?.must_be_in(&mut cluster).await?;
+
+    let [first, second, third] = &mut cluster.members[..] else { unreachable!("three members") };
+    replace_and_forward(first).await?;
+    let start = put(first, "watched", "by etcd").await?;
+    let forwarded = watch(&first.client(), start).await?;
+    events_until(&forwarded, start).await?;
+    replace(second)?;
+    second.wait_logged(TOOK_OVER).await?;
+    let last = put(second, "watched", "by Instar").await?;
+    let end = forwarded.ended().await?;
+    ensure!(end.code() != Code::Ok, "a client would not resume the watch: {end}");
+    first.wait_logged(TOOK_OVER).await?;
+    let resumed = events_until(&watch(&first.client(), start + 1).await?, last).await?;
+    ensure!(resumed.iter().map(revision).eq(start + 1..=last), "a gap: {resumed:?}");
+
+    let accepted = within(REFUSAL_TIMEOUT, third.client().put("split", "")).await;
+    ensure!(accepted.is_err(), "the remaining etcd member accepts writes");
+    let endpoints = [format!("--endpoints={}", third.address)];
+    doctor_prints(second, &endpoints, &["MEND  take-over: m2 still runs etcd"]).await?;
+    replace_the_rest(&mut cluster).await?;
+    cluster.wait_equal().await?;
+    ensure!(cluster.client(2).get("split").await?.count == 0, "etcd's late write was applied");
+    let printed = doctor_prints(&cluster.members[2], &[], &["m0 is reachable"]).await?;
+    ensure!(!printed.contains("take-over"), "{printed}");
+    Ok(Verdict::Passed)
+}
+
+async fn must_serve_http(member: &Member, metrics: &str) -> Result<()> {
+    for address in [&member.address, metrics] {
+        for path in ["/health", "/readyz", "/livez"] {
+            let is_ready = async || match http(address, "GET", path).await {
+                Ok(response) if response.status == "200" => Ok(()),
+                other => Err(Status::unknown(format!("{address}{path}: {other:?}"))),
+            };
+            member.retry_until_ok(is_ready).await?;
+        }
+    }
+    let range = http_with(&member.address, "POST", "/v3/kv/range", &[], RANGE).await?;
+    ensure!(range.status == "200" && range.body.contains(r#""count":"1""#), "{range:?}");
+    Ok(())
+}
+
+/// A forwarding member cannot present the caller's certificate, and must not use its own, which
+/// here names root.
+pub async fn certificate_callers_are_not_forwarded(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    if Command::new("curl").arg("--version").output().await.is_err() {
+        return Ok(Verdict::Skipped("curl is not installed".into()));
+    }
+    let certificates = Certificates::new(&ctx.directory)?;
+    let mut cluster = certificates.start(etcd(Release::V3_7, 3, &ctx.directory)?).await?;
+    populate(&cluster.client(0)).await?;
+    let hers = certificates.authority.sign(ALICE.0, |_| {})?;
+    let alice = certificates.target(&cluster.members[0], &hers)?.connect();
+
+    // Without authentication, a certificate is only a permission to connect. The member must notice
+    // that authentication is enabled while it forwards.
+    replace_and_forward(&mut cluster.members[0]).await?;
+    cluster.members[0].retry_until_ok(async || alice.put("dir/00", "allowed").await).await?;
+    let _sessions = Sessions::enable(&mut cluster).await?;
+    let first = &mut cluster.members[0];
+    for key in ["alice/key", "dir/00"] {
+        for code in [alice.put(key, "denied").await.err(), alice.get(key).await.err()] {
+            let code = code.map(|status| status.code());
+            ensure!(code == Some(Code::Unavailable), "{key}: {code:?} instead of Unavailable");
+        }
+    }
+    let with_empty_token = alice.with_token("").get("dir/00").await;
+    ensure!(with_empty_token.is_err(), "an empty token is served as root");
+    if let Ok(stream) = watch(&alice, 0).await {
+        stream.wait("a response", |log| !log.created.is_empty() || log.end.is_some()).await?;
+        let is_served = stream.log(|log| log.created.iter().any(|(_, rejected)| !rejected));
+        ensure!(!is_served, "a watch is served as root");
+    }
+    let status = gateway_status(first, &certificates, &hers).await?;
+    ensure!(status != "200", "the gateway serves a range as root");
+    ensure!(first.client().get("dir/00").await?.kvs[0].value == "allowed", "a put was applied");
+    alice_must_be_confined(first).await?;
+
+    let mut flags = certificates.authority.flags(&certificates.client);
+    flags.push(AS_ROOT.to_owned());
+    doctor_prints(first, &flags, &["m0 runs Instar, forwards", "known only by certificate"])
+        .await?;
+
+    replace_the_rest(&mut cluster).await?;
+    let first = &mut cluster.members[0];
+    ensure!(!is_forwarded(first).await?, "the member still forwards");
+    first.retry_until_ok(async || alice.put("alice/key", "by certificate").await).await?;
+    let denied = alice.get("dir/00").await;
+    ensure!(denied.as_ref().is_err_and(|it| it.code() == Code::PermissionDenied), "{denied:?}");
+    Ok(Verdict::Passed)
+}
+
+/// The HTTP status of a range through the JSON gateway.
+async fn gateway_status(member: &Member, all: &Certificates, own: &Identity) -> Result<String> {
+    let mut curl = Command::new("curl");
+    curl.args(["-sS", "-o", "/dev/null", "-w", "%{http_code}", "-d", RANGE]);
+    curl.args(["--cacert", &all.authority.file, "--cert", &own.cert, "--key", &own.key]);
+    let output = curl.arg(format!("https://{}/v3/kv/range", member.address)).output().await?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}

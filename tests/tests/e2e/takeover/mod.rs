@@ -1,0 +1,220 @@
+//! Instar takes over running etcd clusters in place: the tests change a member's binary, and keep
+//! its flags and directories.
+
+mod access;
+mod control_plane;
+mod facts;
+mod forwarding;
+mod load;
+mod logs;
+mod pause;
+mod quorum;
+mod state;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use proto::etcdserverpb as pb;
+use tests::case::{Case, TestContext, Verdict};
+use tests::client::within;
+use tests::cluster::{
+    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, READY_TIMEOUT, instarctl,
+};
+use tests::etcd::Release;
+
+pub use self::control_plane::control_plane_keeps_running;
+use self::forwarding::{certificate_callers_are_not_forwarded, member_forwards_until_the_majority};
+use self::load::{
+    five_members_under_load, one_member_under_load, three_members_at_once_under_load,
+    three_members_under_load,
+};
+use self::logs::{
+    damaged_files_are_refused, every_kind_of_entry_is_replayed, lagging_member_loses_no_write,
+    uncommitted_entries_of_an_old_leader_are_dropped,
+};
+use self::pause::{pause_with_100_000_keys, pause_with_a_gigabyte};
+use self::quorum::{even_cluster_waits_for_a_majority, membership_changes_and_learners_are_kept};
+use self::state::{
+    etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
+    etcd_3_7_is_taken_over_and_put_back, restored_directories_are_taken_over,
+};
+use crate::restore::run;
+use crate::takeover;
+use crate::watch::REQUEST_TIMEOUT;
+
+pub const CASES: &[Case] = &tests::cases![
+    takeover::older_etcd_releases_build: compiling,
+    takeover::etcd_3_5_is_taken_over_and_put_back,
+    takeover::etcd_3_6_is_taken_over_and_put_back,
+    takeover::etcd_3_7_is_taken_over_and_put_back,
+    takeover::restored_directories_are_taken_over,
+    takeover::member_forwards_until_the_majority,
+    takeover::certificate_callers_are_not_forwarded,
+    takeover::membership_changes_and_learners_are_kept,
+    takeover::even_cluster_waits_for_a_majority,
+    takeover::every_kind_of_entry_is_replayed,
+    takeover::lagging_member_loses_no_write,
+    takeover::uncommitted_entries_of_an_old_leader_are_dropped,
+    takeover::damaged_files_are_refused,
+    takeover::one_member_under_load,
+    takeover::three_members_under_load,
+    takeover::three_members_at_once_under_load,
+    takeover::five_members_under_load,
+];
+
+/// Names a directory on a disk, and selects `PAUSE_CASES`, which keep their data there.
+pub const PAUSE: &str = "INSTAR_TAKEOVER_PAUSE";
+pub const PAUSE_CASES: &[Case] = &tests::cases![
+    takeover::pause_with_100_000_keys: alone,
+    takeover::pause_with_a_gigabyte: alone,
+];
+
+const DOES_NOT_VOTE: &str = "does not vote";
+const TOOK_OVER: &str = "took over from etcd";
+const FORWARDING_HEADER: &str = "instar-forwarding";
+/// Holds etcd's files after the take-over, in `member` and in a `--wal-dir`.
+const BACKUP: &str = "etcd-backup";
+/// How long a write that must not be acknowledged is given.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Builds the servers before the other cases run, so that the builds do not count towards their
+/// time limits.
+async fn older_etcd_releases_build(_: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    for (release, version) in [(Release::V3_5, "3.5."), (Release::V3_6, "3.6.")] {
+        let printed = run(&server(release)?, &["--version".to_owned()]).await?.stdout;
+        let printed = String::from_utf8(printed)?;
+        ensure!(printed.starts_with(&format!("etcd Version: {version}")), "{printed}");
+    }
+    Ok(Verdict::Passed)
+}
+
+/// The verdict of a case if an etcd server cannot be built.
+fn without_etcd() -> Option<Verdict> {
+    Release::ALL.iter().find_map(|release| release.server().err()).map(Verdict::Skipped)
+}
+
+fn server(release: Release) -> Result<PathBuf> {
+    release.server().map_err(anyhow::Error::msg)
+}
+
+fn etcd(release: Release, members: usize, directory: &Path) -> Result<ClusterSpec> {
+    let spec = ClusterSpec::new(Program::Etcd, members, directory).with_binary(&server(release)?);
+    Ok(spec.flag("bcrypt-cost", 4))
+}
+
+/// Kills the member's process, if it has one, and starts Instar in its place.
+fn replace(member: &mut Member) -> Result<()> {
+    member.kill();
+    member.binary = Program::Instar.binary()?;
+    member.spawn()
+}
+
+/// Replaces a member while etcd keeps its quorum, and waits until it forwards.
+async fn replace_and_forward(member: &mut Member) -> Result<()> {
+    replace(member)?;
+    member.wait_logged(DOES_NOT_VOTE).await?;
+    ensure!(is_forwarded(member).await?, "{} does not forward", member.name);
+    Ok(())
+}
+
+/// Replaces the members that still run etcd, one at a time, and waits until each has taken over.
+/// The first must complete a majority, unless there already is one.
+async fn replace_the_rest(cluster: &mut Cluster) -> Result<()> {
+    let instar = Program::Instar.binary()?;
+    for member in cluster.members.iter_mut().filter(|member| member.binary != instar) {
+        replace(member)?;
+        member.wait_logged(TOOK_OVER).await?;
+    }
+    for member in &mut cluster.members {
+        member.wait_logged(TOOK_OVER).await?;
+    }
+    Ok(())
+}
+
+/// Stops all members, starts Instar on each, and waits until all have taken over.
+async fn replace_all(cluster: &mut Cluster) -> Result<()> {
+    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.members.iter_mut().try_for_each(replace)?;
+    replace_the_rest(cluster).await
+}
+
+/// Waits until the member serves a linearizable read, and returns whether it forwarded it.
+async fn is_forwarded(member: &mut Member) -> Result<bool> {
+    let (started, mut client) = (Instant::now(), member.client());
+    loop {
+        let range = client.kv.range(pb::RangeRequest { key: "any".into(), ..Default::default() });
+        let status = match within(REQUEST_TIMEOUT, range).await {
+            Ok(response) => return Ok(response.metadata().contains_key(FORWARDING_HEADER)),
+            Err(status) => status,
+        };
+        if let Some(exit) = member.ended()? {
+            bail!("{} exited: {exit}", member.name);
+        }
+        ensure!(started.elapsed() < READY_TIMEOUT, "{} serves no read: {status}", member.name);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Puts a key, retrying through elections, and returns the revision of the last attempt.
+async fn put(member: &Member, key: &str, value: &str) -> Result<i64> {
+    let client = member.client();
+    let put = member.retry_until_ok(async || client.put(key, value).await).await?;
+    Ok(put.header.unwrap_or_default().revision)
+}
+
+/// Everything below a directory, with the inode, length and time of the last change.
+#[derive(Debug)]
+struct Files(PathBuf, BTreeMap<PathBuf, (u64, u64, i64, i64)>);
+
+impl Files {
+    fn of(member: &Member) -> Result<Self> {
+        Self::below(&member.data_directory)
+    }
+
+    fn below(directory: &Path) -> Result<Self> {
+        let mut files = BTreeMap::new();
+        for entry in fs::read_dir(directory).with_context(|| directory.display().to_string())? {
+            let path = entry?.path();
+            let data = fs::metadata(&path)?;
+            if data.is_dir() {
+                files.extend(Self::below(&path)?.1);
+                // A dry run may create and remove files, which changes the directory's time.
+                files.insert(path, (data.ino(), 0, 0, 0));
+            } else {
+                files.insert(path, (data.ino(), data.len(), data.mtime(), data.mtime_nsec()));
+            }
+        }
+        Ok(Self(directory.to_owned(), files))
+    }
+
+    fn must_be_unchanged(&self) -> Result<()> {
+        let (before, now) = (&self.1, Self::below(&self.0)?.1);
+        let changed = before.keys().chain(now.keys()).find(|it| before.get(*it) != now.get(*it));
+        ensure!(changed.is_none(), "{changed:?} has changed");
+        Ok(())
+    }
+}
+
+/// Runs `instarctl doctor` on one member, and checks that it prints each of `expected`.
+async fn doctor_prints(member: &Member, flags: &[String], expected: &[&str]) -> Result<String> {
+    let directory = member.data_directory.parent().context("no cluster directory")?;
+    let own = [
+        "doctor".to_owned(),
+        "--command-timeout=30s".to_owned(),
+        format!("--endpoints={}", member.address),
+        format!("--data-dir={}", directory.display()),
+    ];
+    let output = run(&instarctl()?, &[&own, flags].concat()).await?;
+    let printed = String::from_utf8(output.stdout)?;
+    for text in expected {
+        ensure!(printed.contains(text), "doctor does not print {text:?}:\n{printed}");
+    }
+    Ok(printed)
+}

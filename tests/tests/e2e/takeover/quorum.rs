@@ -1,0 +1,86 @@
+//! Which members count towards the majority that starts a take-over.
+
+use anyhow::{Result, ensure};
+use tests::case::{TestContext, Verdict};
+use tests::client::within;
+use tests::etcd::Release;
+
+use super::facts::{Facts, populate};
+use super::{
+    DOES_NOT_VOTE, Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put,
+    replace, replace_and_forward, replace_the_rest, without_etcd,
+};
+
+/// The flags of the first members no longer match the membership: one was added, one removed, and
+/// one is a learner.
+pub async fn membership_changes_and_learners_are_kept(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    // With the check, etcd rejects changes during its first seconds.
+    let spec = etcd(Release::V3_5, 3, &ctx.directory)?.flag("strict-reconfig-check", false);
+    let mut cluster = spec.start().await?;
+    populate(&cluster.client(0)).await?;
+    cluster.grow(0, false).await?;
+    let removed = cluster.id(0, 2).await?;
+    cluster.remove(0, removed).await?;
+    drop(cluster.members.remove(2));
+    let learner = cluster.grow(0, true).await?;
+    let before = Facts::of(&mut cluster.members[1]).await?;
+    let (name, id) = (cluster.members[learner].name.clone(), cluster.id(0, learner).await?);
+    let expected = ["as a learner it is not part of a majority", "2 of 3 voters"];
+    doctor_prints(&cluster.members[0], &[], &expected).await?;
+
+    // Two of four members, but one of three voters.
+    replace(&mut cluster.members[learner])?;
+    cluster.members[learner].wait_logged(DOES_NOT_VOTE).await?;
+    replace_and_forward(&mut cluster.members[2]).await?;
+    before.must_be_on(&mut cluster.members[0]).await?;
+    ensure!(is_forwarded(&mut cluster.members[2]).await?, "a learner completed the majority");
+
+    replace_the_rest(&mut cluster).await?;
+    for voter in &mut cluster.members[..learner] {
+        before.must_be_on(voter).await?;
+    }
+    let status = cluster.client(learner).status().await?;
+    ensure!(status.is_learner && before.id(&name)? == id, "{status:?}");
+    let client = cluster.client(0);
+    cluster.members[0].retry_until_ok(async || client.member_promote(id).await).await?;
+    put(&cluster.members[learner], "through", "the new voter").await?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+/// With two of four members replaced, neither side has a majority, and nothing changes.
+pub async fn even_cluster_waits_for_a_majority(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let mut cluster = etcd(Release::V3_7, 4, &ctx.directory)?.start().await?;
+    populate(&cluster.client(0)).await?;
+    let warning = "MEND  take-over: it starts when 3 of 4 voters run Instar (0 do), but etcd loses \
+                   its quorum at 2";
+    doctor_prints(&cluster.members[0], &[], &[warning]).await?;
+    let before = Facts::of(&mut cluster.members[3]).await?;
+
+    let mut files = Vec::new();
+    for member in &mut cluster.members[..2] {
+        member.kill();
+        files.push(Files::of(member)?);
+        replace(member)?;
+        member.wait_logged(DOES_NOT_VOTE).await?;
+    }
+    // A linearizable read needs a quorum like a write, and leaves nothing in a log.
+    let [first, second] = [0, 1].map(|at| cluster.client(at));
+    let reads = tokio::join!(
+        within(REFUSAL_TIMEOUT, first.get("any")),
+        within(REFUSAL_TIMEOUT, second.get("any"))
+    );
+    ensure!(reads.0.is_err() && reads.1.is_err(), "half of the voters serve: {reads:?}");
+    files.iter().try_for_each(Files::must_be_unchanged)?;
+    ensure!(cluster.members.iter().all(|it| !it.log().contains(TOOK_OVER)), "half took over");
+
+    replace_the_rest(&mut cluster).await?;
+    before.must_be_in(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
