@@ -36,6 +36,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "module_writes.rs",
     "mvcc/attachments.rs",
     "mvcc/compaction.rs",
+    "mvcc/compaction_hash.rs",
     "mvcc/counters.rs",
     "mvcc/index.rs",
     "mvcc/key_value.rs",
