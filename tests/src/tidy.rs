@@ -308,6 +308,7 @@ fn manifests_name_existing_flags_and_metrics() {
         "compose/compose.yaml",
         "compose/systemd/instar.service",
         "compose/kubernetes/instar.yaml",
+        "compose/helm/instar/templates/statefulset.yaml",
     ] {
         let unknown = deployment::unknown_flags(&text(path), &flags);
         assert!(unknown.is_empty(), "{path}: {unknown:?}");

@@ -57,7 +57,7 @@ fn build_newest(installed: &Path) -> Result<PathBuf, String> {
         go
     };
     let version = setup::output(go().args(["list", "-m", "-f={{.Version}}", "k8s.io/kubernetes"]))?;
-    eprintln!("building {API_SERVER} {version}; the first build takes several minutes");
+    eprintln!("building {API_SERVER} {version}; the first build takes 14 minutes of CPU time");
     let mut build = go();
     // The test measures no speed, and the build is shorter without optimisation.
     build.args(["build", "-gcflags=all=-N -l -dwarf=false"]);

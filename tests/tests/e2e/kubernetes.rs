@@ -17,6 +17,7 @@ use tests::cluster::{Cluster, ClusterSpec, free_port};
 use tokio::process::{Child, Command};
 
 use crate::machines::{machine_service, put};
+use crate::metrics::metric;
 
 pub const PROGRAMS: &str = "INSTAR_KUBERNETES";
 /// The timeout for every wait on Kubernetes.
@@ -26,16 +27,18 @@ const TOKEN: &str = "of-the-test";
 /// The static token file. It makes the test a cluster administrator.
 const USERS: &str = "of-the-test,operator,1,system:masters\n";
 const NODES: usize = 3;
+/// The first version of Kubernetes that reads through RangeStream.
+const RANGE_STREAM_SINCE: (u32, u32) = (1, 37);
 
 /// The control plane's processes. Dropping this kills them.
-struct ControlPlane {
+pub(crate) struct ControlPlane {
     programs: PathBuf,
     directory: PathBuf,
     running: Vec<Child>,
 }
 
 impl ControlPlane {
-    async fn start(directory: &Path, cluster: &Cluster) -> Result<Self> {
+    pub(crate) async fn start(directory: &Path, cluster: &Cluster) -> Result<Self> {
         let programs =
             std::env::var_os(PROGRAMS).with_context(|| format!("{PROGRAMS} is not set"))?;
         let mut plane = Self {
@@ -108,7 +111,7 @@ impl ControlPlane {
     }
 
     /// Runs `kubectl` with space-separated arguments and returns its stdout.
-    async fn kubectl(&self, arguments: &str) -> Result<String> {
+    pub(crate) async fn kubectl(&self, arguments: &str) -> Result<String> {
         let mut command = Command::new(self.programs.join("kubectl"));
         command.arg(format!("--kubeconfig={}", self.file("client.yaml")));
         let output = command.args(arguments.split(' ')).stdin(Stdio::null()).output().await?;
@@ -131,8 +134,18 @@ impl ControlPlane {
         Ok(())
     }
 
+    /// The API server's major and minor version.
+    async fn version(&self) -> Result<(u32, u32)> {
+        let reply: serde_json::Value =
+            serde_json::from_str(&self.kubectl("get --raw /version").await?)?;
+        let text = reply["gitVersion"].as_str().unwrap_or_default();
+        let mut numbers = text.trim_start_matches('v').split('.').map(|it| it.parse().ok());
+        let mut next = || numbers.next().flatten().with_context(|| format!("no version: {reply}"));
+        Ok((next()?, next()?))
+    }
+
     /// Creates nodes whose status is Ready.
-    async fn add_nodes(&self) -> Result<()> {
+    pub(crate) async fn add_nodes(&self) -> Result<()> {
         let resources = "{cpu: '64', memory: 256Gi, pods: '500'}";
         let node = |number| {
             format!(
@@ -145,7 +158,7 @@ impl ControlPlane {
     }
 
     /// Scales the deployment to `pods` replicas and waits until all are scheduled.
-    async fn scale(&self, pods: usize) -> Result<()> {
+    pub(crate) async fn scale(&self, pods: usize) -> Result<()> {
         let scale = async || self.kubectl(&format!("scale deployment web --replicas={pods}")).await;
         self.eventually("scaling", scale).await?;
         self.eventually("scheduling", async || {
@@ -166,6 +179,17 @@ async fn replace_machine(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// The number of RangeStream calls that ended with a gRPC code, on all members.
+async fn range_streams(cluster: &Cluster, code: &str) -> Result<f64> {
+    let series =
+        format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"RangeStream\"");
+    let mut calls = 0.0;
+    for member in &cluster.members {
+        calls += metric(&member.address, &series).await?;
+    }
+    Ok(calls)
+}
+
 /// The control plane keeps working while the leader is killed and the state machine is replaced.
 pub async fn control_plane_survives_failover_and_upgrade(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
@@ -175,6 +199,11 @@ pub async fn control_plane_survives_failover_and_upgrade(ctx: TestContext) -> Re
     plane.add_nodes().await?;
     plane.kubectl("create deployment web --image=none --replicas=0").await?;
     plane.scale(20).await?;
+    let (version, streams) = (plane.version().await?, range_streams(&cluster, "OK").await?);
+    ctx.note(format!("Kubernetes {}.{}: {streams} RangeStream calls", version.0, version.1));
+    ensure!(version < RANGE_STREAM_SINCE || streams > 0.0, "RangeStream was not called");
+    // After this code, the API server would fall back to Range.
+    ensure!(range_streams(&cluster, "Unimplemented").await? == 0.0, "RangeStream was rejected");
 
     let leader = cluster.leader().await?;
     cluster.members[leader].kill();
