@@ -29,10 +29,11 @@ fn check(steps: &mut Steps) -> Result<(), String> {
     std::thread::scope(|scope| {
         let others = scope.spawn(|| {
             crate::go::run().map_err(|error| format!("Go: {error}"))?;
-            crate::typescript::run().map_err(|error| format!("TypeScript: {error}"))
+            crate::typescript::run().map_err(|error| format!("TypeScript: {error}"))?;
+            manifests::run().map_err(|error| format!("manifests: {error}"))
         });
         lint(steps)?;
-        steps.time("the rest of Go and TypeScript", || joined(others))
+        steps.time("the rest of Go, TypeScript and manifests", || joined(others))
     })?;
     test(steps)
 }
@@ -74,8 +75,7 @@ fn test(steps: &mut Steps) -> Result<(), String> {
         steps.time("the rest of the standard modules' lints and tests", || joined(library))?;
         steps.time("the rest of the released commit's build", || joined(building))
     })?;
-    steps.time("compatibility", || compat::short(&programs))?;
-    steps.time("manifests", manifests::run)
+    steps.time("compatibility", || compat::short(&programs))
 }
 
 fn joined<T>(thread: ScopedJoinHandle<'_, Result<T, String>>) -> Result<T, String> {
