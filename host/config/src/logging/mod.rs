@@ -64,57 +64,74 @@ pub fn set_up(config: &LogConfig) -> Result<Flusher, LogError> {
 
 /// Logs the notices and warnings from parsing the configuration.
 pub fn announce(config: &Config) {
-    for notice in &config.notices {
-        match notice {
-            Notice::Used { variable, value } => tracing::info!(
-                "variable-name" = variable,
-                "variable-value" = value,
-                "recognized and used environment variable"
-            ),
-            Notice::Unrecognized { variable } => {
-                tracing::warn!(
-                    "environment-variable" = variable,
-                    "unrecognized environment variable"
-                );
-            }
-            Notice::WithoutEffect { flag, reason } => {
-                tracing::warn!("flag-name" = flag, reason, "flag has no effect");
-            }
-            Notice::LocalAddress { address: Some(address) } => {
-                tracing::info!("LocalAddr" = %address, "setting member local address");
-            }
-            Notice::LocalAddress { address: None } => tracing::warn!(
-                "unable to set a member local address due to lack of suitable local addresses"
-            ),
-            Notice::Ignored { flag } => {
-                tracing::warn!("flag-name" = flag, "flag is no longer supported - ignoring");
-            }
-            Notice::File { path } => tracing::info!(
-                path,
-                "loaded server configuration, other configuration command line flags and environment variables will \
-                 be ignored if provided"
-            ),
-            Notice::UnknownKey { key } => {
-                tracing::warn!(key, "unknown key in the configuration file - ignoring");
-            }
-            Notice::Insecure { side, url } => tracing::warn!(
-                endpoint = side,
-                url,
-                "scheme is http or unix while key and cert files are present; ignoring key and cert files"
-            ),
-            Notice::JwtOption { name } => tracing::warn!(name, "unknown JWT option - ignoring"),
-            Notice::BcryptCost { given, taken } => tracing::warn!(
-                "given-cost" = given,
-                "default-cost" = taken,
-                "use default bcrypt cost instead of the invalid given cost"
-            ),
-        }
-    }
+    config.notices.iter().for_each(log_notice);
     if config.has_default_name() {
         tracing::warn!(
             name = config.name,
             "it isn't recommended to use default name, please set a value for --name"
         );
+    }
+}
+
+fn log_notice(notice: &Notice) {
+    match notice {
+        Notice::Used { variable, value } => tracing::info!(
+            "variable-name" = variable,
+            "variable-value" = value,
+            "recognized and used environment variable"
+        ),
+        Notice::Unrecognized { variable } => {
+            tracing::warn!("environment-variable" = variable, "unrecognized environment variable");
+        }
+        Notice::WithoutEffect { flag, reason } => {
+            tracing::warn!("flag-name" = flag, reason, "flag has no effect");
+        }
+        Notice::Deprecated { flag, successor, is_overridden: false } => {
+            tracing::warn!("flag-name" = flag, "--{flag} is deprecated; use --{successor}");
+        }
+        Notice::Deprecated { flag, successor, is_overridden: true } => tracing::warn!(
+            "flag-name" = flag,
+            successor,
+            "--{flag} is deprecated, and ignored because its successor is set"
+        ),
+        Notice::LocalAddress { address: Some(address) } => {
+            tracing::info!("LocalAddr" = %address, "setting member local address");
+        }
+        Notice::LocalAddress { address: None } => tracing::warn!(
+            "unable to set a member local address due to lack of suitable local addresses"
+        ),
+        Notice::Ignored { flag } => {
+            tracing::warn!("flag-name" = flag, "flag is no longer supported - ignoring");
+        }
+        Notice::File { path } => tracing::info!(
+            path,
+            "loaded server configuration, other configuration command line flags and environment variables will \
+                 be ignored if provided"
+        ),
+        Notice::EmptyFile => {
+            tracing::warn!("the configuration file is empty; all settings have their defaults");
+        }
+        Notice::IgnoredSyntaxError { reason } => {
+            tracing::warn!(reason, "ignoring the rest of the configuration file");
+        }
+        Notice::UnknownKey { key } => {
+            tracing::warn!(key, "unknown key in the configuration file - ignoring");
+        }
+        Notice::Insecure { side, url } => tracing::warn!(
+            endpoint = side,
+            url,
+            "scheme is http or unix while key and cert files are present; ignoring key and cert files"
+        ),
+        Notice::SkippedCipherSuites { suites } => tracing::warn!(
+            "cipher-suites" = suites,
+            "cipher suites without AEAD or forward secrecy are not supported - ignoring"
+        ),
+        Notice::JwtOption { name } => tracing::warn!(name, "unknown JWT option - ignoring"),
+        Notice::BcryptCost { given, taken } => tracing::warn!(
+            "given-cost" = given,
+            "default-cost" = taken,
+            "use default bcrypt cost instead of the invalid given cost"
+        ),
     }
 }
 

@@ -10,8 +10,13 @@ use super::security::CIPHER_SUITES;
 pub enum ConfigError {
     #[error("flag provided but not defined: -{0}; `instar --help` lists all flags")]
     Unknown(String),
-    #[error("flag provided but not defined: -experimental-{0}; it is called -{0} now")]
-    NoLongerExperimental(&'static str),
+    #[error("--{flag} cannot be switched on: {reason}; remove the flag")]
+    RemovedFeature { flag: &'static str, reason: &'static str },
+    #[error(
+        "--discovery is not supported, because it uses etcd's v2 API; set --initial-cluster, \
+         --discovery-srv, or --discovery-endpoints with --discovery-token"
+    )]
+    V2Discovery,
     #[error("bad flag syntax: {0}; write --name=value")]
     Syntax(String),
     #[error("flag needs an argument: -{0}; write --{0}=value")]
@@ -38,11 +43,6 @@ pub enum ConfigError {
     Variable { variable: String, text: String, reason: String },
     #[error("the configuration file {path} cannot be used: {reason}")]
     File { path: String, reason: String },
-    #[error(
-        "--{flag} has the unix socket {url}, but peer URLs must be http://host:port or \
-         https://host:port"
-    )]
-    PeerSocket { flag: &'static str, url: String },
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     UnsetAdvertiseClientUrls,
     #[error("expected IP in URL for binding ({url}): give --{flag} an IP address or localhost")]
@@ -147,6 +147,12 @@ pub enum ConfigError {
     #[error("unexpected TLS cipher suite {0:?}; supported: {suites}", suites = CIPHER_SUITES.join(", "))]
     CipherSuite(String),
     #[error(
+        "--cipher-suites has no supported suite, because those without AEAD or forward secrecy are \
+         not implemented; add one of {suites}",
+        suites = CIPHER_SUITES.join(", ")
+    )]
+    NoCipherSuite,
+    #[error(
         "cipher suites cannot be configured when only TLS1.3 is enabled; leave out --cipher-suites"
     )]
     FixedCipherSuites,
@@ -161,7 +167,7 @@ impl ConfigError {
     pub fn exit_code(&self) -> u8 {
         match self {
             ConfigError::Unknown(_)
-            | ConfigError::NoLongerExperimental(_)
+            | ConfigError::RemovedFeature { .. }
             | ConfigError::Syntax(_)
             | ConfigError::NoValue(_)
             | ConfigError::Value { .. }

@@ -66,6 +66,11 @@ pub(super) fn local_address(
     Ok(address)
 }
 
+/// Whether `--feature-gates` sets this gate by name.
+pub(super) fn is_named(given: &FlagValues, gate: &str) -> bool {
+    pairs(&text(given, "feature-gates")).any(|(name, _)| name == gate)
+}
+
 /// Whether an alpha gate (one that is off by default) is enabled, by name or by `AllAlpha`.
 fn is_on(text: &str, gate: &str) -> bool {
     let last = |name: &str| pairs(text).filter(|(other, _)| *other == name).last();

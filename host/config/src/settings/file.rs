@@ -1,14 +1,15 @@
 //! The configuration file: YAML or JSON with flag names as keys, parsed as in etcd.
 //!
-//! Each key has etcd's type: durations are integers in nanoseconds, and a list of URLs is one
-//! string. Unknown keys are logged and ignored, because files for older servers contain some. As in
+//! A value is written as on the command line, quoted or not, or with etcd's type: a duration as an
+//! integer of nanoseconds, and some lists as YAML lists. Unknown keys are logged and ignored. As in
 //! Go, keys are case-insensitive, the last duplicate wins, and whole numbers such as 8e9 are
-//! integers.
+//! integers. An error in the content names its line.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Map, Value as Tree};
-use serde_saphyr::DuplicateKeyPolicy;
+use serde_saphyr::{DuplicateKeyPolicy, Options, Spanned};
 
 use super::error::ConfigError;
 use super::flags::{self, Flag};
@@ -28,8 +29,9 @@ const GROUPS: [(&str, &str); 7] = [
     ("discovery-auth", "discovery-auth-"),
 ];
 
-/// Nested keys whose flag name is not the group prefix plus the key.
-const RENAMED: [(&str, &str); 7] = [
+/// Keys whose flag name is not the group prefix plus the key.
+const RENAMED: [(&str, &str); 8] = [
+    ("experimental-snapshot-catch-up-entries", "experimental-snapshot-catchup-entries"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
     ("allowed-cn", "client-cert-allowed-cn"),
     ("peer-allowed-cn", "peer-cert-allowed-cn"),
@@ -56,14 +58,24 @@ enum ContentError {
     /// The first line of the parser's message.
     #[error("{0}")]
     Yaml(String),
-    #[error("it is not a mapping of keys to values")]
+    #[error("invalid UTF-8")]
+    NotUnicode,
+    #[error("it is not a mapping of keys to values; write `key: value`")]
     NotAMapping,
+    #[error("line {0}: {1}")]
+    Line(u64, Box<ContentError>),
     #[error("invalid {0}: expected a mapping")]
     Group(String),
     #[error("cannot unmarshal {found} into {key}, which is {wanted}")]
     Type { found: &'static str, key: &'static str, wanted: &'static str },
     #[error("invalid value {text:?} for {key}: {reason}")]
     Value { key: &'static str, text: String, reason: ValueError },
+}
+
+impl ContentError {
+    fn at(self, line: u64) -> ContentError {
+        ContentError::Line(line, Box::new(self))
+    }
 }
 
 /// Reads the file. Returns the values, and the notices to log.
@@ -78,89 +90,132 @@ pub(super) fn read(path: &str) -> Result<(FlagValues, Vec<Notice>), ConfigError>
         let most = limits::CONFIG_FILE_BYTES;
         return Err(failed(format!("it has {bytes} bytes, but the limit is {most}")));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-    let (given, mut notices) = parse(&text).map_err(|error| failed(error.to_string()))?;
+    let content = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
+    let (given, mut notices) = parse(&content).map_err(|error| failed(error.to_string()))?;
     notices.insert(0, Notice::File { path: path.to_owned() });
     Ok((given, notices))
 }
 
-fn parse(text: &str) -> Result<(FlagValues, Vec<Notice>), ContentError> {
-    let mut given = FlagValues::from_file();
-    let mut notices = Vec::new();
-    match first_document(text)? {
-        None | Some(Tree::Null) => {}
-        Some(Tree::Object(keys)) => read_keys(&keys, "", &mut given, &mut notices)?,
-        Some(_) => return Err(ContentError::NotAMapping),
+fn parse(content: &[u8]) -> Result<(FlagValues, Vec<Notice>), ContentError> {
+    let text = std::str::from_utf8(content).map_err(|error| {
+        let line = content[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        ContentError::NotUnicode.at(line as u64)
+    })?;
+    let text = text.trim_start_matches('\u{feff}');
+    let (mut given, mut notices) = (FlagValues::from_file(), Vec::new());
+    let mut bytes = text.as_bytes();
+    let mut documents = serde_saphyr::read_with_options(&mut bytes, options());
+    let first: Option<Spanned<Tree>> = documents.next().transpose().map_err(syntax_error)?;
+    let (line, first) = first.map_or((1, Tree::Null), |it| (it.referenced.line(), it.value));
+    let keys = match first {
+        Tree::Null => Map::new(),
+        Tree::Object(keys) => keys,
+        _ => return Err(ContentError::NotAMapping.at(line)),
+    };
+    if keys.is_empty() {
+        notices.push(Notice::EmptyFile);
+    }
+    // A line that is indented less than the first one ends the document.
+    if let Some(Err(error)) = documents.next() {
+        notices.push(Notice::IgnoredSyntaxError { reason: syntax_error(error).to_string() });
+    }
+    let places = places(text);
+    for (key, value) in &keys {
+        let place = places.get(key);
+        let written = place.filter(|_| value.is_number() || value.is_boolean());
+        let written = written.and_then(|place| source_text(text, place));
+        let read = read_key(key, value, written.as_deref(), "", &mut given, &mut notices);
+        read.map_err(|error| match place {
+            Some(place) => error.at(place.referenced.line()),
+            None => error,
+        })?;
     }
     Ok((given, notices))
 }
 
-/// Returns `None` for an empty file. Later YAML documents are ignored.
-fn first_document(text: &str) -> Result<Option<Tree>, ContentError> {
-    let options = serde_saphyr::options! {
+fn options() -> Options {
+    serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         legacy_octal_numbers: true,
-    };
-    let mut bytes = text.as_bytes();
-    let document = serde_saphyr::read_with_options(&mut bytes, options).next();
-    document.transpose().map_err(|error| {
-        let text = error.to_string();
-        ContentError::Yaml(text.lines().next().unwrap_or_default().to_owned())
-    })
+    }
 }
 
-fn read_keys(
-    keys: &Map<String, Tree>,
+fn syntax_error(error: serde_saphyr::Error) -> ContentError {
+    ContentError::Yaml(error.to_string().lines().next().unwrap_or_default().to_owned())
+}
+
+/// Where the values of the top-level keys are, in a text that is known to be valid.
+fn places(text: &str) -> BTreeMap<String, Spanned<Tree>> {
+    let mut bytes = text.as_bytes();
+    let first = serde_saphyr::read_with_options(&mut bytes, options()).next();
+    first.and_then(Result::ok).unwrap_or_default()
+}
+
+/// An unquoted value as it is written. Printing the parsed value would turn the name 010 into 8.
+fn source_text(text: &str, place: &Spanned<Tree>) -> Option<String> {
+    let span = place.defined.span();
+    let (start, length) = (usize::try_from(span.offset()).ok()?, usize::try_from(span.len()).ok()?);
+    Some(text.chars().skip(start).take(length).collect()).filter(|text: &String| !text.is_empty())
+}
+
+fn read_key(
+    key: &str,
+    value: &Tree,
+    written: Option<&str>,
     prefix: &str,
     given: &mut FlagValues,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ContentError> {
-    for (key, value) in keys {
-        let full = format!("{prefix}{}", key.to_ascii_lowercase());
-        if let Some((_, prefix)) = GROUPS.iter().find(|(group, _)| *group == full) {
-            match value {
-                Tree::Null => {}
-                Tree::Object(keys) => read_keys(keys, prefix, given, notices)?,
-                _ => return Err(ContentError::Group(key.clone())),
-            }
-            continue;
-        }
-        let renamed = RENAMED.iter().find(|(name, _)| *name == full);
-        let name = renamed.map_or(full.as_str(), |(_, flag)| flag);
-        match flags::find(name).filter(|flag| !NO_KEYS.contains(&flag.name)) {
-            Some(flag) => set(flag, value, given)?,
-            None => notices.push(Notice::UnknownKey { key: format!("{prefix}{key}") }),
-        }
+    let full = format!("{prefix}{}", key.to_ascii_lowercase());
+    if let Some((_, prefix)) = GROUPS.iter().find(|(group, _)| *group == full) {
+        return match value {
+            Tree::Null => Ok(()),
+            Tree::Object(keys) => keys
+                .iter()
+                .try_for_each(|(key, value)| read_key(key, value, None, prefix, given, notices)),
+            _ => Err(ContentError::Group(key.to_owned())),
+        };
+    }
+    let renamed = RENAMED.iter().find(|(name, _)| *name == full);
+    let name = renamed.map_or(full.as_str(), |(_, flag)| flag);
+    match flags::find(name).filter(|flag| !NO_KEYS.contains(&flag.name)) {
+        Some(flag) => set(flag, value, written, given)?,
+        None => notices.push(Notice::UnknownKey { key: format!("{prefix}{key}") }),
     }
     Ok(())
 }
 
-fn set(flag: &'static Flag, value: &Tree, given: &mut FlagValues) -> Result<(), ContentError> {
+fn set(
+    flag: &'static Flag,
+    value: &Tree,
+    written: Option<&str>,
+    given: &mut FlagValues,
+) -> Result<(), ContentError> {
     let wrong_type = |wanted: &'static str| {
         Err(ContentError::Type { found: type_of(value), key: flag.name, wanted })
     };
-    let text = match (flag.kind, value) {
-        (_, Tree::Null) => return Ok(()),
-        (Kind::Boolean, Tree::Bool(boolean)) => boolean.to_string(),
-        (Kind::Boolean, _) => return wrong_type("true or false"),
-        (Kind::Duration, _) => match integer(value) {
-            Some(number) if number >= 0 => format!("{number}ns"),
-            _ => return wrong_type("an integer of nanoseconds"),
-        },
-        (Kind::Unsigned32 | Kind::Unsigned64 | Kind::Signed64, _) => match integer(value) {
-            Some(number) => number.to_string(),
-            None => return wrong_type("an integer"),
-        },
-        (_, Tree::Array(items)) if is_list(flag) => {
+    let is_integer = matches!(flag.kind, Kind::Unsigned32 | Kind::Unsigned64 | Kind::Signed64);
+    let text = match (flag.kind, value, integer(value)) {
+        (_, Tree::Null, _) => return Ok(()),
+        (Kind::Duration, _, Some(number)) => format!("{number}ns"),
+        (_, _, Some(number)) if is_integer => number.to_string(),
+        (_, Tree::String(text), _) => text.clone(),
+        (Kind::Boolean, Tree::Bool(boolean), _) => boolean.to_string(),
+        (Kind::Boolean, ..) => return wrong_type("true or false"),
+        (Kind::Duration, ..) => return wrong_type("a duration"),
+        _ if is_integer => return wrong_type("an integer"),
+        (_, Tree::Array(items), _) if is_list(flag) => {
             let texts: Option<Vec<&str>> = items.iter().map(Tree::as_str).collect();
             match texts {
                 Some(texts) => texts.join(","),
                 None => return wrong_type("a list of strings"),
             }
         }
-        (_, _) if is_list(flag) => return wrong_type("a list of strings"),
-        (_, Tree::String(text)) => text.clone(),
-        (_, _) => return wrong_type("a string"),
+        _ if is_list(flag) => return wrong_type("a list of strings"),
+        (_, Tree::Number(_) | Tree::Bool(_), _) => {
+            written.map_or_else(|| value.to_string(), str::to_owned)
+        }
+        _ => return wrong_type("a string"),
     };
     if text.is_empty() {
         return Ok(());
@@ -171,11 +226,14 @@ fn set(flag: &'static Flag, value: &Tree, given: &mut FlagValues) -> Result<(), 
     Ok(())
 }
 
-/// Reads a whole number in any notation.
+/// Reads a whole number in any notation, quoted or not.
 fn integer(value: &Tree) -> Option<i128> {
     /// From this value on Go formats an exponent, and then fails to parse it as an integer.
     const LIMIT: f64 = 1e21;
-    let number = value.as_number()?;
+    let number = match value {
+        Tree::String(text) => text.parse().ok()?,
+        _ => value.as_number()?.clone(),
+    };
     let whole = |number: &f64| number.fract() == 0.0 && number.abs() < LIMIT;
     number.as_i128().or_else(|| number.as_f64().filter(whole).map(|number| number as i128))
 }
@@ -184,7 +242,8 @@ fn integer(value: &Tree) -> Option<i128> {
 fn is_list(flag: &Flag) -> bool {
     matches!(
         flag.name,
-        "log-outputs"
+        "log-output"
+            | "log-outputs"
             | "cipher-suites"
             | "client-cert-allowed-cn"
             | "client-cert-allowed-hostname"

@@ -1,9 +1,10 @@
 //! The flag table, which drives parsing, environment variables, `--help` and docs/flags.md.
 //!
 //! Names, defaults and types match etcd (server/etcdmain/help.go, server/embed/config.go).
-//! Discovery flags are in `discovery`, TLS flags in `security`, and flags without effect in
-//! `unused`.
+//! Discovery flags are in `discovery`, TLS flags in `security`, flags without effect in `unused`,
+//! and those of older etcd versions in `deprecated`.
 
+mod deprecated;
 mod discovery;
 mod security;
 mod unused;
@@ -22,11 +23,12 @@ pub(super) enum Section {
     Tracing,
     Features,
     Unsafe,
+    Deprecated,
     Program,
 }
 
 impl Section {
-    pub(super) const ALL: [Section; 10] = [
+    pub(super) const ALL: [Section; 11] = [
         Section::Member,
         Section::Clustering,
         Section::Security,
@@ -36,6 +38,7 @@ impl Section {
         Section::Tracing,
         Section::Features,
         Section::Unsafe,
+        Section::Deprecated,
         Section::Program,
     ];
 
@@ -50,6 +53,7 @@ impl Section {
             Section::Tracing => "Distributed tracing",
             Section::Features => "Features",
             Section::Unsafe => "Unsafe feature",
+            Section::Deprecated => "Deprecated flags of etcd 3.4 to 3.6",
             Section::Program => "Program",
         }
     }
@@ -62,6 +66,12 @@ pub(super) enum Effect {
     Supported,
     /// Only a warning, with this reason.
     None(&'static str),
+    /// Sets the flag with this name.
+    Renamed(&'static str),
+    /// Sets this feature gate.
+    Gate(&'static str),
+    /// Only the default is supported, for this reason.
+    OnlyDefault(&'static str),
 }
 
 /// One flag.
@@ -75,7 +85,7 @@ pub(super) struct Flag {
     pub(super) default: &'static str,
     /// What the help shows in place of an empty `default`.
     pub(super) shown_default: &'static str,
-    /// One paragraph of help. Empty for a flag without effect.
+    /// One paragraph of help. Empty unless the effect is `Supported`.
     pub(super) help: &'static str,
     pub(super) effect: Effect,
 }
@@ -91,6 +101,12 @@ impl Flag {
         match self.effect {
             Effect::Supported => self.help.to_owned(),
             Effect::None(reason) => format!("Ignored with a warning: {reason}."),
+            Effect::Renamed(name) => format!("Same as --{name}, unless that is set."),
+            Effect::Gate(gate) => format!("Sets the gate {gate}, unless --feature-gates names it."),
+            Effect::OnlyDefault(reason) => format!(
+                "{reason}. Any value but the default is an error as a flag, and is ignored with a \
+                 warning as a variable or in a file."
+            ),
         }
     }
 
@@ -106,7 +122,9 @@ impl Flag {
 
 /// All flags.
 pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
-    FLAGS.iter().chain(discovery::FLAGS).chain(security::FLAGS).chain(unused::FLAGS)
+    [FLAGS, discovery::FLAGS, security::FLAGS, unused::FLAGS, deprecated::FLAGS]
+        .into_iter()
+        .flatten()
 }
 
 /// Looks up a flag by name, without dashes.
@@ -213,8 +231,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Urls,
         "http://localhost:2380",
-        "Comma-separated URLs to listen on for peer traffic: http://, or https:// for TLS. The \
-         host must be an IP address or localhost.",
+        "Comma-separated URLs to listen on for peer traffic: http:// with an IP address or \
+         localhost, or unix:// with a socket path. Use https:// and unixs:// for TLS.",
     ),
     flag(
         "listen-client-urls",
@@ -311,7 +329,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         FeatureGates,
         "",
-        "Comma-separated name=true or name=false pairs. Three of etcd's gates have an effect. \
+        "Comma-separated name=true or name=false pairs. If the flag is repeated, all of its pairs \
+         apply. Three of etcd's gates have an effect. \
          InitialCorruptCheck=true: the member compares HashKV with its peers before serving, and \
          exits on a mismatch. CompactHashCheck=true: the leader compares HashKV after \
          compactions. SetMemberLocalAddr=true: the member connects to peers from the first IP \
@@ -389,7 +408,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag(
         "auto-compaction-mode",
         Clustering,
-        Choice(&["periodic", "revision"]),
+        Choice(&["periodic", "revision", ""]),
         "periodic",
         "How to interpret --auto-compaction-retention: 'periodic' as a duration (in hours if it \
          has no unit), 'revision' as a number of revisions.",
@@ -455,7 +474,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "Comma-separated URLs to listen on for /metrics and health checks only. https:// uses \
          the client TLS settings.",
     ),
-    flag("logger", Logging, Choice(&["zap"]), "zap", "Only 'zap' is supported."),
+    flag(
+        "logger",
+        Logging,
+        Choice(&["zap", "capnslog"]),
+        "zap",
+        "Only 'zap' is supported. 'capnslog' of etcd 3.4 is ignored with a warning.",
+    ),
     flag(
         "log-outputs",
         Logging,
@@ -608,7 +633,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "",
         "Path to a YAML or JSON file with flag names as keys. If set, all other flags and \
-         environment variables are ignored. Durations are integers in nanoseconds.",
+         environment variables are ignored. A duration is a string such as '5s', or an integer of \
+         nanoseconds.",
     ),
     flag(
         "test-module",

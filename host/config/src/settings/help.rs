@@ -84,8 +84,11 @@ pub(super) fn document() -> String {
          or `--flag=value`, with one dash or two. If a flag is repeated, the last value wins.\n- \
          The environment variable in the second column is equivalent to the flag. Setting both \
          is an error. An unknown `ETCD_` variable causes a warning.\n- In a `--config-file`, the \
-         flag names are keys, and durations are integers in nanoseconds. An unknown key causes a \
-         warning (etcd ignores it silently).\n",
+         flag names are keys, and numbers and booleans may be quoted. A duration is a string \
+         such as `5s`, or an integer of nanoseconds. An unknown key and an empty file cause a \
+         warning (etcd ignores them silently).\n- The [flags of etcd 3.4 to \
+         3.6](#deprecated-flags-of-etcd-34-to-36) work as flags, variables and keys, with a \
+         warning. If the current name is set too, it wins.\n",
     );
     for section in Section::ALL {
         let _ = write!(

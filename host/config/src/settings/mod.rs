@@ -7,6 +7,7 @@ mod authentication;
 mod auto_compaction;
 mod caches;
 mod cluster;
+mod deprecated;
 mod discovery;
 mod distributed_tracing;
 mod duration;
@@ -25,7 +26,7 @@ mod value;
 
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use authentication::{AuthConfig, AuthToken, JwtConfig};
@@ -104,7 +105,7 @@ pub struct Config {
     pub machine_cache_dir: Option<PathBuf>,
     /// Each has a `bind_address` or a `socket_path`.
     pub listen_client_urls: Vec<Url>,
-    /// Each has a `bind_address`.
+    /// Each has a `bind_address` or a `socket_path`.
     pub listen_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
     pub advertise_peer_urls: Vec<Url>,
@@ -263,25 +264,23 @@ impl Config {
         if let Some(component) = path(&given, "test-machine") {
             return Ok(Invocation::TestMachine(component));
         }
+        deprecated::check_arguments(&given)?;
         let environment: Vec<(OsString, OsString)> = environment.into_iter().collect();
         if let Some(path) = config_file(&given, &environment) {
             (given, notices) = file::read(&path)?;
         } else {
             notices.extend(parse::environment(&mut given, environment)?);
         }
+        notices.extend(deprecated::translate(&mut given));
         notices.extend(given.without_effect());
         Ok(Invocation::Serve(Box::new(Config::check(&given, notices)?)))
     }
 
     fn check(given: &FlagValues, mut notices: Vec<Notice>) -> Result<Config, ConfigError> {
         let log = log_config(given)?;
-        let listen_peer_urls =
-            without_sockets("listen-peer-urls", bindable(given, "listen-peer-urls")?)?;
+        let listen_peer_urls = bindable(given, "listen-peer-urls")?;
         let listen_client_urls = bindable(given, "listen-client-urls")?;
-        let advertise_peer_urls = without_sockets(
-            "initial-advertise-peer-urls",
-            reachable(given, "initial-advertise-peer-urls")?,
-        )?;
+        let advertise_peer_urls = reachable(given, "initial-advertise-peer-urls")?;
         let advertise_client_urls = reachable(given, "advertise-client-urls")?;
         let (heartbeat_interval_ms, election_timeout_ms) = intervals(given)?;
         check_is_advertised(given)?;
@@ -289,12 +288,12 @@ impl Config {
         let name = text(given, "name");
         let discovery = Discovery::read(given)?;
         let data_dir = path(given, "data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
-        let (initial_cluster, member_id) = initial_cluster(given, &name, discovery.as_ref())?;
+        let has_data = has_data(&data_dir, path(given, "wal-dir").as_deref());
+        let (initial_cluster, member_id, initial_cluster_is_given) =
+            cluster_flags(given, &name, discovery.as_ref(), has_data, &mut notices)?;
         // If the member joins or has data, the cluster already has its peer URLs, which may have
         // been updated.
-        let is_known =
-            cluster_state(given) == ClusterState::Existing || data_dir.join("member").exists();
-        if !is_known {
+        if cluster_state(given) == ClusterState::New && !data_dir.join("member").exists() {
             check_peer_urls(&initial_cluster, &name, &advertise_peer_urls)?;
         }
         let http = http_config(given)?;
@@ -315,7 +314,7 @@ impl Config {
             security,
             initial_cluster,
             member_id,
-            initial_cluster_is_given: given.is_set("initial-cluster") && discovery.is_none(),
+            initial_cluster_is_given,
             discovery,
             initial_cluster_state: cluster_state(given),
             force_new_cluster: boolean(given, "force-new-cluster"),
@@ -459,27 +458,60 @@ fn cluster_state(given: &FlagValues) -> ClusterState {
     }
 }
 
-/// Returns the initial cluster, and this member's ID in it.
-fn initial_cluster(
+/// Whether the member has a Raft log, of Instar or of etcd. A first start of etcd that fails leaves
+/// only `member/snap` and `member/wal.tmp`.
+fn has_data(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+    let has_log = |directory: &Path| {
+        let mut entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        let is_no_log =
+            |name: OsString| ["snap", "wal.tmp", "lost+found"].iter().any(|it| name == *it);
+        entries.any(|entry| !is_no_log(entry.file_name()))
+    };
+    let member = data_dir.join("member");
+    has_log(&member) || member.exists() && wal_dir.is_some_and(has_log)
+}
+
+/// Returns the initial cluster, this member's ID in it, and whether `--initial-cluster` gave it.
+fn cluster_flags(
     given: &FlagValues,
     name: &str,
     discovery: Option<&Discovery>,
-) -> Result<(InitialCluster, u64), ConfigError> {
+    has_data: bool,
+    notices: &mut Vec<Notice>,
+) -> Result<(InitialCluster, u64, bool), ConfigError> {
     if name.is_empty() {
         return Err(ConfigError::EmptyName);
     }
     let is_given = given.is_set("initial-cluster") && discovery.is_none();
-    let pairs = match text(given, "initial-cluster") {
-        pairs if !pairs.is_empty() || is_given => pairs,
-        _ => urls(given, "initial-advertise-peer-urls")
-            .iter()
-            .map(|url| format!("{name}={url}"))
-            .collect::<Vec<_>>()
-            .join(","),
-    };
+    let knows_peers = has_data || is_given || discovery.is_some();
+    notices.extend(deprecated::check_v2_discovery(given, knows_peers)?);
+    if is_given {
+        match initial_cluster(given, name, &text(given, "initial-cluster"), discovery) {
+            Ok((cluster, id)) => return Ok((cluster, id, true)),
+            Err(error) if !has_data => return Err(error),
+            // etcd does not read the flag once it has data, so it may have been wrong for years.
+            Err(_) => notices.push(Notice::WithoutEffect {
+                flag: "initial-cluster",
+                reason: "it is invalid or lacks this member's name, but the member has data",
+            }),
+        }
+    }
+    let urls = urls(given, "initial-advertise-peer-urls");
+    let pairs: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
+    let (cluster, id) = initial_cluster(given, name, &pairs.join(","), discovery)?;
+    Ok((cluster, id, false))
+}
+
+/// Returns the cluster of these `name=url` pairs, and this member's ID in it.
+fn initial_cluster(
+    given: &FlagValues,
+    name: &str,
+    pairs: &str,
+    discovery: Option<&Discovery>,
+) -> Result<(InitialCluster, u64), ConfigError> {
     let token = text(given, "initial-cluster-token");
     let token = discovery.map_or(token.as_str(), Discovery::cluster_token);
-    let cluster = InitialCluster::parse(&pairs, token)?;
+    let cluster = InitialCluster::parse(pairs, token)?;
     let member =
         cluster.member(name).ok_or_else(|| ConfigError::LocalName { name: name.to_owned() })?;
     let id = member.id;
@@ -525,14 +557,6 @@ fn bindable(given: &FlagValues, flag: &'static str) -> Result<Vec<Url>, ConfigEr
     let is_bindable = |url: &Url| url.socket_path().is_some() || url.bind_address().is_some();
     match urls.iter().find(|url| !is_bindable(url)) {
         Some(url) => Err(ConfigError::NotAnAddress { flag, url: url.to_string() }),
-        None => Ok(urls),
-    }
-}
-
-/// Rejects unix sockets, because peers connect only over TCP.
-fn without_sockets(flag: &'static str, urls: Vec<Url>) -> Result<Vec<Url>, ConfigError> {
-    match urls.iter().find(|url| url.socket_path().is_some()) {
-        Some(url) => Err(ConfigError::PeerSocket { flag, url: url.to_string() }),
         None => Ok(urls),
     }
 }

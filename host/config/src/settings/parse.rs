@@ -1,9 +1,9 @@
 //! Parses the command line and the environment, using the flag table.
 //!
 //! The syntax is that of Go's `flag` package, because scripts that start etcd use all of it: one
-//! dash or two, `-f v` and `-f=v`, booleans without a value, and the last of repeated flags wins.
-//! clap supports neither long flags with one dash nor this treatment of booleans, hence the custom
-//! parser.
+//! dash or two, `-f v` and `-f=v`, booleans without a value, and the last of repeated flags wins
+//! (except `--feature-gates`, which accumulates). clap supports neither long flags with one dash
+//! nor this treatment of booleans, hence the custom parser.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -32,13 +32,21 @@ pub enum Notice {
     Unrecognized { variable: String },
     /// A flag that was set, but has no effect.
     WithoutEffect { flag: &'static str, reason: &'static str },
+    /// A flag of an older etcd. `is_overridden` if its successor is set too.
+    Deprecated { flag: &'static str, successor: String, is_overridden: bool },
     /// The source address that `SetMemberLocalAddr` chose. `None` if no peer URL has a suitable
     /// one.
     LocalAddress { address: Option<IpAddr> },
+    /// Suites in `--cipher-suites` that etcd has and Instar lacks, separated by commas.
+    SkippedCipherSuites { suites: String },
     /// An obsolete etcd 2 flag.
     Ignored { flag: String },
     /// A configuration file replaces all flags and variables.
     File { path: String },
+    /// A configuration file without any key.
+    EmptyFile,
+    /// A syntax error after the file's first YAML document, which is all that etcd reads.
+    IgnoredSyntaxError { reason: String },
     /// A key in the file that matches no flag.
     UnknownKey { key: String },
     /// A URL without TLS, although its side (`client` or `peer`) has a certificate.
@@ -56,7 +64,7 @@ const TOLERATED: [&str; 3] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERS
 const PROXIES: [&str; 2] = ["gateway", "grpc-proxy"];
 
 /// Flags whose values are never logged.
-const SECRETS: [&str; 2] = ["discovery-password", "discovery-user"];
+const SECRETS: [&str; 4] = ["discovery", "discovery-password", "discovery-proxy", "discovery-user"];
 
 impl FlagValues {
     /// Creates an empty set for a configuration file to fill.
@@ -70,6 +78,19 @@ impl FlagValues {
 
     pub(super) fn set(&mut self, flag: &'static Flag, value: Value) {
         self.values.insert(flag.name, value);
+    }
+
+    /// Sets a flag unless it is set already. Returns whether it did.
+    pub(super) fn set_if_unset(&mut self, name: &'static str, value: Value) -> bool {
+        let is_unset = !self.is_set(name);
+        self.values.entry(name).or_insert(value);
+        is_unset
+    }
+
+    /// Appends valid pairs to `--feature-gates`.
+    pub(super) fn add_gates(&mut self, pairs: &str) {
+        let gates = format!("{},{pairs}", text(self, "feature-gates"));
+        self.values.insert("feature-gates", Value::Text(gates));
     }
 
     /// The flag's value or default. `None` if it has neither.
@@ -89,8 +110,10 @@ impl FlagValues {
     pub(super) fn without_effect(&self) -> impl Iterator<Item = Notice> {
         let given = self.values.keys().filter_map(|name| flags::find(name));
         given.filter_map(|flag| match flag.effect {
-            Effect::Supported => None,
-            Effect::None(reason) => Some(Notice::WithoutEffect { flag: flag.name, reason }),
+            Effect::Supported | Effect::Renamed(_) | Effect::Gate(_) => None,
+            Effect::None(reason) | Effect::OnlyDefault(reason) => {
+                Some(Notice::WithoutEffect { flag: flag.name, reason })
+            }
         })
     }
 }
@@ -102,7 +125,7 @@ impl FlagValues {
 pub(super) fn arguments(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<(FlagValues, Vec<Notice>), ConfigError> {
-    let mut values = BTreeMap::new();
+    let mut given = FlagValues { values: BTreeMap::new(), from_file: false };
     let mut notices = Vec::new();
     let mut rest = arguments.into_iter();
     while let Some(argument) = rest.next() {
@@ -123,7 +146,7 @@ pub(super) fn arguments(
             notices.push(Notice::Ignored { flag: name.to_owned() });
             continue;
         }
-        let flag = flags::find(name).ok_or_else(|| unknown(name))?;
+        let flag = flags::find(name).ok_or_else(|| ConfigError::Unknown(name.to_owned()))?;
         let text = match inline {
             Some(text) => text.to_owned(),
             None if flag.kind == Kind::Boolean => "true".to_owned(),
@@ -132,17 +155,13 @@ pub(super) fn arguments(
                 None => return Err(ConfigError::NoValue(flag.name)),
             },
         };
-        values.insert(flag.name, parse(flag, &text)?);
+        let value = parse(flag, &text)?;
+        match flag.kind {
+            Kind::FeatureGates => given.add_gates(&text),
+            _ => given.set(flag, value),
+        }
     }
-    Ok((FlagValues { values, from_file: false }, notices))
-}
-
-fn unknown(name: &str) -> ConfigError {
-    // Up to 3.6, many etcd flags also had an `experimental-` name.
-    match name.strip_prefix("experimental-").and_then(flags::find) {
-        Some(flag) => ConfigError::NoLongerExperimental(flag.name),
-        None => ConfigError::Unknown(name.to_owned()),
-    }
+    Ok((given, notices))
 }
 
 fn parse(flag: &'static Flag, text: &str) -> Result<Value, ConfigError> {
@@ -195,6 +214,11 @@ pub(super) fn environment(
     let mut from_environment = Vec::new();
     for (variable, value) in variables {
         let flag = flags::all().find(|flag| flag.environment_variable() == variable);
+        // etcd has not read ETCD_DEBUG since 3.5, so a script may use it for something else.
+        let is_foreign = |flag: &&Flag| {
+            flag.name == "debug" && value.to_str().is_none_or(|text| flag.parse(text).is_err())
+        };
+        let flag = flag.filter(|flag| !is_foreign(flag));
         match flag {
             Some(flag) if given.is_set(flag.name) => {
                 return Err(ConfigError::Conflict { variable });

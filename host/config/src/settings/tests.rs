@@ -1,5 +1,8 @@
 //! Tests of the command line, the environment, the configuration file and the help.
 
+mod config_file;
+mod older_etcd;
+
 use super::*;
 
 fn read(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
@@ -10,10 +13,18 @@ fn read(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation, 
 }
 
 fn config(arguments: &[&str]) -> Config {
-    match read(arguments, &[]) {
+    served(read(arguments, &[]))
+}
+
+fn served(invocation: Result<Invocation, ConfigError>) -> Config {
+    match invocation {
         Ok(Invocation::Serve(config)) => *config,
         other => panic!("{other:?}"),
     }
+}
+
+fn without_notices(invocation: Invocation) -> Config {
+    Config { notices: Vec::new(), ..served(Ok(invocation)) }
 }
 
 fn rejection(arguments: &[&str]) -> (String, u8) {
@@ -259,22 +270,9 @@ fn malformed_command_line_is_rejected() {
 
 #[test]
 fn unsupported_etcd_usage_suggests_an_alternative() {
-    for (arguments, message, exit_code) in [
-        (
-            &["--experimental-watch-progress-notify-interval=5s"][..],
-            "flag provided but not defined: -experimental-watch-progress-notify-interval; \
-             it is called -watch-progress-notify-interval now",
-            2,
-        ),
-        (
-            &["grpc-proxy", "start"],
-            "\"grpc-proxy\" is not supported; use a gRPC or TCP load balancer (Envoy, HAProxy, a \
-             Kubernetes Service), or give clients the members as endpoints",
-            1,
-        ),
-    ] {
-        assert_eq!(rejection(arguments), (message.to_owned(), exit_code), "{arguments:?}");
-    }
+    let message = "\"grpc-proxy\" is not supported; use a gRPC or TCP load balancer (Envoy, \
+                   HAProxy, a Kubernetes Service), or give clients the members as endpoints";
+    assert_eq!(rejection(&["grpc-proxy", "start"]), (message.to_owned(), 1));
 }
 
 #[test]
@@ -418,11 +416,6 @@ fn flags_without_effect_produce_notices() {
         rejection(&["--feature-gates=Foo=true"]).0,
         "invalid value \"Foo=true\" for flag -feature-gates: unrecognized feature gate: Foo; \
          write name=true with the name of one of etcd's gates"
-    );
-    assert_eq!(
-        rejection(&["--listen-peer-urls=unix://x"]).0,
-        "--listen-peer-urls has the unix socket unix://x, but peer URLs must be http://host:port \
-         or https://host:port"
     );
 }
 
@@ -649,63 +642,21 @@ fn invalid_tls_flags_are_rejected() {
         assert_eq!(rejection(arguments), (message.to_owned(), 1), "{arguments:?}");
     }
     let message = rejection(&[own[0], own[1], "--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"]).0;
-    let begin = "unexpected TLS cipher suite \"TLS_RSA_WITH_AES_128_CBC_SHA\"; supported: TLS_ECDHE_ECDSA_WITH_AES_128";
-    assert!(message.starts_with(begin), "{message}");
+    assert!(message.starts_with("--cipher-suites has no supported suite"), "{message}");
+    let message = rejection(&["--cipher-suites=TLS_AES_128_GCM_SHA256,TLS_TYPO"]).0;
+    assert!(message.starts_with("unexpected TLS cipher suite \"TLS_TYPO\""), "{message}");
+    let mixed = config(&["--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA,TLS_AES_128_GCM_SHA256"]);
+    assert_eq!(mixed.security.peers.protocol.cipher_suites, ["TLS_AES_128_GCM_SHA256"]);
+    let suites = "TLS_RSA_WITH_AES_128_CBC_SHA".to_owned();
+    assert!(mixed.notices.contains(&Notice::SkippedCipherSuites { suites }));
 }
 
-fn from_file(text: &str) -> Result<Invocation, ConfigError> {
+fn from_file(text: impl AsRef<[u8]>) -> Result<Invocation, ConfigError> {
     let file = tempfile::NamedTempFile::new().expect("create a file");
     std::fs::write(file.path(), text).expect("write the file");
     let path = file.path().to_str().expect("the path is UTF-8");
     // With a file, other flags and variables are ignored, even invalid ones.
     read(&["--name=ignored", "--config-file", path], &[("ETCD_HEARTBEAT_INTERVAL", "x")])
-}
-
-#[test]
-fn config_file_replaces_the_flags() {
-    let text = "name: 'a'\ndata-dir:\nheartbeat-interval: 50\nlisten-client-urls: http://127.0.0.1:1\n\
-                grpc-keepalive-min-time: 7000000000\nlog-outputs: [stdout, stderr]\nlogger: zap\n\
-                initial-advertise-peer-urls: http://127.0.0.1:2\ninitial-cluster:\nquota-backend-bytes: -1\n\
-                enable-grpc-gateway: false\nproxy: 'off'\nmax-wals: 9\ndiscovery-fallback: proxy\n\
-                peer-transport-security:\n  cert-file:\n  client-cert-auth: false\n  strange: 1\n";
-    let Ok(Invocation::Serve(config)) = from_file(text) else { panic!("{:?}", from_file(text)) };
-    assert_eq!((config.name.as_str(), config.data_dir), ("a", PathBuf::from("a.etcd")));
-    assert_eq!((config.heartbeat_interval_ms, config.quota_backend_bytes), (50, -1));
-    assert_eq!(config.grpc.keepalive_min_time, Duration::from_secs(7));
-    assert_eq!(config.log.outputs, [LogOutput::Stderr, LogOutput::Stdout]);
-    assert!(!config.http.gateway);
-    let unknown = |key: &str| Notice::UnknownKey { key: key.to_owned() };
-    for key in ["proxy", "discovery-fallback", "peer-strange"] {
-        assert!(config.notices.contains(&unknown(key)), "{key}: {:?}", config.notices);
-    }
-    let text = "discovery-config:\n  token: t\n  client:\n    endpoints: [a:1]\n    dial-timeout: 1000\n    \
-                secure: {cacert: c}\n    auth: {username: u, password: p}\n";
-    let Ok(Invocation::Serve(config)) = from_file(text) else { panic!("{:?}", from_file(text)) };
-    let Some(Discovery::Registry(registry)) = &config.discovery else { panic!("{config:?}") };
-    assert_eq!((registry.token.as_str(), registry.tls.cacert.as_str()), ("t", "c"));
-    assert_eq!(registry.dial_timeout, Duration::from_micros(1));
-    assert_eq!(registry.credentials.as_ref().expect("a user").user, "u");
-    // JSON is valid YAML, and an empty file has no keys.
-    assert!(from_file(r#"{"name": "a", "log-level": "warn"}"#).is_ok());
-    assert!(from_file("").is_ok() && from_file("# nothing\n").is_ok());
-}
-
-/// etcd accepts all of these files.
-#[test]
-fn config_file_accepts_go_yaml_variants() {
-    for text in [
-        "name: b\nname: a\nsnapshot-count: 8",
-        "NAME: a\nSnapshot-Count: 8",
-        "name: a\nsnapshot-count: 8\n---\nname: b",
-        "name: a\nsnapshot-count: 8.0",
-        "name: a\nsnapshot-count: 010",
-        "name: a\nsnapshot-count: 8\ngrpc-keepalive-min-time: 5e9\nlog-level: INFO\nmetrics: ''",
-    ] {
-        let read = from_file(text);
-        let Ok(Invocation::Serve(config)) = read else { panic!("{text}: {read:?}") };
-        assert_eq!((config.name.as_str(), config.snapshot_count), ("a", 8), "{text}");
-        assert_eq!(config.grpc.keepalive_min_time, Duration::from_secs(5), "{text}");
-    }
 }
 
 /// etcd accepts `--log-level=DEBUG`, and values that a template leaves empty.
@@ -724,45 +675,6 @@ fn log_level_aliases_and_empty_values_are_accepted() {
     let nothing = config(&["--metrics=", "--log-format=", "--auto-compaction-retention="]);
     assert!(!nothing.grpc.extensive_metrics && nothing.auto_compaction.is_none());
     assert_eq!(nothing.log.format, LogFormat::Json);
-}
-
-#[test]
-fn invalid_config_file_is_rejected() {
-    for (text, message) in [
-        ("name: 5", "cannot unmarshal a number into name, which is a string"),
-        (
-            "heartbeat-interval: x",
-            "cannot unmarshal a string into heartbeat-interval, which is an integer",
-        ),
-        (
-            "heartbeat-interval: -1",
-            "invalid value \"-1\" for heartbeat-interval: parse error; \
-             write a whole number from 0 to 4294967295",
-        ),
-        (
-            "grpc-keepalive-min-time: 5s",
-            "cannot unmarshal a string into grpc-keepalive-min-time, which is an integer of nanoseconds",
-        ),
-        (
-            "log-outputs: stderr",
-            "cannot unmarshal a string into log-outputs, which is a list of strings",
-        ),
-        (
-            "enable-grpc-gateway: 1",
-            "cannot unmarshal a number into enable-grpc-gateway, which is true or false",
-        ),
-        (
-            "initial-cluster-state: old",
-            "invalid value \"old\" for initial-cluster-state: invalid value, the choices are new, existing",
-        ),
-        ("peer-transport-security: 1", "invalid peer-transport-security: expected a mapping"),
-        ("- a", "it is not a mapping of keys to values"),
-    ] {
-        let error = from_file(text).expect_err(text).to_string();
-        assert!(error.ends_with(&format!("cannot be used: {message}")), "{text}: {error}");
-        assert_eq!(error.lines().count(), 1, "{error}");
-    }
-    assert_eq!(from_file("name: [").expect_err("invalid YAML").to_string().lines().count(), 1);
 }
 
 #[test]

@@ -16,7 +16,8 @@ const OWN_CLIENT: &str =
 const PROFILES: &str = "use perf to profile Instar";
 const COMPACTION: &str = "compaction steps are log entries of a fixed size";
 const DOWNGRADE: &str = "etcd's downgrade procedure does not apply";
-const V2_PHASES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+const V2_PHASES: &[&str] =
+    &["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
 const fn without_effect(
     name: &'static str,
@@ -32,19 +33,13 @@ pub(super) static FLAGS: &[Flag] = &[
     without_effect("initial-election-tick-advance", Member, Boolean, "true", OWN_RAFT),
     without_effect("max-snapshots", Member, Unsigned64, "5", OWN_STORAGE),
     without_effect("max-wals", Member, Unsigned64, "5", OWN_STORAGE),
-    without_effect(
-        "backend-bbolt-freelist-type",
-        Member,
-        Choice(&["map", "array"]),
-        "map",
-        OWN_STORAGE,
-    ),
+    without_effect("backend-bbolt-freelist-type", Member, Text, "map", OWN_STORAGE),
     without_effect("backend-batch-interval", Member, Duration, "0s", OWN_STORAGE),
     without_effect("backend-batch-limit", Member, Signed64, "0", OWN_STORAGE),
     without_effect("socket-reuse-address", Member, Boolean, "false", SOCKETS),
     without_effect("raft-read-timeout", Member, Duration, "5s", OWN_RAFT),
     without_effect("raft-write-timeout", Member, Duration, "5s", OWN_RAFT),
-    without_effect("discovery-fallback", Clustering, Choice(&["exit"]), "exit", FALLBACK),
+    without_effect("discovery-fallback", Clustering, Choice(&["exit", "proxy"]), "exit", FALLBACK),
     without_effect("pre-vote", Clustering, Boolean, "true", OWN_RAFT),
     without_effect("v2-deprecation", Clustering, Choice(V2_PHASES), "write-only", V2),
     without_effect("client-cert-file", Security, Text, "", OWN_CLIENT),
@@ -56,7 +51,7 @@ pub(super) static FLAGS: &[Flag] = &[
 ];
 
 /// etcd 2 flags that etcd still accepts and ignores. They take no value.
-pub(super) const IGNORED: [&str; 13] = [
+pub(super) const IGNORED: [&str; 15] = [
     "cluster-active-size",
     "cluster-remove-delay",
     "cluster-sync-interval",
@@ -68,6 +63,8 @@ pub(super) const IGNORED: [&str; 13] = [
     "peer-election-timeout",
     "retry-interval",
     "snapshot",
+    "test.coverprofile",
+    "test.outputdir",
     "v",
     "vv",
 ];
