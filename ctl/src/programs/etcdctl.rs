@@ -1,5 +1,6 @@
 //! etcdctl's commands.
 
+use super::etcdutl;
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::auth::{enable, role, user};
 use crate::commands::cluster::{alarm, defrag, downgrade, endpoint, member, move_leader};
@@ -16,7 +17,7 @@ pub const UTILITY: &str = "Utility commands";
 
 pub static ROOT: Command = Command::new("etcdctl", "", "Command-line client for etcd clusters.")
     .shared(&GLOBAL)
-    .children(&const { commands(SNAPSHOT, DEFRAG) });
+    .children(&const { commands(DEFRAG) });
 
 pub static GLOBAL: [Flag; 21] = [
     flag("endpoints", Kind::List, "127.0.0.1:2379", "gRPC endpoints, separated by commas"),
@@ -72,8 +73,8 @@ pub static GLOBAL: [Flag; 21] = [
 /// The number of top-level commands.
 pub const COMMANDS: usize = 25;
 
-/// All top-level commands. `snapshot` and `defrag` differ between etcdctl and instarctl.
-pub const fn commands(snapshot: Command, defrag: Command) -> [Command; COMMANDS] {
+/// All top-level commands. `defrag` differs between etcdctl and instarctl.
+pub const fn commands(defrag: Command) -> [Command; COMMANDS] {
     [
         GET,
         PUT,
@@ -88,7 +89,7 @@ pub const fn commands(snapshot: Command, defrag: Command) -> [Command; COMMANDS]
         VERSION,
         LEASE,
         MEMBER,
-        snapshot,
+        SNAPSHOT,
         MAKE_MIRROR,
         LOCK,
         ELECT,
@@ -213,11 +214,13 @@ const MEMBER: Command = Command::new("member", "<subcommand>", "Manages cluster 
             .run(|invocation| Box::pin(member::promote(invocation))),
     ]);
 
-const SNAPSHOT: Command = Command::new("snapshot", "<subcommand>", "Saves snapshots")
-    .group(MAINTENANCE)
-    .children(&[SNAPSHOT_SAVE]);
+/// etcd 3.6 left `restore` and `status` to etcdutl, but Bitnami and kubespray restore with etcdctl.
+const SNAPSHOT: Command =
+    Command::new("snapshot", "<subcommand>", "Saves, inspects and restores snapshots")
+        .group(MAINTENANCE)
+        .children(&[etcdutl::SNAPSHOT_RESTORE, SNAPSHOT_SAVE, etcdutl::SNAPSHOT_STATUS]);
 
-pub const SNAPSHOT_SAVE: Command =
+const SNAPSHOT_SAVE: Command =
     Command::new("save", "<filename>", "Saves a server's state as an etcd database file")
         .run(|invocation| Box::pin(snapshot::save::run(invocation)));
 

@@ -19,11 +19,6 @@ pub static ROOT: Command =
         .shared(&etcdctl::GLOBAL)
         .children(&ALL);
 
-const SNAPSHOT: Command =
-    Command::new("snapshot", "<subcommand>", "Saves, inspects and restores snapshots")
-        .group(etcdctl::MAINTENANCE)
-        .children(&[etcdutl::SNAPSHOT_RESTORE, etcdctl::SNAPSHOT_SAVE, etcdutl::SNAPSHOT_STATUS]);
-
 /// Defragments running members, or the data directory of a stopped one.
 const DEFRAG: Command = etcdctl::DEFRAG.flags(&[etcdutl::DATA_DIR]);
 
@@ -165,7 +160,7 @@ const MACHINE: Command =
         ]);
 
 static ALL: [Command; etcdctl::COMMANDS + 6] = {
-    let commands = etcdctl::commands(SNAPSHOT, DEFRAG);
+    let commands = etcdctl::commands(DEFRAG);
     let mut all = [HASHKV; etcdctl::COMMANDS + 6];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;

@@ -26,6 +26,7 @@ use instar_storage::{
 use proto::instar::log::Slots;
 
 use super::active::{ActiveComponents, RecoveredState, load_derived};
+use super::change_log::{ChangeLog, log_membership};
 use super::digests::{Digest, DigestHistory};
 use super::entries::{advance, assert_continues, command_of, out_of_term};
 use super::events::feed::{self, EventFeed};
@@ -94,6 +95,7 @@ pub struct Applier {
     observers: Vec<Arc<dyn Observer>>,
     /// Batches that take longer are logged and counted.
     slow_apply: Duration,
+    change_log: ChangeLog,
     unpersisted: Unpersisted,
     last_save: Instant,
     /// The last entry that was skipped while this member was out of service.
@@ -147,6 +149,7 @@ impl Applier {
             outputs,
             observers,
             slow_apply,
+            change_log: ChangeLog::default(),
             unpersisted: Unpersisted::default(),
             last_save: Instant::now(),
             skipped_index: None,
@@ -398,6 +401,7 @@ impl Applier {
         }
 
         operation_metrics::applied(&commands, &outcomes, keys);
+        self.change_log.applied(&commands, &outcomes);
         self.outputs.feed.publish(revision, events);
         self.raft.clock.observe(time_ms);
         if let Some(membership) = membership {
@@ -465,6 +469,8 @@ impl Applier {
 
     fn publish_membership(&self, membership: AppliedMembership) {
         let is_removed = membership.removed.contains(&self.raft.member_id);
+        let before = self.raft.status.applied_membership().records();
+        log_membership(self.raft.member_id, &before, &membership.records());
         self.raft.status.set_applied_membership(membership);
         if is_removed {
             self.raft.status.set_evicted(EvictionReason::Removed);

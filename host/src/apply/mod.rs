@@ -13,6 +13,7 @@
 pub(crate) mod active;
 mod applier;
 pub(crate) mod auth_state;
+mod change_log;
 pub(crate) mod command;
 mod compile;
 pub(crate) mod component_gc;

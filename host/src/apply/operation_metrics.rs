@@ -14,7 +14,7 @@ use crate::metrics::metrics;
 use crate::runtime::{Entry, Outcome};
 
 /// Field numbers in `instar.kv.Request`.
-const ETCD: u32 = 1;
+pub(super) const ETCD: u32 = 1;
 const RANGE_STREAM_STEP: u32 = 3;
 const LEASE_EXPIRY: u32 = 6;
 /// Field numbers in `etcdserverpb.InternalRaftRequest`.
@@ -30,7 +30,7 @@ const TXN_RESPONSES: u32 = 3;
 const TXN_DEPTH: u32 = 64;
 
 /// Iterates over a message's field numbers, with the contents of length-delimited fields.
-struct Fields<'a>(&'a [u8]);
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
     type Item = (u32, &'a [u8]);

@@ -49,9 +49,10 @@ async fn check_eviction(peers: &Peers) -> Option<EvictionReason> {
     for id in others {
         // An empty digest request: only a rejection is of interest.
         let response = tokio::time::timeout(peers.election_timeout(), peers.digests(id, &[]));
-        if let Ok(Err(error)) = response.await
-            && let Some(reason) = error.eviction()
-        {
+        let Ok(Err(error)) = response.await else { continue };
+        // A learner sends no other request while it has no leader.
+        peers.state(id).note_failure(&error);
+        if let Some(reason) = error.eviction() {
             return Some(reason);
         }
     }

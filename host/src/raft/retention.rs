@@ -108,8 +108,17 @@ impl Retention {
 
     /// Runs on the Raft runtime until Raft stops.
     pub async fn run(mut self) {
+        let mut logged = self.snapshot_and_purged();
         loop {
             tokio::time::sleep(limits::LOG_PURGE_INTERVAL).await;
+            let (snapshot, purged) = self.snapshot_and_purged();
+            if snapshot > logged.0 {
+                tracing::info!("snapshot-index" = snapshot, "saved snapshot");
+            }
+            if purged > logged.1 {
+                tracing::info!("compact-index" = purged, "compacted Raft logs");
+            }
+            logged = (snapshot, purged);
             if self.is_snapshot_due() && self.raft.trigger().snapshot().await.is_err() {
                 return;
             }
@@ -119,6 +128,13 @@ impl Retention {
                 return;
             }
         }
+    }
+
+    /// The last index in the snapshot, and the last purged one.
+    fn snapshot_and_purged(&self) -> (u64, u64) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.snapshot.map_or(0, |id| id.index), metrics.purged.map_or(0, |id| id.index))
     }
 
     /// Roughly the size of the entries after `after`, up to `through`.

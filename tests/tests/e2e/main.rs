@@ -11,6 +11,7 @@ mod clients;
 mod containers;
 mod ctl;
 mod damage;
+mod deployment_tools;
 mod differential;
 mod discovery;
 mod endpoints;
@@ -41,6 +42,7 @@ mod modules_go;
 mod modules_ts;
 mod otel_tracing;
 mod own_machine;
+mod peer_urls;
 mod raw;
 mod restore;
 mod safeguards;
@@ -49,6 +51,7 @@ mod slow;
 mod slow_clients;
 mod startup;
 mod state_file;
+mod takeover;
 mod terminal;
 mod tls;
 mod track_record;
@@ -114,6 +117,8 @@ const CASES: &[Case] = &tests::cases![
     endpoints::etcd_sample_config_is_accepted,
     endpoints::unix_socket_serves_grpc_and_http,
     endpoints::too_many_pings_cause_goaway,
+    peer_urls::unix_sockets_connect_peers,
+    peer_urls::wildcard_listeners_accept_ipv6,
     tls::mutual_tls_with_certificate_rotation,
     tls::invalid_client_certificates_are_rejected,
     tls::auto_tls_cluster_works,
@@ -133,6 +138,10 @@ const CASES: &[Case] = &tests::cases![
     migration::live_cluster_is_migrated,
     migration::unresponsive_source_is_reported,
     migration::drop_auth_omits_users,
+    deployment_tools::installers_form_clusters,
+    deployment_tools::kubeadm_upgrades_a_founder_that_rejoined,
+    deployment_tools::bitnami_learns_whether_a_member_belongs,
+    deployment_tools::changes_are_logged,
     startup::version_matches_etcd,
     startup::invalid_flags_give_one_line_error,
     startup::port_in_use_is_reported,
@@ -270,8 +279,10 @@ const CONTAINER_CASES: &[Case] = &tests::cases![
 ];
 
 /// Cases that need the Kubernetes binaries. `cargo xtask kubernetes` runs them.
-const KUBERNETES_CASES: &[Case] =
-    &tests::cases![kubernetes::control_plane_survives_failover_and_upgrade];
+const KUBERNETES_CASES: &[Case] = &tests::cases![
+    kubernetes::control_plane_survives_failover_and_upgrade,
+    takeover::control_plane_keeps_running: alone,
+];
 
 fn main() -> ExitCode {
     let is_set = |variable| std::env::var_os(variable).is_some();
@@ -284,11 +295,13 @@ fn main() -> ExitCode {
         module_settings::CASES,
         safeguards::CASES,
         slow::CASES,
+        takeover::CASES,
     ]
     .concat();
     tests::case::run(match () {
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
+        () if is_set(takeover::PAUSE) => takeover::PAUSE_CASES,
         // These need the released binaries, which `cargo xtask compat` builds.
         () if is_set("INSTAR_RELEASED") => upgrades::CASES,
         () => &all,

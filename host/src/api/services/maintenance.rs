@@ -73,7 +73,10 @@ pub(crate) async fn defragment<C: Backend>(
     decode::<pb::DefragmentRequest>(message)?;
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
-    service.backend.defragment().await?;
+    tracing::info!("starting defragment");
+    let defragmented = service.backend.defragment().await.map_err(Status::from);
+    defragmented.inspect_err(|it| tracing::warn!(error = it.message, "failed to defragment"))?;
+    tracing::info!("finished defragment");
     Ok(Frame::plain(Bytes::new()))
 }
 
@@ -99,7 +102,8 @@ pub(crate) async fn snapshot<C: Backend>(
             Ok(snapshot) => snapshot,
             Err(error) => return Ok(Err(error.into())),
         };
-    tracing::info!(size_bytes, "sending database snapshot to client");
+    tracing::info!("total-bytes" = size_bytes, "sending database snapshot to client");
+    let started = std::time::Instant::now();
     let mut remaining_bytes = size_bytes;
     let mut reading = HashingReader { file, sum: Context::new(&SHA256) }.read(remaining_bytes);
     loop {
@@ -113,6 +117,11 @@ pub(crate) async fn snapshot<C: Backend>(
         if chunk.is_empty() {
             let sum = Bytes::copy_from_slice(reader.sum.finish().as_ref());
             responder.message(snapshot_response(0, sum), true).await?;
+            tracing::info!(
+                "total-bytes" = size_bytes,
+                took = ?started.elapsed(),
+                "successfully sent database snapshot to client"
+            );
             return Ok(Ok(()));
         }
         // Read and hash the next chunk while this one is sent.

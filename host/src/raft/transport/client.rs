@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use instar_config::limits;
+use instar_config::{Url, limits};
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 pub use self::connection::Network;
 pub use super::error::PeerError;
 
-use super::connector::{self, PeerConnector};
+use super::connector::PeerConnector;
 use super::lazy_replication::LazyPermits;
 use super::message_age::PeerTimestamps;
 use super::peer_state::PeerState;
@@ -76,7 +76,7 @@ pub struct Peers {
     /// The directory for snapshots that are being sent or received.
     snapshot_directory: PathBuf,
     connector: Arc<PeerConnector>,
-    channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
+    channels: Mutex<BTreeMap<(u64, Purpose), (Vec<String>, Channel)>>,
     heartbeats: StreamPool<pb::AppendRequest, pb::AppendResponse>,
     proposals: StreamPool<pb::ProposeRequest, pb::ProposeResponse>,
     read_indexes: StreamPool<pb::ReadIndexRequest, pb::ReadIndexResponse>,
@@ -110,7 +110,8 @@ impl Peers {
 
     pub fn state(&self, member_id: u64) -> Arc<PeerState> {
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
-        states.entry(member_id).or_insert_with(|| Arc::new(PeerState::new(member_id))).clone()
+        let new = || Arc::new(PeerState::new(self.own.member_id, member_id));
+        states.entry(member_id).or_insert_with(new).clone()
     }
 
     pub fn status(&self) -> &Arc<MemberStatus> {
@@ -324,13 +325,13 @@ impl Peers {
         member: &Member,
         purpose: Purpose,
     ) -> Result<PeerClient<Channel>, PeerError> {
-        let url = member.attributes().peer_urls.first().cloned().unwrap_or_default();
+        let urls = &member.attributes().peer_urls;
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let channel = match channels.get(&(member_id, purpose)) {
-            Some((known, channel)) if *known == url => channel.clone(),
+            Some((known, channel)) if known == urls => channel.clone(),
             _ => {
-                let channel = self.connect(member_id, &url, purpose)?;
-                channels.insert((member_id, purpose), (url, channel.clone()));
+                let channel = self.connect(member_id, urls, purpose)?;
+                channels.insert((member_id, purpose), (urls.clone(), channel.clone()));
                 channel
             }
         };
@@ -340,28 +341,33 @@ impl Peers {
     }
 
     /// Creates a channel that connects on first use.
-    fn connect(&self, member_id: u64, url: &str, purpose: Purpose) -> Result<Channel, PeerError> {
-        let endpoint = self.connector.endpoint(url).map_err(|error| PeerError::BadUrl {
-            member_id,
-            url: url.to_owned(),
-            reason: error.to_string(),
-        })?;
+    fn connect(
+        &self,
+        member_id: u64,
+        urls: &[String],
+        purpose: Purpose,
+    ) -> Result<Channel, PeerError> {
+        let parse = |url: &String| {
+            Url::parse(url).map_err(|error| PeerError::BadUrl {
+                member_id,
+                url: url.clone(),
+                reason: error.to_string(),
+            })
+        };
+        let urls = urls.iter().map(parse).collect::<Result<_, _>>()?;
         let election_timeout = self.election_timeout;
-        let mut endpoint = endpoint
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(limits::TCP_KEEPALIVE))
-            .connect_timeout(election_timeout * 2)
-            .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2);
-        if let Some(timeout) = purpose.ping_timeout(election_timeout) {
-            endpoint = endpoint
-                .http2_keep_alive_interval(election_timeout)
-                .keep_alive_timeout(timeout)
-                .keep_alive_while_idle(true);
-        }
-        Ok(match connector::is_secure(url) {
-            true => self.connector.secured(&endpoint),
-            false => endpoint.connect_lazy(),
-        })
+        Ok(self.connector.channel(urls, |endpoint: Endpoint| {
+            let endpoint = endpoint
+                .connect_timeout(election_timeout * 2)
+                .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2);
+            match purpose.ping_timeout(election_timeout) {
+                Some(timeout) => endpoint
+                    .http2_keep_alive_interval(election_timeout)
+                    .keep_alive_timeout(timeout)
+                    .keep_alive_while_idle(true),
+                None => endpoint,
+            }
+        }))
     }
 }

@@ -3,12 +3,19 @@
 //! These small messages have their own connection, so they show whether the peer is alive however
 //! slow its link is. The connections for entries and snapshots rely on this instead of pings, which
 //! could queue behind their data.
+//!
+//! Bitnami's entrypoint waits for etcd's log line about the first contact with a peer, and deletes
+//! the data directory if it sees the one about a cluster ID mismatch. Both keep etcd's wording.
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+
+/// The start of the message with which a peer rejects a member of another cluster.
+pub const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 /// The last snapshot sent to a peer, unless the transfer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +25,10 @@ pub struct SentSnapshot {
 }
 
 pub struct PeerState {
+    own_id: u64,
     member_id: u64,
+    has_connected: AtomicBool,
+    is_in_other_cluster: AtomicBool,
     is_reachable: watch::Sender<bool>,
     is_log_busy: watch::Sender<bool>,
     snapshot: Mutex<Option<SentSnapshot>>,
@@ -26,9 +36,12 @@ pub struct PeerState {
 }
 
 impl PeerState {
-    pub fn new(member_id: u64) -> Self {
+    pub fn new(own_id: u64, member_id: u64) -> Self {
         Self {
+            own_id,
             member_id,
+            has_connected: AtomicBool::new(false),
+            is_in_other_cluster: AtomicBool::new(false),
             is_reachable: watch::Sender::new(true),
             is_log_busy: watch::Sender::new(false),
             snapshot: Mutex::default(),
@@ -38,6 +51,10 @@ impl PeerState {
 
     /// Records the result of a request. Logs the start and the end of an outage.
     pub fn note_response(&self, failure: Option<&impl Display>) {
+        match failure {
+            Some(error) => self.note_failure(error),
+            None => self.note_contact(),
+        }
         if !set(&self.is_reachable, failure.is_none()) {
             return;
         }
@@ -45,6 +62,33 @@ impl PeerState {
         match failure {
             Some(error) => tracing::warn!(peer, %error, "the peer does not answer"),
             None => tracing::info!(peer, "the peer answers again"),
+        }
+    }
+
+    /// Records a message from this peer, whose identity was accepted. Logs the first one.
+    pub fn note_contact(&self) {
+        if !self.has_connected.swap(true, Ordering::Relaxed) {
+            tracing::info!(
+                "local-member-id" = format!("{:x}", self.own_id),
+                "remote-peer-id" = format!("{:x}", self.member_id),
+                "established TCP streaming connection with remote peer"
+            );
+        }
+    }
+
+    /// Logs the first rejection that says that another cluster runs at this peer's URL.
+    pub fn note_failure(&self, error: &impl Display) {
+        let reason = error.to_string();
+        if reason.starts_with(CLUSTER_MISMATCH)
+            && !self.is_in_other_cluster.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                "local-member-id" = format!("{:x}", self.own_id),
+                "remote-peer-id" = format!("{:x}", self.member_id),
+                error = CLUSTER_MISMATCH,
+                reason,
+                "request sent was ignored by remote peer due to cluster ID mismatch"
+            );
         }
     }
 
