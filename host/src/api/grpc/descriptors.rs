@@ -1,5 +1,5 @@
-//! Protobuf descriptors of etcd's services, from which the metrics and the gateway get their
-//! methods.
+//! Protobuf descriptors of etcd's services, from which the metrics, the gateway and server
+//! reflection get their methods.
 
 use std::sync::{Arc, LazyLock};
 

@@ -62,6 +62,7 @@ pub(crate) enum Method {
     HealthCheck,
     HealthList,
     HealthWatch,
+    Reflection,
     Auth(AuthMethod),
 }
 
@@ -124,6 +125,10 @@ impl Method {
             "/grpc.health.v1.Health/Check" => Method::HealthCheck,
             "/grpc.health.v1.Health/List" => Method::HealthList,
             "/grpc.health.v1.Health/Watch" => Method::HealthWatch,
+            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
+                Method::Reflection
+            }
             _ => return AuthMethod::find(path).map(Method::Auth),
         })
     }
@@ -134,6 +139,7 @@ impl Method {
         matches!(
             self,
             Method::HealthWatch
+                | Method::Reflection
                 | Method::Watch
                 | Method::LeaseKeepAlive
                 | Method::Observe
@@ -167,7 +173,7 @@ impl Method {
 }
 
 /// The services that have at least one implemented method.
-const SERVICES: [&str; 12] = [
+pub(crate) const SERVICES: [&str; 14] = [
     AUTH_SERVICE,
     "instar.v1.Machine",
     "instar.v1.Module",
@@ -180,6 +186,8 @@ const SERVICES: [&str; 12] = [
     "etcdserverpb.Maintenance",
     "etcdserverpb.Cluster",
     "grpc.health.v1.Health",
+    "grpc.reflection.v1.ServerReflection",
+    "grpc.reflection.v1alpha.ServerReflection",
 ];
 
 /// The status for an unknown method, with grpc-go's texts.

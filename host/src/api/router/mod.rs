@@ -33,7 +33,7 @@ use super::identity::{self, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::{
     auth, cluster, election, health, kv, lease, lock, machine, maintenance, module, procedure,
-    watch,
+    reflection, watch,
 };
 use crate::metrics::Call;
 
@@ -295,6 +295,7 @@ async fn serve_rare<C: Backend>(
     }
     match method {
         Method::HealthWatch => health::watch(service, requests, responses).await,
+        Method::Reflection => reflection::info(requests, responses).await,
         Method::MachinePut => machine::put(service, requests, responses).await,
         Method::MachineShadow => machine::shadow(service, requests, responses).await,
         Method::MachineGet => machine::get(service, requests, responses).await,

@@ -14,4 +14,5 @@ pub(crate) mod maintenance;
 pub(crate) mod module;
 pub(crate) mod procedure;
 pub(crate) mod quota;
+pub(crate) mod reflection;
 pub(crate) mod watch;

@@ -8,6 +8,7 @@ mod direct_send;
 mod gateway;
 mod grpc;
 mod http1;
+mod reflection;
 mod streaming;
 mod tonic_clients;
 mod windows;
